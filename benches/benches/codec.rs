@@ -1,5 +1,6 @@
-//! Benchmarks encoding, zero-copy access and decoding of a Raft batch of `AddRoute` commands: the
-//! rkyv wire format against a minimal hand-written codec.
+//! Benchmarks encoding, zero-copy access ("view") and decoding of one Raft entry, a batch of
+//! `AddRoute` commands that each carry a topic filter. Compares the rkyv wire format with a minimal
+//! hand-written codec.
 //!
 //! `cargo bench -p quorate-benches --bench codec`
 

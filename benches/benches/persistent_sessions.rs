@@ -40,6 +40,7 @@ fn main() {
     println!("bytes per session       {}", bytes / SESSIONS);
     let sessions = fixture.state().sessions_snapshot();
     let start = Instant::now();
+    // Find the session that is furthest behind in shard 0.
     assert!(sessions.slowest(0).is_some());
     println!("find the oldest cursor  {:?}", start.elapsed());
 }
@@ -53,6 +54,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         sent: Offset::new(1_000_000),
         received: Vec::new(),
     });
+    // A node claims the client ID on CONNECT. `expected: None` states that it has no owner yet.
     let request = SessionRequest {
         expected: None,
         clean_start: false,

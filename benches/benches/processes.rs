@@ -34,7 +34,7 @@ use tokio::runtime::Runtime;
 
 const CLUSTER: ClusterId = ClusterId::new(1);
 const ROUNDS: usize = 5;
-/// Pairs of (concurrent callers, operations per round).
+/// Pairs of (concurrent callers, operations per round). A caller is a task that proposes writes.
 const LOADS: [(usize, usize); 3] = [(1, 1_000), (64, 40_000), (1_024, 200_000)];
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
@@ -83,6 +83,7 @@ impl ChildProcess {
 }
 
 fn start_children(dir: &Path) -> Vec<ChildProcess> {
+    // The 1 is the CA's serial number.
     let ca = CertificateAuthority::generate(CLUSTER, 1, now()).unwrap();
     let mut children: Vec<ChildProcess> = NODES
         .map(|id| {
@@ -167,8 +168,11 @@ impl Worker {
         }
     }
 
-    /// Executes one command from the parent: `peers ADDRESS...`, `form` or `run CALLERS
-    /// OPERATIONS`.
+    /// Executes one command from the parent:
+    ///
+    /// - `peers ADDRESS...` sets the addresses of all three cores.
+    /// - `form` creates the Raft cluster.
+    /// - `run CALLERS OPERATIONS` runs this core's third of a load.
     async fn execute(&self, command: &str) {
         let words: Vec<&str> = command.split_whitespace().collect();
         match words[..] {
@@ -263,6 +267,7 @@ fn new_runtime() -> Runtime {
         .unwrap()
 }
 
+/// Runs each load on both clusters, and prints their median throughputs and the ratio.
 fn compare(dir: &Path) {
     let mut children = start_children(dir);
     let runtime = new_runtime();

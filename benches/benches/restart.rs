@@ -46,6 +46,7 @@ async fn run() {
     let (mut restarts, mut baselines) = (Vec::new(), Vec::new());
     for round in 0..ROUNDS {
         baselines.push(restore_from_file(&file, &chunks));
+        // `populate` used incarnation 1.
         restarts.push(restart(directory.path(), round + 2).await);
     }
     let (restart_time, baseline) = (median(restarts), median(baselines));
@@ -60,6 +61,7 @@ async fn run() {
 /// Starts the core on the data in `directory`. `incarnation` must increase with every start.
 async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
+    // The last argument staggers election timeouts, which is irrelevant for a single node.
     let config = CoreConfig::new(NODE, Incarnation::new(incarnation), 0);
     let network = MemoryNetwork::default();
     let link = network.link(NODE);
@@ -73,6 +75,7 @@ async fn start_core(directory: &Path, incarnation: u64) -> Core {
 /// snapshot of the resulting state.
 async fn populate(directory: &Path) -> Vec<Vec<u8>> {
     let core = start_core(directory, 1).await;
+    // Initialise the Raft group, then record node 1 as the cluster's only member.
     core.form(BTreeSet::from([NODE])).await.unwrap();
     core.propose(form_command(&[1]).unwrap()).await.unwrap();
     for first in (0..ROUTES).step_by(ROUTES_PER_ENTRY) {
@@ -108,6 +111,7 @@ fn restore_from_file(file: &Path, chunks: &[Vec<u8>]) -> Duration {
         rest = tail;
         chunk
     });
+    // The first argument is the seed of the state's hash tables; any value will do.
     let state = ClusterState::restore(1, file_chunks).unwrap();
     assert_eq!(state.view().route_count(), ROUTES);
     started.elapsed()

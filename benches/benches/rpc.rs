@@ -179,6 +179,7 @@ async fn tcp_ping(stream: &mut TcpStream, message: &Bytes) {
     }
 }
 
+/// The TCP counterpart of `quic_calls`.
 async fn tcp_calls(stream: &mut TcpStream, message: &Bytes) {
     let (mut sent, mut completed) = (0, 0);
     let mut responses = BytesMut::with_capacity(1 << 16);
@@ -282,6 +283,7 @@ fn cpu_seconds() -> f64 {
         / TICKS_PER_SECOND
 }
 
+/// Returns the `quantile` (0 to 1) of `times`, in microseconds.
 fn percentile(times: &mut [Duration], quantile: f64) -> f64 {
     times.sort_unstable();
     let index = ((times.len() - 1) as f64 * quantile) as usize;

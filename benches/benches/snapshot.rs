@@ -55,6 +55,7 @@ fn encode_and_restore(state: &ClusterState) {
     let chunks = snapshot_chunks(state);
     let encode_time = start.elapsed();
     let start = Instant::now();
+    // The first argument is an arbitrary hash seed.
     let restored = ClusterState::restore(1, &chunks).unwrap();
     let restore_time = start.elapsed();
     assert_eq!(restored.digest(), state.digest());

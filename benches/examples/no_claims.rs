@@ -1,6 +1,7 @@
 //! A baseline broker for measuring the cost of claims, the Raft commit with which a node becomes
-//! the owner of a client ID on CONNECT. It runs the real broker against a stub control plane that
-//! accepts every command at once. It stores no retained messages and persists nothing.
+//! the owner of a client ID on CONNECT. It runs the real broker against a stub control plane (the
+//! broker's interface to the cluster) that accepts every command at once. It stores no retained
+//! messages and persists nothing.
 //!
 //! ```text
 //! cargo run --profile dist -p quorate-benches -F examples --example no_claims -- 1890
@@ -31,7 +32,9 @@ use quorate_mqtt::limits::Limits;
 
 /// Reports every command as committed, without replicating or applying it.
 struct StubControlPlane {
+    /// The cluster state that the broker reads; always empty.
     view: ClusterView,
+    /// Stands in for the Raft log index of the next commit.
     revision: AtomicU64,
 }
 
@@ -52,6 +55,7 @@ impl ControlPlane for StubControlPlane {
         read(&self.view);
     }
 
+    /// Reports at once that all nodes have applied the revision.
     fn when_visible(&self, _: Revision, _: VisibilityWait, callback: Box<dyn FnOnce(bool) + Send>) {
         callback(true);
     }
@@ -85,6 +89,7 @@ fn main() {
         mutant: ActiveMutant::NONE,
     };
     let control_plane = StubControlPlane {
+        // The argument is an arbitrary hash seed.
         view: ClusterView::new(7),
         revision: AtomicU64::new(1),
     };

@@ -1,9 +1,12 @@
-//! A minimal broker with a reader task and a writer task per connection on tokio's work-stealing
-//! scheduler. ADR 0019 measures it against Quorate's design of one event loop per thread.
+//! A minimal MQTT broker with a reader task and a writer task per connection on tokio's
+//! work-stealing scheduler. ADR 0019 measures it against Quorate's design of one event loop per
+//! thread.
 //!
-//! It uses the real codec, session state machine and filter index, but implements only what
-//! `quorate-bench` needs. There is no control plane, and there are no retained messages, shared
-//! subscriptions or timers, all of which would slow it down. Subscriptions are never removed.
+//! It uses the real codec, filter index and `Session`, a state machine that takes an `Input`,
+//! writes packets to an `Outbox` and returns an `Output` for the broker to act on. It implements
+//! only what the load generator, `quorate-bench`, needs. There is no clustering, and there are no
+//! retained messages, shared subscriptions or timers, all of which would slow it down.
+//! Subscriptions are never removed.
 
 #![allow(
     clippy::print_stderr,
@@ -39,6 +42,7 @@ use tokio::sync::Notify;
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Output buffer size at which a session starts queueing messages; the same as in the real broker.
 const MAX_OUTPUT_BYTES: usize = 256 * 1024;
+/// Number of topics whose matching subscribers each reader task caches.
 const MATCH_CACHE_TOPICS: usize = 4096;
 
 #[derive(Parser)]
@@ -111,6 +115,7 @@ async fn serve(port: u16) {
     let broker = Arc::new(Broker {
         started: Instant::now(),
         limits: Limits::default(),
+        // The hash seed is arbitrary.
         router: RwLock::new(FilterIndex::new(7)),
         next_session_number: AtomicU64::new(1),
     });
@@ -144,6 +149,7 @@ async fn handle_connection(broker: Arc<Broker>, stream: TcpStream) {
             version,
             bytes: Vec::new(),
         };
+        // No session is present, and there is no authentication data.
         output.send(&Packet::ConnAck(params.connack(
             false,
             None,
@@ -212,6 +218,7 @@ async fn write_loop(broker: Arc<Broker>, client: Arc<Client>, mut writer: OwnedW
                 if state.output.bytes.is_empty() && state.session.queued_messages() > 0 {
                     let context = broker.context();
                     let output = &mut state.output;
+                    // Let the session move its queued messages into the empty buffer.
                     state.session.handle(context, Input::Writable, output);
                 }
                 std::mem::swap(&mut state.output.bytes, &mut bytes);
@@ -320,6 +327,7 @@ impl Broker {
             let context = self.context();
             let input = Input::Delivery(delivery);
             state.session.handle(context, input, &mut state.output);
+            // If there was output already, the writer has been woken for it.
             if was_empty {
                 client.wake_writer.notify_one();
             }

@@ -1,6 +1,8 @@
-//! A minimal hand-written codec for Raft batches, the baseline of the `codec` benchmark. It writes
-//! little-endian integers and length-prefixed strings, supports only `AddRoute` commands, and
-//! validates only the topic filter.
+//! A minimal hand-written codec for batches, the baseline of the `codec` benchmark. A batch is the
+//! payload of one Raft entry: requests from several nodes, each a list of commands.
+//!
+//! The codec writes little-endian integers and length-prefixed strings. It supports only `AddRoute`
+//! commands, which register a topic filter for a node, and validates only the filter.
 
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::state::command::{Batch, Command, Request};

@@ -7,8 +7,9 @@
 //! - `filter_mix`, `state_fixture`: generated input data.
 //! - `counting_allocator`: heap usage measurement.
 //!
-//! The library does not depend on the control plane, which keeps the load generator quick to build.
-//! Benchmark code that needs the control plane lives in `benches/support`.
+//! The library does not depend on the control plane (the code that runs Raft), which keeps the load
+//! generator quick to build. Benchmark code that needs the control plane lives in
+//! `benches/support`.
 
 pub mod baseline_trie;
 pub mod compare;

@@ -1,5 +1,6 @@
 //! Benchmark fixture that applies generated routes and other commands directly to a `ClusterState`,
-//! without Raft. A route records that a node has subscribers for a topic filter.
+//! the broker cluster's replicated state machine, without Raft. A route records that a node has
+//! subscribers for a topic filter. A `Batch` of commands is the content of one Raft entry.
 
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::{NodeName, NodeNameError};
@@ -11,6 +12,7 @@ use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 
 const NODE: NodeId = NodeId::new(1);
+/// A node's incarnation counts its restarts; the fixture's node never restarts.
 const INCARNATION: Incarnation = Incarnation::new(1);
 
 /// The state of a single-node cluster, with helpers that apply commands as that node.
@@ -48,6 +50,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         key: [0; 32],
         addresses: Vec::new(),
         version: "0.1.0".to_owned(),
+        // Staggers the Raft election timeouts; must be unique among the Raft members (cores).
         election_slot: u32::try_from(id - 1).ok(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,
@@ -69,6 +72,7 @@ pub fn route_command(index: usize) -> Option<Command> {
 impl StateFixture {
     pub fn with_single_node() -> Self {
         let mut fixture = Self {
+            // The argument is a hash seed, which does not affect results.
             state: ClusterState::new(1),
             sequence: 0,
             next_route: 0,
@@ -97,6 +101,7 @@ impl StateFixture {
     }
 
     pub fn apply(&mut self, (batch, entry): (Batch, Vec<u8>)) {
+        // A revision is a Raft log index.
         let revision = self.state.revision().next();
         let applied = self.state.apply(revision, &batch, &entry);
         assert!(applied.outcomes.iter().all(Result::is_ok));

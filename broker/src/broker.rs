@@ -26,6 +26,7 @@ use crate::shared::Shared;
 
 /// A running MQTT broker. Stop it with [`drain`](Self::drain).
 pub struct Broker {
+    /// State shared by all broker threads.
     shared: Arc<Shared>,
     reactor_threads: Vec<JoinHandle<io::Result<()>>>,
     /// The thread that verifies passwords.
@@ -62,7 +63,8 @@ impl Broker {
         Ok(())
     }
 
-    /// Loads the users, binds all listeners and starts serving as a single node.
+    /// Loads the users, binds all listeners and starts serving as a single node. `control` gives
+    /// access to the replicated cluster state.
     pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
         Self::start_with_peers(config, control, Peers::default())
     }
@@ -213,6 +215,8 @@ impl Broker {
         for thread in self.reactor_threads {
             result = result.and(join(thread));
         }
+        // Commit the cluster commands that the reactors left queued, then wait briefly for
+        // outstanding messages to be forwarded and stored.
         self.shared.flush_proposals();
         self.shared.flush_messages();
         // Signal all QUIC listeners before joining any, so that they shut down in parallel.
@@ -236,7 +240,8 @@ impl Broker {
 /// failed node reconnect at once, and a dropped SYN is only retried after a second.
 const LISTEN_BACKLOG: i32 = 4_096;
 
-/// Creates a `Poll` for each reactor, together with the mailbox that wakes it.
+/// Creates a `Poll` for each reactor, together with its mailbox: the queue of events from other
+/// threads, which wakes the `Poll`.
 pub(crate) fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
     let polls = (0..reactors.clamp(1, MAX_REACTORS)).map(|_| {
         let poll = Poll::new()?;

@@ -53,7 +53,8 @@ pub trait ControlPlane: Send + Sync + 'static {
 pub enum VisibilityWait {
     /// Up to a short, configured timeout.
     Brief,
-    /// Until their leases expire and the leader marks them down.
+    /// Until the leader marks them down, which it does when their leases (the time for which they
+    /// may serve clients) expire.
     UntilLeaseExpiry,
 }
 

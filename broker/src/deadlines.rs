@@ -1,4 +1,7 @@
 //! The timer queue of one reactor (broker thread), with deadlines rounded up to coarse ticks.
+//!
+//! Several timers concern the *message log*, the replicated and sharded store of messages for
+//! persistent sessions. A session's *cursors* record how far it has read each shard.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +22,8 @@ const TICK_MS: u64 = 64;
 pub(crate) enum Timer {
     /// A connection's timeout, such as the wait for its CONNECT.
     Connection(ConnectionKey),
-    /// A session's timeout. Carries the low 32 bits of the session number to detect reuse of the
-    /// key; a rare collision only causes a harmless extra check.
+    /// A session's timeout. Keys are reused but session numbers are not, so the `u32` holds the low
+    /// 32 bits of the number to detect reuse. A rare collision only causes a harmless extra check.
     Session(SessionKey, u32),
     /// Ends a resumed session's wait for its offline messages from all log shards. The fields are
     /// as for `Session`.
@@ -36,7 +39,8 @@ pub(crate) enum Timer {
     Listener(u16),
     /// Ends a connecting client's wait for another node to hand over its session.
     SessionHandover(ConnectionKey),
-    /// Retries registering the clients and routes that the cluster has not confirmed.
+    /// Retries registering this node's clients and subscribed filters, where the cluster has not
+    /// confirmed them.
     ResyncRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.
     Checkpoint,

@@ -3,9 +3,10 @@
 //!
 //! Start one with [`Broker::start`] and a [`BrokerConfig`]. Clients are served by *reactors*:
 //! event-loop threads that each own a share of the connections and sessions. The crate does no
-//! consensus itself. It reaches the replicated cluster state and the message log through the
-//! [`ControlPlane`] trait, and forwards messages to other nodes through [`Peers`].
-//! [`SteppedBroker`] runs the same reactors without threads, for the simulator.
+//! consensus itself. It reaches the replicated cluster state and the *message log*, which stores
+//! messages for persistent sessions, through the [`ControlPlane`] trait, and forwards messages to
+//! other nodes through [`Peers`]. [`SteppedBroker`] runs the same reactors without threads, for the
+//! simulator.
 //!
 //! | Subject | Main modules |
 //! | --- | --- |

@@ -90,7 +90,7 @@ pub(crate) enum ReactorEvent {
         epoch: Epoch,
         done: mpsc::Sender<()>,
     },
-    /// This will message is due, and no node has published it yet.
+    /// A client's will is due, and no node has published it yet.
     WillDue {
         client: ClientId,
         epoch: Epoch,
@@ -112,7 +112,8 @@ pub(crate) enum ReactorEvent {
     },
     /// New bans: disconnect the clients that match.
     Banned(Arc<BanSet>),
-    /// Register all clients and routes with the cluster again, and drop the sender when done.
+    /// Register all of this reactor's clients and their topic filters with the cluster again, for
+    /// example after the node has rejoined. The sender is dropped when that is done.
     Resync(mpsc::Sender<()>),
     /// This node's lease, which allows it to serve clients, may have expired or been renewed.
     LeaseChanged,
@@ -142,6 +143,7 @@ pub(crate) enum Recipient {
     Subscribers,
     /// The chosen member of a shared subscription.
     GroupMember {
+        /// The member's session and the options with which to deliver the message.
         target: Target,
         /// Detects whether the session has been removed or replaced in the meantime.
         session_number: SessionNumber,

@@ -17,7 +17,9 @@ pub struct Metrics {
     pub(crate) reactors: AtomicUsize,
     /// Clients that failed authentication.
     pub unauthenticated: AtomicU64,
+    /// Messages that this node's clients have published.
     pub published: AtomicU64,
+    /// Messages delivered to this node's clients.
     pub delivered: AtomicU64,
     pub dropped_queue_full: AtomicU64,
     pub dropped_expired: AtomicU64,
@@ -28,7 +30,8 @@ pub struct Metrics {
     pub received: AtomicU64,
     /// Messages forwarded to other nodes, counted once per destination.
     pub forwarded: AtomicU64,
-    /// Nodes that are currently reachable only by relaying through a core node (Raft member).
+    /// Other nodes that this node cannot reach directly, so that messages to them are relayed
+    /// through one of the cluster's Raft members.
     pub relayed_peers: AtomicUsize,
     /// Frames from other nodes that violated the forwarding protocol.
     pub rejected_frames: AtomicU64,
@@ -39,7 +42,7 @@ pub struct Metrics {
     pub visibility_timeouts: AtomicU64,
 }
 
-/// Counts one peer in `Metrics::relayed_peers` until it is dropped.
+/// Counts one node in `Metrics::relayed_peers` until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct RelayGuard(Arc<Metrics>);
 

@@ -24,6 +24,7 @@ pub(crate) struct PartialPacketBudget {
     total_bytes: Arc<AtomicUsize>,
     /// Bytes buffered on this reactor.
     local_bytes: usize,
+    /// The connections that have buffered bytes, ordered by how many.
     by_bytes: BTreeSet<(usize, ConnectionIndex)>,
     by_connection: HashMap<ConnectionIndex, usize>,
 }
@@ -42,6 +43,7 @@ impl PartialPacketBudget {
     /// Sets the number of bytes buffered for a connection. Pass 0 when it closes.
     pub(crate) fn set(&mut self, connection: ConnectionIndex, bytes: usize) {
         let previous = match bytes {
+            // Fast path: no connection has buffered bytes, so there is nothing to remove.
             0 if self.local_bytes == 0 => return,
             0 => self.by_connection.remove(&connection),
             bytes => self.by_connection.insert(connection, bytes),

@@ -67,8 +67,8 @@ struct ViewEntry {
 }
 
 impl PendingRetained {
-    /// Records a retained message that has just arrived. The caller must hold the router lock, so
-    /// that no client subscribes in the meantime.
+    /// Records a retained message that has just arrived. The caller must hold the lock on the
+    /// subscription table (the router), so that no client subscribes in the meantime.
     pub(crate) fn record(
         &self,
         message: &MessageRef<'_>,
@@ -97,6 +97,7 @@ impl PendingRetained {
             // The view already has this message.
             return;
         }
+        // The quota is assumed not to affect a message that replaces an existing one.
         let wait_ms = match fits_quota || view_entry.revision.is_some() {
             true => MAX_WAIT_MS,
             false => OVER_QUOTA_WAIT_MS,
@@ -164,8 +165,9 @@ impl PendingRetained {
         u64::MAX
     }
 
-    /// Returns a pending message, numbered `up_to_seq` or lower, that may match `filter`. A scan
-    /// for retained messages must wait until it is resolved, then call this again.
+    /// Returns the sequence number of a pending message, `up_to_seq` or lower, that may match
+    /// `filter`. A scan for retained messages must wait until that message is resolved (it is in
+    /// the view or has timed out), then call this again.
     pub(crate) fn find_blocking(
         &self,
         filter: &TopicFilter,

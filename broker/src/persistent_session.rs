@@ -1,9 +1,10 @@
-//! The node-local state of a persistent session, which is stored in the cluster state and receives
-//! its messages from the sharded message log.
+//! The node-local state of a persistent session. The session itself is stored in the replicated
+//! cluster state, so that any node can resume it. Its messages come from the *message log*, a
+//! replicated store on the core nodes (Raft members) that is split into *shards*.
 //!
-//! It tracks how far the session has read each shard, what has been checkpointed (committed to the
-//! cluster state), and which messages a previous node may already have sent to the client. The
-//! *tail* is a shard's newest messages, which each reactor (broker thread) dispatches to its
+//! This state tracks how far the session has read each shard, what has been checkpointed (committed
+//! to the cluster state), and which messages a previous node may already have sent to the client.
+//! The *tail* is a shard's newest messages, which each reactor (broker thread) dispatches to its
 //! up-to-date sessions.
 
 use std::collections::BTreeSet;
@@ -18,8 +19,7 @@ use quorate_mqtt::session::{AckToken, LogPosition};
 use crate::proposals::Continuation;
 use crate::resume_merge::ResumeMerge;
 
-/// The assumed maximum difference between the clocks of two core nodes (Raft members), which
-/// timestamp the log.
+/// The assumed maximum difference between the clocks of two core nodes, which timestamp the log.
 const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 #[derive(Debug)]
@@ -28,8 +28,8 @@ pub(crate) struct PersistentSession {
     /// The read position in each shard of the message log.
     pub(crate) read_states: Vec<ReadState>,
     /// Per shard, the offset below which another node may have sent messages to the client. When
-    /// the session reaches the tail, it is lowered to the end of the shard as reported by the core
-    /// node that was read.
+    /// the session reaches the tail, this offset is lowered to the end of the shard, as reported by
+    /// the core node that served the read.
     pub(crate) maybe_sent: Vec<Offset>,
     /// The initial value of `maybe_sent`, from the checkpoint in the cluster state.
     checkpointed_sent: Vec<Offset>,
@@ -48,8 +48,9 @@ pub(crate) struct PersistentSession {
     /// The checkpoint most recently sent to the cluster.
     pub(crate) last_checkpoint: SessionCheckpoint,
     pub(crate) last_checkpoint_seq: u32,
-    /// Commands held back while this node claims ownership of the client ID again, because they
-    /// must carry the new claim's epoch (its fencing token).
+    /// Commands to the cluster state, each with what to do with its reply. They are held back while
+    /// this node claims ownership of the client ID again, because they must carry the new claim's
+    /// epoch (its fencing token).
     pub(crate) deferred_commands: Vec<(Command, Continuation)>,
     /// PUBCOMPs that wait for a checkpoint to commit.
     pub(crate) pending_pubcomps: Vec<PendingPubcomp>,
@@ -136,13 +137,15 @@ impl PersistentSession {
             let maybe_sent = maybe_sent.get(usize::from(position.shard));
             maybe_sent.is_some_and(|maybe_sent| position.offset < *maybe_sent)
         };
+        // `maybe_sent` may have been lowered too far by a lagging core node, so the checkpointed
+        // offset still applies, but without the allowance for clock skew.
         is_before(&self.checkpointed_sent) && published_at <= self.last_served_at
             || is_before(&self.maybe_sent)
                 && published_at <= self.last_served_at.plus_millis(MAX_CLOCK_SKEW_MS)
     }
 
-    /// Raises `sent` in the cursors of a new checkpoint, so that the session's next owner also
-    /// learns what earlier nodes may have sent.
+    /// Raises `sent` in the cursors (per-shard read positions) of a new checkpoint, so that the
+    /// next node to serve the session also learns what earlier nodes may have sent.
     pub(crate) fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {
         for (cursor, maybe_sent) in cursors.iter_mut().zip(&self.maybe_sent) {
             if cursor.next < *maybe_sent {
@@ -168,6 +171,7 @@ pub(crate) fn received_qos2_positions(cursors: &[Cursor], shards: u8) -> Vec<Log
         cursor.received.iter().map(move |offset| LogPosition {
             shard,
             offset: *offset,
+            // The packet ID is derived from the position, so every node uses the same one.
             packet_id: PacketId::for_log_message(shard, shards, *offset),
         })
     });

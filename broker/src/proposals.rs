@@ -4,7 +4,8 @@
 //! the next proposal, in order of arrival. When the queue is full, clients are paused.
 //!
 //! A *claim* makes this node the owner of a client ID. A *route* tells the cluster where to send
-//! messages that match a filter. A *resync* registers all claims and routes again, for example
+//! messages that match a filter: to a node, or to the *message log*, the replicated store of
+//! messages for persistent sessions. A *resync* registers all claims and routes again, for example
 //! after the node has rejoined.
 
 use std::collections::VecDeque;
@@ -36,7 +37,7 @@ use crate::session_table::SessionKey;
 /// enough that commands accumulate into batches.
 const MAX_IN_FLIGHT: usize = 2;
 /// The limits of one proposal, unless a single command is larger. They are below the request limits
-/// of the cores (Raft members).
+/// of the core nodes, which run Raft.
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
@@ -48,8 +49,8 @@ const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 /// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
 /// which limits a proposal to a few thousand of them.
 const SUBSCRIPTION_COST: usize = 1024;
-/// Charged for a session claim. The cores defer claims beyond their budget, so larger batches
-/// would mostly be rejected and sent again.
+/// Charged for the claim of a persistent session. The core nodes defer claims beyond their budget,
+/// so larger batches would mostly be rejected and sent again.
 const SESSION_CLAIM_COST: usize = 8 * 1024;
 
 /// The cost of deleting a persistent session with `filters` filters totalling `bytes`. The bytes
@@ -130,6 +131,7 @@ pub(crate) enum Continuation {
     },
     /// The route for one filter of a pending SUBSCRIBE.
     Route {
+        /// The SUBSCRIBE's slot in the reactor's table of pending SUBSCRIBEs.
         subscribe_slot: u32,
         filter_index: usize,
     },
@@ -186,7 +188,8 @@ impl Continuation {
     pub(crate) fn visibility_wait(&self) -> Option<VisibilityWait> {
         match self {
             // A node that does not know the subscription yet would acknowledge messages without
-            // logging them.
+            // storing them in the message log. So wait until every node has applied it or has lost
+            // its lease (its permission to serve clients).
             Self::Subscription {
                 is_logged: true, ..
             } => Some(VisibilityWait::UntilLeaseExpiry),
@@ -485,6 +488,8 @@ mod tests {
         let mut released = 0;
         while !proposals.is_empty() {
             for commands in take_ready(&proposals).0 {
+                // Each release deletes 50 subscriptions, and 4,096 is `MAX_BYTES /
+                // SUBSCRIPTION_COST`.
                 assert!(commands.len() * 50 <= 4_096);
                 released += commands.len();
                 proposals.complete(&[]);

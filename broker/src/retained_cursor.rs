@@ -24,11 +24,13 @@ pub(crate) struct RetainedCursor {
     pub(crate) subscription_id: Option<NonZeroU32>,
     /// The last topic scanned; the scan resumes after it.
     pub(crate) last_topic: Option<TopicName>,
-    /// The scan first waits until the view has caught up with the retained messages that other
-    /// nodes have forwarded, up to this sequence number in `PendingRetained`.
+    /// The scan first waits until the view contains the retained messages that other nodes have
+    /// already forwarded to this one. Those are numbered on arrival; this is the last one to wait
+    /// for.
     pub(crate) wait_for_seq: u64,
-    /// For a persistent subscription, the revision (Raft index) after which QoS 1 and 2 messages
-    /// are delivered from the message log instead. Zero otherwise.
+    /// For a persistent session, QoS 1 and 2 messages published after this revision (Raft log
+    /// index) are delivered from the message log, the cluster's store of messages for such
+    /// sessions. Zero for other subscriptions.
     pub(crate) logged_since: Revision,
     /// Topics skipped by the scan because a newer message had arrived that the view lacked. They
     /// are sent last.
@@ -49,10 +51,11 @@ impl RetainedCursor {
     }
 }
 
-/// Messages with the RETAIN flag that the client received live while a scan was in progress. The
-/// scan skips them to avoid duplicates.
+/// Messages with the RETAIN flag that the client received live (by normal routing) while a scan was
+/// in progress. The scan skips them to avoid duplicates.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveredLive {
+    /// The sequence number of the latest delivery recorded here.
     last_seq: u64,
     /// Maps a topic's hash to the sequence number and payload hash of its latest delivery. Hashed
     /// because topics can be long.
@@ -212,6 +215,8 @@ mod tests {
         ) {
             let mut cursors = RetainedCursors::default();
             let mut expected = BTreeMap::new();
+            // A step of 0 removes the filter's cursor; any other value inserts a cursor with that
+            // ID.
             for (number, step) in steps {
                 match step {
                     0 => {

@@ -37,8 +37,8 @@ pub(crate) struct SessionEntry {
     pub(crate) user: Option<Arc<str>>,
     /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<dyn Exchange>>,
-    /// The cluster state revision at which this node claimed ownership of the client ID. The
-    /// cluster uses it to tell the current owner from earlier ones.
+    /// The Raft index at which this node claimed ownership of the client ID. The cluster uses it to
+    /// tell the current owner from earlier ones.
     pub(crate) epoch: Epoch,
     /// The client ID is being claimed again, so `epoch` is about to change.
     pub(crate) is_reclaiming: bool,
@@ -46,8 +46,8 @@ pub(crate) struct SessionEntry {
     pub(crate) has_stored_will: bool,
     /// Present if the session is stored in the cluster state.
     pub(crate) persistent: Option<Box<PersistentSession>>,
-    /// Set while shared subscription messages are queued for this session, so that other members
-    /// are preferred. Holds roughly when the client last consumed one.
+    /// Set while shared subscription messages are queued for this session, so that other members of
+    /// the group are preferred. Holds roughly when the client last consumed such a message.
     pub(crate) backlogged_since: Option<MonotonicTime>,
     /// The filters under which the session is registered in the router.
     pub(crate) filters: FilterSet,
@@ -62,8 +62,9 @@ pub(crate) struct SessionEntry {
 }
 
 impl SessionEntry {
-    /// Adopts the epoch of a new claim. Forgets the cursors last checkpointed, because the cluster
-    /// may have rejected them under the old epoch.
+    /// Adopts the epoch of a new claim. Forgets which read positions in the stored messages
+    /// (cursors) the session last saved to the cluster, because the cluster may have rejected them
+    /// under the old epoch.
     pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
         if let Some(persistent) = &mut self.persistent {

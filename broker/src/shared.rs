@@ -1,8 +1,11 @@
-//! The state shared by all reactors (event-loop threads) of a broker: configuration, router,
-//! mailboxes and the node's lease.
+//! The state shared by all *reactors* (event-loop threads) of a broker: the configuration, the
+//! subscription router, each reactor's *mailbox* (event queue) and the node's *lease*, the
+//! cluster's time-limited permission to serve clients.
 //!
-//! It also submits the reactors' queued commands to the cluster and routes the replies back to
-//! them.
+//! Reactors change the Raft-replicated cluster state by queueing *commands*. This module proposes
+//! them in batches and routes the replies back. Some replies, such as the one that leads to a
+//! SUBACK, are held until the change is *visible*: every node has applied its *revision* (Raft log
+//! index).
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -44,12 +47,13 @@ pub(crate) struct Shared {
     pub(crate) config: BrokerConfig,
     /// In configuration order.
     pub(crate) listeners: Vec<Listener>,
+    /// The broker's interface to the cluster state: reads it and proposes commands.
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) authenticator: Authenticator,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    /// Limits how often a warning is logged, as do the other throttles. This one is for messages
-    /// that the retained quota refused.
+    /// Limits how often the warning about messages refused by the retained quota is logged. The
+    /// other throttles do the same for their warnings.
     pub(crate) not_retained_throttle: LogThrottle,
     pub(crate) partial_packet_throttle: LogThrottle,
     pub(crate) max_sessions_throttle: LogThrottle,
@@ -61,7 +65,8 @@ pub(crate) struct Shared {
     pub(crate) proposals: Proposals,
     /// Retained messages that this node has accepted but not yet seen in the cluster state.
     pub(crate) pending_retained: PendingRetained,
-    /// The replicated log that stores messages for persistent sessions.
+    /// Access to the *message log*, which stores messages for persistent sessions. It is replicated
+    /// separately from the cluster state.
     pub(crate) log: MessageLog,
     /// One event queue per reactor.
     pub(crate) mailboxes: Vec<Mailbox>,
@@ -110,6 +115,7 @@ impl ResultsByReactor {
 /// A cluster state revision that all nodes must have applied before a client gets its response.
 #[derive(Clone, Copy, Debug)]
 struct VisibilityBarrier {
+    /// How long to wait for nodes that lag behind.
     wait: VisibilityWait,
     required_revision: Revision,
     /// The revision has only just been committed, so some nodes may not have applied it yet.
@@ -240,7 +246,8 @@ impl Shared {
         &self.mailboxes[self.owning_reactor(client.as_str()).index()]
     }
 
-    /// Tells the reactor responsible for a shared subscription to check the message log for it.
+    /// Tells the reactor responsible for the shared subscription `group` that a subscriber has
+    /// joined, so that it checks the message log for messages to deliver.
     pub(crate) fn notify_group_member_joined(&self, group: &TopicFilter) {
         let owner = self.owning_reactor(group.as_str());
         self.mailboxes[owner.index()].push(ReactorEvent::GroupMemberJoined(group.clone()));
@@ -267,8 +274,8 @@ impl Shared {
         }
     }
 
-    /// Proposes the commands, above all retained messages, that the reactors left queued when they
-    /// exited. Blocks for at most `drain_timeout`.
+    /// Proposes the commands that the reactors left queued when they exited; most importantly,
+    /// those that store retained messages. Blocks for at most `drain_timeout`.
     pub(crate) fn flush_proposals(self: &Arc<Self>) {
         let deadline = Instant::now() + self.config.drain_timeout;
         loop {
@@ -292,9 +299,9 @@ impl Shared {
         }
     }
 
-    /// Waits briefly for outstanding messages to be forwarded and logged. They include messages
-    /// redirected to shared subscription members on other nodes, whose publishers have already been
-    /// acknowledged.
+    /// Waits briefly for outstanding messages to be forwarded to other nodes and appended to the
+    /// message log. Some were redirected to shared subscribers on other nodes after their
+    /// publishers had been acknowledged, and would otherwise be lost.
     pub(crate) fn flush_messages(&self) {
         let deadline = Instant::now() + SHUTDOWN_FLUSH_TIMEOUT;
         let is_done = || self.peers.is_flushed() && self.log.is_flushed();
@@ -303,6 +310,8 @@ impl Shared {
         }
     }
 
+    /// Tells the reactors and the links to other nodes that the command queue or a mailbox has room
+    /// again, so that they resume paused reads.
     pub(crate) fn notify_capacity_available(&self) {
         self.peers.notify_capacity_available();
         for mailbox in &self.mailboxes {
@@ -310,8 +319,9 @@ impl Shared {
         }
     }
 
-    /// Sends the results of a proposal to the reactors that wait for them. Results that other nodes
-    /// must apply first are held back until they have, or the wait runs out.
+    /// Sends the results of a proposal to the reactors that wait for them. `waiters` has one entry
+    /// per command. Results that must be visible first are held back until they are, or the wait
+    /// runs out.
     fn on_proposal_done(
         self: &Arc<Self>,
         waiters: Vec<Waiter>,
@@ -336,6 +346,7 @@ impl Shared {
         let has_peers = self.peers.has_peers();
         let mut immediate = ResultsByReactor::new(self.mailboxes.len());
         let mut deferred: Vec<(VisibilityBarrier, ResultsByReactor)> = Vec::new();
+        // A continuation says what the reactor will do with the reply.
         for Waiter {
             reactor,
             continuation,
@@ -343,16 +354,21 @@ impl Shared {
         } in waiters
         {
             let reply = replies.next();
+            // `HandoverPending` is not a grant yet: another node must first release the client's
+            // session.
             let is_granted = !matches!(
                 reply,
                 None | Some(Reply::Rejected(_) | Reply::HandoverPending)
             );
+            // `SubackAtCommit` is the deliberate bug of not waiting for other nodes.
             let needs_visibility =
                 has_peers && is_granted && !self.is_mutant(Mutant::SubackAtCommit);
             let visibility_wait = continuation.visibility_wait().filter(|_| needs_visibility);
             let barrier = visibility_wait
                 .zip(revision)
                 .map(|(wait, revision)| match reply {
+                    // A repeated subscription has been in effect since an earlier revision, and
+                    // only that one needs to be visible.
                     Some(Reply::Subscribed { since }) => {
                         VisibilityBarrier::new(wait, since, revision)
                     }

@@ -82,6 +82,7 @@ impl<T> Slab<T> {
         };
         self.len -= 1;
         self.free_head = Some(index);
+        // Release all chunks once the slab is empty.
         if self.len == 0 {
             *self = Self::new();
         }

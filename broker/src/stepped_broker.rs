@@ -23,6 +23,7 @@ use crate::reactor::{Clock, Reactor};
 use crate::session_addr::ReactorNumber;
 use crate::shared::Shared;
 
+/// Maximum number of I/O readiness events handled in one turn.
 const EVENT_CAPACITY: usize = 256;
 
 /// A broker that is driven by calls to [`SteppedBroker::turn`].
@@ -36,7 +37,8 @@ pub struct SteppedBroker {
 }
 
 impl SteppedBroker {
-    /// Creates the broker and its reactors without starting any thread.
+    /// Creates the broker and its reactors without starting any thread. `control` is its interface
+    /// to the replicated cluster state, and `peers` holds its links to other nodes.
     pub fn start(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
@@ -59,6 +61,7 @@ impl SteppedBroker {
         ));
         let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
             let reactor = ReactorNumber::new(index);
+            // The empty vector: there are no listening sockets.
             Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
         });
         let reactors = reactors.collect::<io::Result<_>>()?;
@@ -74,9 +77,12 @@ impl SteppedBroker {
     /// end.
     pub fn accept(&self, stream: UnixStream) -> io::Result<()> {
         stream.set_nonblocking(true)?;
+        // `Socket::Bridge` normally connects a reactor to a task that relays a QUIC connection.
+        // There is no such task here, so nothing waits for the guard to be dropped.
         let (drop_guard, _) = oneshot::channel();
         let timeout = self.shared.listeners[0].config.first_packet_timeout;
         let now = self.shared.clock.now();
+        // Hand the socket to the first reactor through its event queue.
         self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
             listener_index: 0,
             socket: Socket::Bridge {

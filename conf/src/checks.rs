@@ -18,7 +18,8 @@ use crate::pki::check_readable;
 use crate::problem::Problem;
 use crate::setting::entry_path;
 
-/// Returns every problem found; any of them prevents the node from starting.
+/// Returns every problem found; any of them prevents the node from starting. `origins` tells where
+/// each key's value came from, so that a problem can point there.
 pub(crate) fn check_node(config: &Config, origins: &Origins) -> Vec<Problem> {
     let mut problems = Vec::new();
     problems.extend(check_discovery(config, origins));
@@ -76,7 +77,8 @@ pub(crate) fn secret_file_warnings(config: &Config) -> Vec<Problem> {
         .collect()
 }
 
-/// Checks that the discovery strategy suits the node's roles and has the settings it needs.
+/// Checks that the discovery strategy (how the node finds cores) suits the node's roles and has the
+/// settings it needs.
 fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
     let cluster = &config.cluster;
     let roles = config.node.roles;
@@ -103,6 +105,9 @@ fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
             "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
         ));
     }
+    // The cookie is the cluster's shared secret. Cores that discover each other authenticate with
+    // it, and multicast discovery derives its own key from it. A replicant can otherwise use a join
+    // token.
     let needs_cookie = match strategy {
         DiscoveryStrategy::Manual => false,
         DiscoveryStrategy::Mcast => true,
@@ -242,6 +247,7 @@ fn check_advertised_port(config: &Config, origins: &Origins) -> Option<Problem> 
     Some(problem)
 }
 
+/// Checks that the operator-supplied certificate and key files, if any, are readable.
 fn check_pki(config: &Config, origins: &Origins) -> Vec<Problem> {
     let Some(pki) = &config.transport.pki else {
         return Vec::new();
@@ -258,7 +264,8 @@ fn check_pki(config: &Config, origins: &Origins) -> Vec<Problem> {
     unreadable.collect()
 }
 
-/// Rejects `transport.dial` overrides that have a wildcard address or port 0.
+/// Rejects `transport.dial` entries, which override a peer's advertised address, if they have a
+/// wildcard address or port 0.
 fn check_dial(config: &Config, origins: &Origins) -> Vec<Problem> {
     let overrides = config.transport.dial.iter();
     let undialable = overrides.filter(|(_, target)| target.is_wildcard() || target.port() == 0);

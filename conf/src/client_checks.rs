@@ -1,5 +1,6 @@
 //! Validation of client-facing settings (`[listeners]`, `[mqtt]` and `[auth]`) after each value has
-//! been parsed: rules that span several keys or need the file system.
+//! been parsed: rules that span several keys or need the file system. `Origins` records where each
+//! key was set, such as in a file or an environment variable, so that a problem can point there.
 
 use std::path::Path;
 

@@ -1,7 +1,8 @@
 //! Tests for the validation of `[listeners]`, `[mqtt]` and `[auth]` settings.
 //!
-//! Expected problems read `message (origin); hint`. `FILE` stands for the configuration file and
-//! `DIR` for the fixture's temporary directory.
+//! The fixture's `set` adds a `--set` flag, and `touch` creates an empty file. `problems` returns
+//! the errors that prevent loading, which read `message (origin); hint`. `FILE` stands for the
+//! configuration file and `DIR` for the fixture's temporary directory.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -18,6 +19,7 @@ fn with_tls(section: &str) -> Fixture {
 
 const DISABLE_DEFAULT_LISTENER: &str = "listeners.tcp.default.enabled=false";
 
+/// A node with only the `core` role runs Raft. Serving MQTT clients takes the `replicant` role.
 #[test]
 fn core_only_node_rejects_listeners() {
     let core = || fixture().set("node.roles=core");
@@ -142,6 +144,7 @@ fn conflicting_binds_are_rejected() {
              127.0.0.1:4370); {hint}"
         )]
     );
+    // The cluster transport uses port 4370 only for UDP, and port 0 never conflicts.
     for valid in [
         "listeners.tcp.a.bind=127.0.0.1:4370",
         "listeners.tcp.a.bind=127.0.0.1:0",
@@ -176,6 +179,7 @@ fn disabling_anonymous_access_requires_auth_method() {
              \"required\"` on a TLS listener"
         ]
     );
+    // Valid: SCRAM users, a node that serves no clients, and client certificates.
     for valid in [
         fixture()
             .touch("users")

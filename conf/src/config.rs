@@ -38,7 +38,9 @@ pub struct Config {
     pub subscribe: SubscribeConfig,
     pub sessions: SessionsConfig,
     pub auth: AuthConfig,
+    /// The HTTP API for operators.
     pub admin: AdminConfig,
+    /// Diagnostic logging.
     pub log: LogConfig,
 }
 

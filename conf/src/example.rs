@@ -59,7 +59,7 @@ mod tests {
     /// Sections that apply only to nodes that serve clients.
     const CLIENT_SECTIONS: [&str; 5] = ["broker", "listeners", "mqtt", "subscribe", "auth"];
 
-    /// The section that applies only to cores, which store the message log.
+    /// The section that applies only to cores, which store the messages of persistent sessions.
     const CORE_SECTION: &str = "sessions";
 
     struct ExampleKey {
@@ -136,6 +136,7 @@ mod tests {
             paths.sort_unstable();
             let duplicate = paths.windows(2).find(|pair| pair[0] == pair[1]);
             assert_eq!(duplicate, None, "{kind:?}");
+            // `default` is the name that the examples give their listeners.
             for (path, key) in schema::all_keys("default") {
                 let is_client_key = CLIENT_SECTIONS
                     .iter()

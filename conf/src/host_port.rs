@@ -26,6 +26,7 @@ pub enum HostPortError {
 }
 
 impl HostPort {
+    /// The host part of a node name (`NAME@HOST`), with `port`.
     pub(crate) fn for_node(name: &NodeName, port: u16) -> Self {
         Self {
             host: name.host().to_owned(),

@@ -59,6 +59,7 @@ impl FromStr for HumanDuration {
         // Units that may still follow: each appears at most once, in descending order.
         let mut units = &UNITS[..];
         let mut total_ms = 0_u64;
+        // The second condition forces one iteration, so that empty input is malformed.
         while !rest.is_empty() || units.len() == UNITS.len() {
             let (number, remainder) = split_while(rest, |byte| byte.is_ascii_digit());
             let (unit, remainder) = split_while(remainder, |byte| byte.is_ascii_alphabetic());

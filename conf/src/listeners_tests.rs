@@ -1,7 +1,9 @@
 //! Tests for loading `[listeners.KIND.NAME]` sections.
 //!
-//! Expected problems read `message (origin); hint`. `FILE` stands for the configuration file and
-//! `DIR` for the fixture's temporary directory.
+//! A `Fixture` supplies the layers of a configuration: a file, environment variables and `--set`
+//! flags. `problems` returns the errors of loading it, each as `message (origin); hint`, where the
+//! origin is the place that set the value. `FILE` stands for the configuration file and `DIR` for
+//! the fixture's temporary directory.
 
 use crate::fixture::{Fixture, fixture};
 use crate::{ClientCertificates, ListenerConfig, ListenerTransport, TlsVersion};
@@ -30,6 +32,7 @@ fn with_tls(kind: &str) -> Fixture {
 
 #[test]
 fn default_tcp_listener_exists_unless_core_only() {
+    // A core is a Raft member. Only a node with the replicant role serves MQTT clients by default.
     for (roles, expected) in [
         ("core,replicant", &["tcp.default 0.0.0.0:1883"][..]),
         ("core", &[]),
@@ -210,6 +213,7 @@ fn websocket_message_size_defaults_from_packet_size() {
             websocket.max_message_size.to_string(),
         )
     };
+    // The default is `mqtt.max_packet_size` (1MB unless set) plus 64KB.
     let ws = || fixture().file("[listeners.ws.a]");
     assert_eq!(
         path_and_size(ws()),

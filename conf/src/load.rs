@@ -41,6 +41,8 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
 }
 
 fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
+    // Listeners have user-chosen section names, so their defaults can be added only now. They go
+    // first, to have the lowest precedence.
     let sections: BTreeSet<&str> = layers.named_sections.keys().map(String::as_str).collect();
     let listener_defaults = defaults_for(sections.into_iter().chain([DEFAULT_LISTENER]));
     let settings = listener_defaults

@@ -1,6 +1,9 @@
 //! Tests for loading a configuration: layer precedence, value parsing, error messages and secrets.
 //!
-//! Expected problems read `message (origin); hint`, with `FILE` for the configuration file.
+//! A fixture supplies the layers, in rising precedence: a file, environment variables and `--set`
+//! flags. `problems` returns the errors of loading them, each as `message (origin); hint`, with
+//! `FILE` for the configuration file. The secret in these tests is `node.cookie`, which all nodes
+//! of a cluster share.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -117,6 +120,7 @@ fn string_keys_keep_values_that_look_like_other_types() {
     assert_eq!(cookie.reveal(), "abcdefghijklmnop=q==");
 }
 
+/// `transport.dial` maps peers to the addresses to use instead of those that they advertise.
 #[test]
 fn dial_is_merged_entry_by_entry() {
     let fixture = fixture()
@@ -321,6 +325,7 @@ fn world_readable_secret_files_cause_warnings() {
 
 #[test]
 fn every_key_can_be_set_by_variable_and_flag() {
+    // "extra" is the listener name to use in listener keys.
     for (path, key) in all_keys("extra") {
         let default = key.default.unwrap_or("{}");
         let env = fixture().env(&variable_name(&path), default);
@@ -350,6 +355,8 @@ proptest! {
     ) {
         let input = fixture().file(&file).set(&setting).env(&variable_name(&all_keys("a")[key_index].0), &text);
         if let Ok(loaded) = input.load() {
+            // `show` renders the configuration as TOML, with the origin of each value if given
+            // `true`. It redacts the cookie, so a configuration with one cannot round-trip.
             let reloaded = fixture().file(&loaded.show(true)).load();
             if loaded.config.node.cookie.is_none() {
                 prop_assert_eq!(reloaded.unwrap().show(false), loaded.show(false));

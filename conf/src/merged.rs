@@ -1,4 +1,5 @@
-//! All configuration layers merged into one unparsed value per key, each with its origin.
+//! All configuration layers (defaults, file, environment and command line) merged into one unparsed
+//! value per key. Each value keeps its *origin*, such as `/etc/quorate.toml:3`, for error messages.
 
 use std::collections::BTreeMap;
 
@@ -67,6 +68,8 @@ impl MergedLayers {
         children.into_keys().collect()
     }
 
+    /// The origin of the value with this figment tag. Each `Setting` stores its origin as the name
+    /// in its figment metadata.
     fn origin(&self, tag: Tag) -> Origin {
         let metadata = self.values.get_metadata(tag);
         metadata.map_or(Origin::DEFAULT, |metadata| {

@@ -1,4 +1,7 @@
 //! Tests for the defaults, accepted forms and limits of `[mqtt]` keys and `broker.threads`.
+//!
+//! `fixture()` builds a configuration from a file, environment variables and `--set` overrides. Its
+//! `problems()` returns each error as `message; hint`, with the file's path replaced by `FILE`.
 
 use std::num::NonZeroU16;
 
@@ -82,6 +85,7 @@ fn numbers_and_booleans_accept_quoted_and_native_forms() {
 #[test]
 fn values_outside_their_range_are_rejected() {
     let range_error = |text: &str, range: &str| format!("`{text}` is not an integer from {range}");
+    // Each row is a key, its valid values, and its invalid values with their errors.
     for (key, valid, invalid) in [
         (
             "max_packet_size",

@@ -75,6 +75,7 @@ impl Lines {
         }
     }
 
+    /// Adds `value`, or `"off"` if it is `None`.
     fn add_string_or_off(&mut self, name: &str, value: Option<impl Display>) {
         match value {
             Some(value) => self.add_string(name, value),
@@ -89,6 +90,7 @@ impl Lines {
         }
     }
 
+    /// Adds `value` as a number, or the string `fallback` if it is `None`.
     fn add_number_or(&mut self, name: &str, value: Option<impl Into<u32>>, fallback: &str) {
         match value {
             Some(value) => self.add(name, value.into()),

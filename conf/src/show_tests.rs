@@ -1,4 +1,8 @@
 //! Tests for rendering the effective configuration as TOML (`quorate config show`).
+//!
+//! The fixture collects settings from a file, environment variables and `--set` flags, and `touch`
+//! creates an empty file in its temporary directory, `DIR`. `show(true)` ends each line with a
+//! comment that gives the value's origin; `show(false)` omits those comments.
 
 use crate::fixture::fixture;
 
@@ -173,5 +177,6 @@ fn output_loads_as_the_same_configuration() {
     let output = original.load().unwrap().show(false);
     let reloaded = crate::fixture::fixture().file(&output).load().unwrap();
     assert_eq!(reloaded.show(false), output);
+    // There are no origin comments. The only `#` is the one in `node.data_dir`.
     assert!(!output.contains('#') || output.contains("# é"));
 }

@@ -1,5 +1,9 @@
 //! Builds errors, with "did you mean" hints, for unknown configuration keys, sections and
 //! environment variables.
+//!
+//! A *path* is a dotted key split into segments. Listener sections are *named*: their third segment
+//! is chosen by the user, as in `listeners.tcp.NAME.bind`, and is `*` in the schema. An `Origin`
+//! says where the offending setting came from.
 
 use crate::listener_id::{ListenerName, ListenerNameError};
 use crate::origin::Origin;
@@ -46,6 +50,7 @@ fn with_listener_name(path: &[&str]) -> Option<String> {
     matches!(schema::lookup(&named_path), PathKind::Key(_)).then(|| named_path.join("."))
 }
 
+/// Suggests a correction for the first unknown segment of `path`.
 fn hint_for_path(path: &[&str]) -> String {
     let is_section = |len: &usize| matches!(schema::lookup(&path[..*len]), PathKind::Section);
     let known_len = (0..path.len()).rev().find(is_section).unwrap_or(0);
@@ -53,6 +58,7 @@ fn hint_for_path(path: &[&str]) -> String {
     let [unknown_part, suffix @ ..] = rest else {
         return String::new();
     };
+    // Any valid listener name would have matched here, so the name itself is invalid.
     if schema::has_named_children(section) {
         return ListenerNameError.to_string();
     }
@@ -109,6 +115,7 @@ fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
     paths
 }
 
+/// The error for an environment variable that has the configuration prefix but matches no key.
 pub(crate) fn unknown_variable(variable: &str) -> Problem {
     let known = known_variables(variable);
     let known = known.iter().map(String::as_str);

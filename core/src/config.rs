@@ -35,14 +35,17 @@ pub struct CoreConfig {
     pub read_timeout: Duration,
     /// Timeout for a membership change, including the time that learners need to catch up.
     pub membership_timeout: Duration,
-    /// Durations of the leases that track which nodes are alive, and related cluster-wide timeouts.
+    /// Durations of the leases, which nodes renew with the leader to show that they are alive, and
+    /// related cluster-wide timeouts.
     pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
-    /// Raft store settings. The `offload` field is overridden according to [`crate::IoMode`].
+    /// Raft store settings. The `offload` field, which says where snapshots are encoded and
+    /// restored, is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
-    /// Disk budget for the log of messages for persistent sessions. Beyond it, sessions lose their
-    /// oldest messages. `None` disables trimming of the log.
+    /// Disk budget for the message log, which stores messages for persistent sessions and is
+    /// separate from the Raft log. Beyond it, sessions lose their oldest messages. `None` disables
+    /// trimming of the message log.
     pub max_log_bytes: Option<u64>,
     /// Persistent sessions also lose messages that are older than this.
     pub max_message_age: Option<Duration>,
@@ -69,6 +72,9 @@ pub struct BacklogQuota {
 }
 
 /// Upper bounds on a core's queues and on the data that it receives from peers.
+///
+/// A *command* is one change to the cluster state. A node sends commands to the leader in
+/// *requests*, and the leader writes several requests as one Raft entry.
 #[derive(Debug, Clone)]
 pub struct CoreLimits {
     /// Commands and bytes that this node queues before sending them to the leader.
@@ -100,8 +106,8 @@ pub struct CompactionConfig {
     /// exceeds either this size or `min_log_entries`. This keeps snapshot writes proportional to
     /// log writes, whatever the size of the state.
     pub min_log_bytes: u64,
-    /// Limits the entry count too, because a single-request entry takes several times its encoded
-    /// size in memory until it is purged.
+    /// Limits the entry count too, because a small entry takes several times its encoded size in
+    /// memory until it is purged.
     pub min_log_entries: u64,
     /// Entries and bytes of log retained below a snapshot, so that a core that was briefly offline
     /// can catch up without a snapshot.

@@ -145,7 +145,8 @@ mod tests {
     fn golden_messages_have_valid_frames() {
         for framed in golden_files("request") {
             let refusal = peer_request(SENDER, &framed).err();
-            // Frame errors name the magic bytes. Rejecting the content is acceptable.
+            // Frame errors name the magic bytes (`QPRQ` for requests, `QPRS` for responses).
+            // Rejecting the content is acceptable.
             let is_frame_valid = refusal
                 .as_deref()
                 .is_none_or(|reason| !reason.contains("QPRQ"));

@@ -14,6 +14,8 @@ pub struct CoreMetrics {
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
+    /// The indexes of the last entry that is in the log, applied, covered by a snapshot, and
+    /// purged.
     pub last_log: Option<Revision>,
     pub applied: Option<Revision>,
     pub snapshot: Option<Revision>,
@@ -43,7 +45,8 @@ impl CoreMetrics {
     }
 }
 
-/// Queue lengths and counters of the proposal path.
+/// Queue lengths and counters of the proposal path. A node sends *commands* (changes to the state)
+/// to the leader in *requests*, and the leader writes several requests as one Raft entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposalMetrics {
     /// Commands queued in this node's proposer.

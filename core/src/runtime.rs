@@ -1,4 +1,4 @@
-//! Task spawning and randomness for the core and for openraft.
+//! Task spawning and randomness for this crate and for openraft.
 //!
 //! Tasks always run on tokio. A process that hosts several nodes, such as the simulator, can attach
 //! a [`TaskContext`] to each task to control its scheduling and its random numbers. The context is

@@ -214,6 +214,7 @@ fn name_server(address: &SocketAddr) -> NameServerConfig {
         connection.port = address.port();
         connection
     });
+    // `true` trusts this server's negative responses, instead of retrying on another server.
     NameServerConfig::new(address.ip(), true, connections.to_vec())
 }
 

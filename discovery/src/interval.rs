@@ -1,4 +1,5 @@
-//! Computes the delay between discovery lookups, with exponential backoff and jitter.
+//! Computes the delay between discovery lookups, which find the addresses of the cluster's Raft
+//! nodes. Failed lookups are retried with exponential backoff, and all delays have jitter.
 
 use std::time::Duration;
 

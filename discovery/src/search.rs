@@ -1,6 +1,6 @@
-//! The background task that polls a discovery strategy for the addresses of cores (the cluster's
-//! Raft members) and publishes the latest result. While enabled, it also keeps the local core
-//! registered with the strategy.
+//! The background task that polls a discovery strategy (a source such as DNS or etcd) for the
+//! addresses of cores, the cluster's Raft members, and publishes the latest result. While enabled,
+//! the task also keeps the local core registered with the strategy.
 //!
 //! A failed lookup never discards the addresses found earlier.
 
@@ -15,7 +15,7 @@ use crate::error::DiscoveryError;
 use crate::interval;
 use crate::strategy::{LookupResult, Strategy};
 
-/// Timeout for one lookup or cluster claim.
+/// Timeout for one lookup or one call to `claim_cluster`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Further addresses are dropped: probing them would take too much time and memory.
@@ -137,6 +137,8 @@ impl Search {
     }
 }
 
+/// Registers and polls while discovery is enabled. Clears the results and deregisters whenever it
+/// is disabled or stopped.
 async fn run(shared: Arc<Shared>, mut random: impl FnMut() -> u64) {
     let mut enabled = shared.is_enabled.subscribe();
     let mut stopping = shared.is_stopping.subscribe();

@@ -1,5 +1,10 @@
 //! Command line of the `jepsen` fault-injection harness: parses arguments, runs the chosen
 //! subcommand and maps its verdict to an exit code.
+//!
+//! A run follows a *plan*: the settings, client scripts and faults. The workload decides what the
+//! clients do, and the nemesis which faults occur. The cluster consists of cores, which run Raft,
+//! and replicants, which do not. Everything that happens is recorded in a *history*, which is then
+//! checked for violations.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -270,6 +275,7 @@ fn runtime() -> io::Result<Runtime> {
 
 /// Executes `plan`, stores its results under `out` and analyses the history.
 fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity> {
+    // A mutant is a deliberate bug, which only a debug build can enable.
     if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }

@@ -1,7 +1,9 @@
-//! Self-test of the harness (`jepsen mutants`). For each checked property, runs nodes with a mutant
-//! (a deliberately injected bug) that violates it, and expects the checker to report the violation.
+//! Self-test of the fault-injection harness (`jepsen mutants`). For each property that the harness
+//! checks, runs a cluster with a *mutant* (a deliberately injected bug) that violates the property,
+//! and expects the violation to be reported.
 //!
-//! Each run is a separate `jepsen run` child process.
+//! A *control run* with the same settings but no mutant must pass first. Each run is a separate
+//! `jepsen run` child process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,7 +28,9 @@ struct Case {
     property: &'static str,
     /// Name of the `Mutant` variant to enable.
     mutant: &'static str,
+    /// What the clients do during the run.
     workload: &'static str,
+    /// The kind of fault to inject during the run, or `none`.
     nemesis: &'static str,
     /// Duration of the load, in seconds.
     time: &'static str,
@@ -48,6 +52,7 @@ const fn case(
     }
 }
 
+/// The columns are property, mutant, workload, nemesis and seconds of load.
 const CASES: &[Case] = &[
     case("acknowledged delivery", "DropMessages", "qos", "none", "10"),
     case(
@@ -96,6 +101,7 @@ const CASES: &[Case] = &[
 /// Runs all cases. The result is valid if every mutant is detected and every control run (without
 /// the mutant) is valid.
 pub(crate) async fn run_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<Validity> {
+    // Fail early if the broker binary cannot run one of the mutants.
     for case in CASES {
         binary.check_mutant(case.mutant)?;
     }
@@ -122,6 +128,7 @@ pub(crate) async fn run_all(binary: &BinaryInfo, out: &Path) -> anyhow::Result<V
 /// Returns whether the control run is valid and a run with the mutant violates the property.
 async fn run_case(case: &Case, binary: &BinaryInfo, out: &Path) -> anyhow::Result<bool> {
     let (property, mutant) = (case.property, case.mutant);
+    // The control run has no mutant and uses seed 1.
     let control = run_harness(case, None, 1, binary, out).await?;
     if control.validity != Validity::Valid {
         let reason = control.reasons.first().map_or("", String::as_str);
@@ -179,6 +186,7 @@ async fn run_harness(
         ("--workload", case.workload),
         ("--nemesis", case.nemesis),
         ("--time", case.time),
+        // Run the nodes as plain processes, which needs no privileges.
         ("--tier", "process"),
         ("--seed", &seed.to_string()),
     ];
@@ -195,6 +203,7 @@ async fn run_harness(
         .stderr(log)
         .kill_on_drop(true);
     command.status().await?;
+    // The run writes its results to the only subdirectory of `dir`.
     let entries = fs::read_dir(&dir)?.collect::<Result<Vec<_>, _>>()?;
     let results_dir = entries
         .into_iter()

@@ -1,4 +1,5 @@
-//! The results directory of a harness run, and helpers to read and write its JSON files.
+//! The results directory of one run of the `jepsen` fault-injection harness, and helpers to read
+//! and write its JSON files.
 //!
 //! ```text
 //! results/2030-01-01T12-00-00-mixed-all-process-17/
@@ -20,7 +21,8 @@ use crate::plan::Settings;
 pub(crate) struct ResultsDir(pub(crate) PathBuf);
 
 impl ResultsDir {
-    /// Creates a new directory under `parent`, named after the current time and the settings.
+    /// Creates a new directory under `parent`, named after the current time, the workload, the kind
+    /// of faults (`nemesis`), how the nodes are isolated from each other (`tier`) and the seed.
     pub(crate) fn new(parent: &Path, settings: &Settings) -> anyhow::Result<Self> {
         let now = OffsetDateTime::now_utc();
         let (date, (hour, minute, second)) = (now.date(), now.to_hms());
@@ -51,18 +53,22 @@ impl ResultsDir {
         Ok(Self(path))
     }
 
+    /// The load and faults that were generated from the seed.
     pub(crate) fn plan(&self) -> PathBuf {
         self.0.join("plan.json")
     }
 
+    /// Identifies the executable under test.
     pub(crate) fn binary(&self) -> PathBuf {
         self.0.join("binary.json")
     }
 
+    /// The recorded client operations and faults.
     pub(crate) fn history(&self) -> PathBuf {
         self.0.join("history.jsonl")
     }
 
+    /// The results of checking the history.
     pub(crate) fn verdict(&self) -> PathBuf {
         self.0.join("verdict.json")
     }

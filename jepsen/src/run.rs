@@ -36,6 +36,7 @@ struct Run<'a> {
     plan: &'a Plan,
     cluster: &'a mut Cluster,
     recorder: &'a Recorder,
+    /// Polls the nodes and their logs, and adds what it observes to the history.
     monitor: Monitor,
     clients: JoinSet<()>,
     /// For each client, whether it is connected and has no outstanding requests.
@@ -87,6 +88,7 @@ pub(crate) async fn run(
         run.await_convergence().await?;
         run.await_quiet().await?;
     }
+    // Collect the state digests that the nodes have logged, for the checkers to compare.
     run.monitor.read_views(run.cluster);
     run.enter_phase(&phase_tx, Phase::Finished);
     Ok(())
@@ -236,7 +238,8 @@ impl Run<'_> {
         }
     }
 
-    /// Records the routes and clients that each member lists through its admin API.
+    /// Records the routes (topic filters, with the nodes that have subscribers for them) and the
+    /// clients that each member lists through its admin API.
     async fn record_state_dumps(&self) {
         for node in self.cluster.nodes.iter().filter(|node| node.is_member) {
             let dump = self.dump_state(node).await;

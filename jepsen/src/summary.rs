@@ -11,7 +11,8 @@ use crate::plan::Plan;
 use crate::results::{self, ResultsDir};
 use crate::verdict::{Validity, Verdict};
 
-/// Totals for the runs that share a workload, nemesis (kind of fault) and tier (isolation level).
+/// Totals for the runs that share a workload, nemesis (kind of fault) and tier (how the nodes are
+/// run: as plain processes, in network namespaces, or as root with loop devices too).
 #[derive(Default)]
 struct Row {
     runs: usize,

@@ -1,5 +1,5 @@
-//! Runs all property checkers on a recorded history and classifies the run as valid, invalid or
-//! unknown.
+//! Runs all property checkers on the recorded history of a fault-injection test run, and classifies
+//! the run as valid, invalid or unknown.
 
 use std::fmt;
 use std::fs::File;
@@ -56,6 +56,8 @@ pub(crate) struct PropertyResult {
 }
 
 impl Verdict {
+    /// Checks `history`, the record of what happened. `plan` lists the operations that were
+    /// scheduled, and is used to tell whether enough of them succeeded.
     pub(crate) fn analyse(plan: &Plan, history: &IndexedHistory) -> Self {
         let properties = properties::ALL.iter().map(|property| PropertyResult {
             name: property.name.to_owned(),
@@ -131,6 +133,8 @@ fn inconclusive_reasons(
         ));
     }
     let steps = plan.scripts.iter().flat_map(|script| &script.steps);
+    // Disconnects and takeovers only change a client's connection; they are not requests to the
+    // broker.
     let is_request = |op: &Op| !matches!(op, Op::Disconnect { .. } | Op::Takeover { .. });
     let planned = steps.filter(|step| is_request(&step.op)).count();
     let succeeded = history.operations_succeeded;
@@ -146,7 +150,8 @@ fn inconclusive_reasons(
     {
         reasons.push("No client ever connected.".to_owned());
     }
-    // These properties apply to every workload, so a complete run always checks them.
+    // These properties (nodes hold the same replicated state, nothing is left behind in it, and the
+    // cluster recovers) apply to every workload, so a complete run always checks them.
     for name in ["equal views", "no stale entries", "recovery"] {
         if properties
             .iter()

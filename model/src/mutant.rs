@@ -1,9 +1,10 @@
 //! Mutants: deliberate bugs that the simulator and the Jepsen harness must detect, which shows that
 //! their checkers work. They can be enabled only in debug builds.
 //!
-//! Cores are the Raft members. Replicants serve MQTT clients and follow a core's *feed* of state
-//! changes. The *message log* stores messages for persistent sessions, each of which has *cursors*
-//! into it.
+//! Cores are the Raft members; in a new cluster, they agree on one *founder* that creates it.
+//! Replicants serve MQTT clients and follow a core's *feed* of state changes. The sharded *message
+//! log* stores messages for persistent sessions. A session's *cursors* mark how far it has read,
+//! and a *checkpoint* saves them in the cluster.
 
 /// A deliberate bug. A node runs with at most one, chosen at startup.
 ///
@@ -33,7 +34,8 @@ pub enum Mutant {
     /// A node keeps serving clients after its lease (its time-limited permission to serve) has
     /// expired.
     NoFencing,
-    /// A node forgets which peer batches it has received, so resent batches are delivered twice.
+    /// A node forgets which batches of forwarded messages it has received, so resent batches are
+    /// delivered twice.
     ForgetBatches,
     /// SUBACK is sent once the subscription is committed, before the other nodes have applied it.
     SubackAtCommit,
@@ -73,7 +75,7 @@ pub enum Mutant {
     EarlyCheckpoint,
     /// Checkpoints omit the QoS 2 messages that the client has confirmed receiving.
     OmitQos2Receipts,
-    /// A session's previous owner can still modify it.
+    /// The node that previously served a session can still modify it.
     StaleOwnerWrites,
     /// The message log trims messages that sessions have not yet consumed.
     TrimEarly,
@@ -93,7 +95,7 @@ pub enum Mutant {
     PromisesToAll,
     /// A core that crashes forgets which founder it has promised to support.
     PromiseNotSynced,
-    /// Cores form a cluster without waiting for the set of discovered cores to settle.
+    /// Cores form a cluster without waiting for the set of discovered cores to stop changing.
     NoSettleDelay,
     /// Replicants are counted as cores during bootstrap.
     ReplicantsCounted,

@@ -1,11 +1,12 @@
-//! Member and candidate fixtures shared by this crate's unit tests.
+//! Fixtures for this crate's unit tests: a cluster member, and a candidate (a node that asks to
+//! join).
 
 use crate::cluster::candidate::Candidate;
 use crate::cluster::member::{Liveness, Member, Roles};
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId};
 
-/// A core (Raft member) that is up and in its first incarnation.
+/// A core (Raft member) that is up and has never restarted. `id` must be at least 1.
 #[allow(clippy::unwrap_used)]
 pub(crate) fn member(id: u64, name: &str) -> Member {
     Member {

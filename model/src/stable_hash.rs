@@ -12,7 +12,8 @@ pub fn stable_hash(seed: u64, bytes: &[u8]) -> u64 {
     xxh3_64_with_seed(bytes, seed)
 }
 
-/// The stable hash of a client ID. Identifies a message's publisher and selects its log shard.
+/// The stable hash of a client ID. Identifies a message's publisher, and selects the shard
+/// (partition) in which the message is stored for persistent sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientHash(pub u64);
 

@@ -35,7 +35,8 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 const UNKNOWN_CLIENT_HINT: &str =
     "run `quorate client list`, or `quorate session list` for offline clients";
 
-/// The node's implementation of `ClientService`.
+/// The node's implementation of `ClientService`, on top of a handle to the running core or
+/// replicant.
 pub(crate) struct ClientAdmin(ClusterHandle);
 
 impl ClientAdmin {
@@ -43,6 +44,8 @@ impl ClientAdmin {
         Self(cluster)
     }
 
+    /// The name of each member. Empty while this node has no view, because `view` then does not
+    /// call its closure.
     fn node_names(&self) -> BTreeMap<NodeId, String> {
         let mut names = BTreeMap::new();
         self.0.view(|view| {
@@ -108,6 +111,7 @@ impl ClientAdmin {
         let from = page_request.from.map(TopicFilter::new).transpose();
         let from = from.map_err(|error| Problem::new(Code::Usage, error.to_string()))?;
         let list = self.route_list()?;
+        // One extra route shows where the next page starts.
         let limit = page_request.limit as usize + 1;
         let scan = run_blocking(move || {
             let total = match &topic {
@@ -218,6 +222,7 @@ impl ClientService for ClientAdmin {
 
     fn show_client(&self, id: String) -> Reply<'_, ClientInfo> {
         async move {
+            // Fetch the first client ID at or after `id`, and keep it only if it is `id` itself.
             let mut owners = self.fetch_owners(&id, 1).await?;
             owners.clients.retain(|(client, _)| client.as_str() == id);
             let mut clients = self.describe(&owners.clients).await;
@@ -259,6 +264,8 @@ impl ClientService for ClientAdmin {
 
     fn show_session(&self, client: String) -> Reply<'_, PersistentSessionInfo> {
         async move {
+            // Fetch the first session at or after `client`. With a limit of 1, the core includes
+            // its topic filters.
             let (from, limit) = (client.clone(), 1);
             let page = self
                 .fetch_sessions(ControlRequest::Sessions { from, limit })

@@ -28,8 +28,10 @@ use crate::{metrics, problems, status};
 pub(crate) struct CoreAdmin {
     node: CoreNode,
     config: Config,
+    /// The metrics of this process's MQTT broker, once one has started.
     broker: BrokerMetricsHandle,
     clients: ClientAdmin,
+    /// Finds the addresses of other cores. `None` if no discovery strategy is configured.
     discovery: Option<Arc<Discovery>>,
 }
 
@@ -62,6 +64,7 @@ impl CoreAdmin {
         }
     }
 
+    /// Describes this node's membership phase, with the reason if it is not a full member.
     fn this_node(&self) -> ThisNode {
         let identity = self.node.identity();
         let id = identity.membership().map(|membership| membership.node);
@@ -263,6 +266,7 @@ impl AdminService for CoreAdmin {
             let saved = discovery.set_enabled(enabled);
             saved.map_err(|error| problems::from_node_error(&error.into()))?;
             if enabled {
+                // A node that has left its cluster starts looking for one to join again.
                 let restarted = self.node.restart_bootstrap().await;
                 restarted.map_err(|error| problems::from_node_error(&error.into()))?;
             }
@@ -339,6 +343,7 @@ impl AdminService for CoreAdmin {
 
     fn health(&self) -> Vec<HealthCheck> {
         let phase = self.node.phase();
+        // `core()` is the handle to the Raft group, and is `None` outside a cluster.
         let metrics = self.node.core().map(|core| core.metrics());
         let leader = metrics.as_ref().and_then(|metrics| {
             let can_commit = metrics.role != Role::Stopped && !metrics.has_lost_quorum();
@@ -381,6 +386,8 @@ impl AdminService for CoreAdmin {
                 (!is_log_open).then(|| String::from("not open yet")),
             ),
         ];
+        // A core that also has the replicant role serves MQTT clients, for which it needs a lease
+        // from the leader.
         if self.config.node.roles.is_replicant() {
             let deadline = self.node.lease_deadline();
             let remaining =

@@ -3,8 +3,9 @@
 //! ```text
 //! lock           locked while a node is running
 //! identity       the node's name, membership and keys
-//! raft-ID/       the Raft store of node ID; messages/ inside holds its message log shards
-//! discovery-off  exists if an operator has disabled discovery
+//! raft-ID/       the Raft log and snapshots that the node wrote under node ID `ID`
+//!   messages/    the stored messages of persistent MQTT sessions (the message log)
+//! discovery-off  exists if an operator has disabled the automatic search for other nodes
 //! admin.sock     the admin API socket
 //! ```
 
@@ -80,7 +81,8 @@ impl DataDir {
         self.store_path(node).join("messages")
     }
 
-    /// Deletes the Raft stores of all node IDs other than `node`.
+    /// Deletes the Raft stores of all node IDs other than `node`, or every store if `node` is
+    /// `None`.
     pub(crate) fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
         let current_store = node.map(|node| self.store_path(node));
         let disk_error = |cause| new_disk_error("remove old stores in", &self.path, cause);
@@ -116,8 +118,8 @@ impl DataDir {
         })
     }
 
-    /// Fails if a Raft store exists. A store without an identity file indicates a partial restore,
-    /// and starting as a new node would delete it.
+    /// Fails if a Raft store exists. A store without an identity file indicates a partial restore
+    /// from backup, and starting as a new node would delete the store.
     fn check_no_store(&self) -> Result<(), DiskError> {
         let disk_error = |cause| new_disk_error("read", &self.path, cause);
         for entry in fs::read_dir(&self.path).map_err(disk_error)? {

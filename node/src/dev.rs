@@ -1,6 +1,6 @@
 //! `quorate dev`: runs a complete cluster on this machine, with one child process per node.
 //!
-//! 1. `plan` and `ports` choose the node names and ports.
+//! 1. `plan` and `ports` choose the node names and ports, which together form the `Plan`.
 //! 2. `process` spawns `quorate node start` for each node.
 //! 3. `formation` joins the cores (Raft members) into one cluster and waits for the replicants
 //!    (the nodes that serve MQTT clients).
@@ -155,6 +155,8 @@ async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result
     result
 }
 
+/// Forms the cluster from the cores in `nodes`, starts the replicants, then reports warnings and
+/// exits. Returns only on failure.
 async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
@@ -212,6 +214,7 @@ async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output)
     }
 }
 
+/// The signals that stop the cluster.
 struct Signals {
     interrupt: Signal,
     terminate: Signal,

@@ -17,7 +17,7 @@ pub(crate) enum LoggingError {
 }
 
 /// Default levels for verbose dependencies. openraft logs an unreachable peer as an error many
-/// times a second; the core logs what operators need to know about that itself.
+/// times a second, so it is silenced; our own Raft code logs what operators need to know.
 const LIBRARY_LEVELS: [(&str, &str); 5] = [
     ("openraft", "off"),
     ("quinn", "warn"),

@@ -19,6 +19,7 @@ use quorate_replicant::{Readiness, Replicant};
 /// not running.
 pub(crate) fn core_node_metrics(node: &CoreNode, broker: Option<&BrokerMetrics>) -> Vec<Metric> {
     let mut metrics = vec![build_info(), peer_rejections(node.refusal_count())];
+    // `core` is the handle to the replicated state; `None` while the node is not in a cluster.
     if let Some(core) = node.core() {
         metrics.extend(raft_metrics(&core.metrics()));
         core.read_stale(|state| {
@@ -151,7 +152,9 @@ fn raft_metrics(core: &CoreMetrics) -> [Metric; 8] {
     ]
 }
 
-/// `stored` holds the stored offset range and the size in bytes of each shard of the message log.
+/// Metrics of the message log, which stores messages for persistent sessions and is separate from
+/// the cluster state. `stored` holds the range of stored message offsets and the size in bytes of
+/// each of its shards (partitions).
 fn message_log_metrics(stored: &[(Range<Offset>, u64)]) -> [Metric; 2] {
     let by_shard = |value: fn(&(Range<Offset>, u64)) -> u64| {
         let shards = stored.iter().enumerate();

@@ -52,8 +52,9 @@ impl Platform for OsPlatform {
 
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let engine = SledEngine::open(&self.dir.store_path(node))?;
-        // Only a brand-new store may get an empty message log; otherwise a lost log would go
-        // unnoticed.
+        // The message log, which stores messages for persistent sessions in one engine per shard,
+        // may be created only alongside a brand-new Raft store (one without metadata). Otherwise a
+        // lost message log would go unnoticed.
         if engine.last(Tree::Meta)?.is_none() {
             SegmentEngine::reserve_shards(&self.dir.message_log_path(node))?;
         }

@@ -183,6 +183,7 @@ pub(crate) fn from_init_error(error: &InitError) -> Problem {
     match error {
         InitError::InCluster { .. } => problem(Code::NotAllowed).with_hint(STATUS_HINT),
         InitError::Joining | InitError::Stopping => problem(Code::TryAgain),
+        // The discovery backend refused to register the new cluster.
         InitError::ClaimFailed(_) => problem(Code::NotAllowed),
         InitError::Promised { .. } => problem(Code::NotAllowed).with_hint(PROMISED_HINT),
         InitError::Node(_) => problem(Code::Internal),
@@ -284,6 +285,8 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
              while the node is running, or use a different node.data_dir"
         )),
         NodeError::AlreadyPromised { .. } => problem(Code::Configuration).with_hint(PROMISED_HINT),
+        // The data directory is an outdated copy. `RECOVERY_ADVICE` explains how to replace the
+        // core safely.
         NodeError::Superseded => problem(Code::Configuration).with_hint(RECOVERY_ADVICE),
         NodeError::StoreMissing { .. } => problem(Code::Configuration).with_hint(
             "if the raft-ID directory was moved or is not mounted, put it back; \
@@ -291,6 +294,7 @@ pub(crate) fn from_node_error(error: &NodeError) -> Problem {
         ),
         NodeError::Store(StoreError::Corrupt { .. })
         | NodeError::Start(StartError::Store(StoreError::Corrupt { .. })) => {
+            // No hint: the error message already includes `RECOVERY_ADVICE`.
             problem(Code::Configuration)
         }
         NodeError::CertificateMismatch { .. } => {

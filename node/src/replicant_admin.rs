@@ -1,8 +1,8 @@
 //! Implements the admin API for a replicant, a node that serves MQTT clients but is not a Raft
-//! member.
+//! member. It holds a *view*, a partial copy of the cluster state, which it replicates from a core
+//! (a Raft member).
 //!
-//! Operations on membership, join tokens and the CA are rejected with a hint to use a core (a Raft
-//! member).
+//! Operations on membership, join tokens and the CA are rejected with a hint to use a core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub(crate) struct ReplicantAdmin {
     config: Config,
     broker: BrokerMetricsHandle,
     clients: ClientAdmin,
+    /// Finds the addresses of cores. `None` if discovery is not configured.
     discovery: Option<Arc<Discovery>>,
 }
 
@@ -53,6 +54,7 @@ impl ReplicantAdmin {
     fn join_error(&self) -> Option<String> {
         match self.node.last_join_error()? {
             JoinError::NoCore => {
+                // No core was found. Discovery may know a more specific reason.
                 let problem = self
                     .discovery
                     .as_ref()
@@ -108,6 +110,7 @@ fn requires_core<T: Send + 'static>() -> Reply<'static, T> {
 impl AdminService for ReplicantAdmin {
     fn status(&self) -> Reply<'_, ClusterStatus> {
         async move {
+            // Ask every reachable member for its own status.
             let reports = self.node.reports().await;
             let (mut members, mut cluster) = (Vec::new(), None);
             self.node.view(|view| {
@@ -168,6 +171,7 @@ impl AdminService for ReplicantAdmin {
 
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>> {
         let discovery = self.discovery.as_ref();
+        // Only cores probe each other to form a cluster, so a replicant has no probes to report.
         let bootstrap = BootstrapStatus {
             probes: Vec::new(),
             waiting_for: self.join_error(),

@@ -107,6 +107,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         wait_for_stop(admin_stopping.clone()),
     );
     let tcp = serve_tcp(listener, admin_service, wait_for_stop(admin_stopping));
+    // Only the TCP server returns a result.
     let admin = tokio::spawn(async { tokio::join!(unix, tcp).1 });
     tracing::info!(
         name = %config.node.name,
@@ -115,7 +116,9 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         "node started"
     );
     let (stop_mqtt, mqtt_stopping) = watch::channel(false);
-    // Start fenced, that is, not serving clients, until the cluster grants this node a lease.
+    // Start fenced, that is, not serving clients, until the cluster's leader grants this node a
+    // lease: a renewable, time-limited permission to serve. `run_fencing` then passes each change
+    // of the lease on to the broker.
     peers.set_lease(ServingLease::Expired);
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
     tokio::spawn(run_fencing(
@@ -123,6 +126,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         peers.clone(),
         serve_when_isolated,
     ));
+    // Disconnect the clients once the node has been cut off from the cluster for `grace`.
     let grace = config.cluster.isolation_grace.get();
     tokio::spawn(evict_clients_when_isolated(
         cluster.clone(),
@@ -190,6 +194,7 @@ async fn start_role(
         let admin_service = ReplicantAdmin::new(node.clone(), admin_config, metrics, discovery);
         return Ok((ClusterHandle::Replicant(node), Arc::new(admin_service)));
     }
+    // Passes changes of the cluster state on to the broker.
     let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
     let settings = core_settings(config, components);
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
@@ -276,6 +281,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         environment: Environment::system(random_seed(&platform)),
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
+        // A deliberate bug for the test harness to detect; debug builds only.
         mutant: crate::mutant::from_env(),
         adjust_config: Box::new(move |core| CoreConfig {
             max_log_bytes: Some(max_log_bytes),

@@ -1,7 +1,9 @@
 //! Converts internal cluster state into the admin API's `ClusterStatus` and `HistoryEvent`s.
 //!
 //! Cores are the Raft members; replicants only replicate the cluster state from a core. A revision
-//! is an index in the Raft log of the cluster state.
+//! is an index in the Raft log of the cluster state. Each node that responds to a status query
+//! sends a `NodeReport` with its role and applied revision; a member without one is shown as down.
+//! A node is *fenced* when its lease, the leader's permission to serve clients, may have expired.
 
 use std::collections::BTreeMap;
 
@@ -80,6 +82,7 @@ pub(crate) fn from_replicant_view(
     this_node: ThisNode,
 ) -> ClusterStatus {
     let leader = reports.values().find(|report| report.role == Role::Leader);
+    // Every core that is not leaving is, or is about to become, a voter.
     let voters = members.iter().filter(|member| member.is_staying_core());
     let alive = voters
         .clone()

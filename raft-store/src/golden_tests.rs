@@ -102,6 +102,7 @@ fn vote_encoding_is_stable() {
     );
 }
 
+/// These records hold the IDs of the last committed and the last purged log entry.
 #[test]
 fn committed_and_purged_encoding_is_stable() {
     for (name, format) in [
@@ -114,6 +115,7 @@ fn committed_and_purged_encoding_is_stable() {
     }
 }
 
+/// The store record gives the version of the store's key layout.
 #[test]
 fn store_record_encoding_is_stable() {
     let encode = |value: &StoreRecord| frame::encode(record::STORE, value);
@@ -128,6 +130,7 @@ fn snapshot_encoding_is_stable() {
         last_membership: StoredMembership::new(Some(log_id(4, 400)), joint_membership()),
         snapshot_id: "5-500-0123456789abcdef".to_owned(),
     };
+    // After the metadata: sequence number, chunk count, total bytes and digest.
     let value = SnapshotRecord::new(
         &meta,
         9,
@@ -146,6 +149,9 @@ fn snapshot_encoding_is_stable() {
     assert_golden("snapshot-chunk-v1.bin", &chunk, encode, decode);
 }
 
+/// The segment engine appends frames (atomic groups of writes) to segment files. Headers and frames
+/// are padded to whole blocks; the golden files omit most of the padding. A segment's salt seeds
+/// the checksums of its frames.
 #[test]
 fn segment_encoding_is_stable() {
     let header = SegmentHeader {

@@ -24,6 +24,7 @@ const MAX_GROUP_JOBS: usize = 4096;
 pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
     writer: Writer<C>,
+    /// The deliberate bug, if any, that is injected to verify that the tests detect it.
     mutant: ActiveMutant,
 }
 
@@ -99,8 +100,8 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.is_empty() && self.writer.has_unsynced_deletes()
     }
 
-    /// Waits for work. Returns `Some(None)` if there is only background work, and `None` once all
-    /// senders are gone.
+    /// Waits for a job. Returns `Some(None)` if there is no job but obsolete keys remain to be
+    /// deleted, and `None` once all senders are gone.
     fn next_blocking(&mut self) -> Option<Option<Job<C>>> {
         if self.writer.has_work() {
             return self.try_next();
@@ -117,7 +118,8 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.recv().await.map(Some)
     }
 
-    /// Like `next_blocking`, but does not wait. Previously deferred jobs come first.
+    /// Like `next_blocking`, but does not wait. Jobs that had to wait for a snapshot and can now
+    /// run come first.
     fn try_next(&mut self) -> Option<Option<Job<C>>> {
         if let Some(job) = self.writer.pop_ready_job() {
             return Some(Some(job));

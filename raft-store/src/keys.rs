@@ -1,5 +1,6 @@
 //! Key layout of the Raft store's three trees (keyspaces). Large values are split into numbered
-//! *parts*, and each snapshot is identified by a local *sequence* number. Widths are in bytes.
+//! *parts*. A snapshot consists of numbered *chunks*, and is identified by a local *sequence*
+//! number. Widths are in bytes.
 //!
 //! ```text
 //! meta      "format" "vote" "committed" "purged" "snapshot"
@@ -7,6 +8,7 @@
 //! snapshot  sequence (8) | chunk (4) | part (2)
 //! ```
 
+// Keys of the `meta` tree.
 pub(crate) const FORMAT: &[u8] = b"format";
 pub(crate) const VOTE: &[u8] = b"vote";
 pub(crate) const COMMITTED: &[u8] = b"committed";

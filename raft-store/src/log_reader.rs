@@ -25,6 +25,7 @@ pub struct LogReader<C: StoreTypes> {
 /// Log state shared by the log store, its readers and the I/O worker.
 pub(crate) struct SharedLog<C: StoreTypes> {
     engine: Arc<dyn Engine>,
+    /// Records the store's first error, which the node reports when it stops.
     health: StoreHealth,
     view: Mutex<LogView<C>>,
 }
@@ -81,6 +82,8 @@ impl<C: StoreTypes> SharedLog<C> {
             let view = self.lock();
             let from = from.max(view.first_index);
             let to = to.min(view.end_index());
+            // The cache holds a suffix of the log. Entries before `cached_from` come from the
+            // engine.
             let cached_from = view
                 .cache
                 .first_index()

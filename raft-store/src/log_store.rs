@@ -1,7 +1,8 @@
-//! Implementation of openraft's `RaftLogStorage`.
+//! Implementation of openraft's `RaftLogStorage` on top of a key-value storage engine.
 //!
-//! Log changes update the shared in-memory state at once and are queued, in the same order, for the
-//! I/O worker to persist. Votes, appends and truncations are acknowledged only after a sync.
+//! A change to the log takes effect at once in `SharedLog`, the in-memory state that readers see.
+//! It is then queued as a `Job` for the *I/O worker*, which performs all disk writes in order.
+//! Votes, appends and truncations are acknowledged only after the worker has synced them.
 
 use std::fmt;
 use std::fmt::Debug;
@@ -99,30 +100,32 @@ impl<C: StoreTypes> LogStore<C> {
                 continue;
             }
             let bytes = record::encode_entry(&entry);
+            // A large entry is split into several rows, whose keys share this prefix.
             let prefix = keys::log(log_id.index);
             parts::put(&mut staged.writes, Tree::Log, &prefix, &bytes)?;
             staged.index_range = match staged.index_range {
                 None => Some((log_id.index, log_id.index)),
                 Some((first_index, _)) => Some((first_index, log_id.index)),
             };
-            let mut view = self.shared.lock();
-            if let Some(last) = view.last
+            let mut log = self.shared.lock();
+            if let Some(last) = log.last
                 && log_id.index != last.index + 1
             {
                 let detail =
                     format!("appended entry {log_id} does not follow the last entry {last}");
                 return Err(StoreError::corrupt("the log", detail));
             }
-            if view.first_index >= view.end_index() {
-                view.first_index = log_id.index;
+            // The log was empty, so it now starts at this entry.
+            if log.first_index >= log.end_index() {
+                log.first_index = log_id.index;
             }
-            view.last = Some(log_id);
-            view.cache.push(entry, bytes.len());
+            log.last = Some(log_id);
+            log.cache.push(entry, bytes.len());
         }
         Ok(staged)
     }
 
-    /// Whether mutation testing has injected the bug that skips persisting votes.
+    /// Whether a test has enabled the deliberate bug (mutant) of not persisting votes.
     fn is_forget_vote_mutant(&self) -> bool {
         self.config.mutant.is(Mutant::ForgetVote)
     }
@@ -136,6 +139,7 @@ struct StagedAppend {
     index_range: Option<(u64, u64)>,
 }
 
+/// A write to the keyspace that holds the store's metadata, such as the vote.
 fn put_meta(key: &[u8], value: Vec<u8>) -> Write {
     Write::Put {
         tree: Tree::Meta,
@@ -146,13 +150,13 @@ fn put_meta(key: &[u8], value: Vec<u8>) -> Write {
 
 impl<C: StoreTypes> Debug for LogStore<C> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let view = self.shared.lock();
+        let log = self.shared.lock();
         formatter
             .debug_struct("LogStore")
-            .field("vote", &view.vote)
-            .field("committed", &view.committed)
-            .field("purged", &view.purged)
-            .field("last", &view.last)
+            .field("vote", &log.vote)
+            .field("committed", &log.committed)
+            .field("purged", &log.purged)
+            .field("last", &log.last)
             .finish_non_exhaustive()
     }
 }
@@ -178,10 +182,10 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
     type LogReader = LogReader<C>;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<u64>> {
-        let view = self.shared.lock();
+        let log = self.shared.lock();
         Ok(LogState {
-            last_purged_log_id: view.purged,
-            last_log_id: view.last,
+            last_purged_log_id: log.purged,
+            last_log_id: log.last,
         })
     }
 
@@ -210,8 +214,8 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         &mut self,
         committed: Option<LogId<u64>>,
     ) -> Result<(), StorageError<u64>> {
-        let mut view = self.shared.lock();
-        view.committed = view.committed.max(committed);
+        let mut log = self.shared.lock();
+        log.committed = log.committed.max(committed);
         Ok(())
     }
 
@@ -255,9 +259,9 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             None => None,
         };
         {
-            let mut view = self.shared.lock();
-            view.cache.truncate(since);
-            view.last = previous;
+            let mut log = self.shared.lock();
+            log.cache.truncate(since);
+            log.last = previous;
         }
         let (done, synced) = oneshot::channel();
         Ok(self
@@ -265,21 +269,22 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             .await?)
     }
 
-    /// Takes effect for readers at once, and on disk later; see `Job::Purge`.
+    /// Takes effect for readers at once. Does not wait for the I/O worker to delete the entries
+    /// from disk.
     async fn purge(&mut self, up_to: LogId<u64>) -> Result<(), StorageError<u64>> {
         {
-            let mut view = self.shared.lock();
-            if view.purged >= Some(up_to) {
+            let mut log = self.shared.lock();
+            if log.purged >= Some(up_to) {
                 return Ok(());
             }
-            view.purged = Some(up_to);
-            view.first_index = view.first_index.max(up_to.index + 1);
+            log.purged = Some(up_to);
+            log.first_index = log.first_index.max(up_to.index + 1);
             // Compare indexes, not log IDs: the old log may have a later term and still be shorter,
             // in which case it conflicts with the committed log.
-            if view.last.is_none_or(|last| last.index <= up_to.index) {
-                view.last = Some(up_to);
+            if log.last.is_none_or(|last| last.index <= up_to.index) {
+                log.last = Some(up_to);
             }
-            view.cache.purge(up_to.index);
+            log.cache.purge(up_to.index);
         }
         Ok(self.send(Job::Purge { up_to }).await?)
     }

@@ -1,5 +1,5 @@
-//! Entry point of the crate: recovers a Raft store from its engine and wires up the log store, the
-//! state machine store and the I/O worker.
+//! Entry point of the crate: recovers a Raft store from its storage engine and wires up openraft's
+//! log store and state machine store, and the I/O worker that performs the writes of both.
 
 use std::sync::{Arc, RwLock};
 
@@ -39,6 +39,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let applied = match &current_snapshot {
         Some(snapshot) => {
             restore_snapshot(snapshot, &*machine)?;
+            // The meter tracks log and snapshot sizes, which decide when the next snapshot is due.
             meter.record_snapshot(meter.position(), snapshot.total_bytes());
             AppliedState::from_meta(&snapshot.meta())
         }
@@ -76,6 +77,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     ))
 }
 
+/// Builds the in-memory state of the log from what recovery found on disk.
 fn initial_log_view<C: StoreTypes>(recovered: &RecoveredState, config: &StoreConfig) -> LogView<C> {
     let last = recovered.last_log_id();
     let end = last.map_or(0, |last| last.index + 1);
@@ -88,6 +90,7 @@ fn initial_log_view<C: StoreTypes>(recovered: &RecoveredState, config: &StoreCon
         vote: recovered.vote,
         committed: recovered.committed,
         purged: recovered.purged,
+        // `recovered.log` holds the first and last stored log IDs, or `None` if the log is empty.
         first_index: recovered.log.map_or(purged_end, |(first, _)| first.index),
         last,
         cache: LogCache::new(limits, end),

@@ -26,7 +26,8 @@ pub(crate) const LOG: Format = Format::new(*b"QLOG", 1);
 pub(crate) const SNAPSHOT: Format = Format::new(*b"QSNM", 1);
 pub(crate) const CHUNK: Format = Format::new(*b"QSNC", 1);
 
-/// Version of the tree and key layout. Increment it when the `keys` module changes.
+/// Version of the layout of keyspaces and keys in the storage engine. Increment it when the `keys`
+/// module changes.
 pub(crate) const LAYOUT_VERSION: u16 = 1;
 
 /// Identifies the layout version that the store was written with.
@@ -45,6 +46,7 @@ pub(crate) struct LogIdRecord {
 pub(crate) struct VoteRecord {
     term: u64,
     voted_for: Option<u64>,
+    /// Whether a quorum has granted the vote, making `voted_for` the leader of `term`.
     committed: bool,
 }
 
@@ -76,6 +78,7 @@ pub(crate) struct SnapshotRecord {
     pub(crate) sequence: u64,
     pub(crate) chunk_count: u32,
     pub(crate) total_bytes: u64,
+    /// Hash of the snapshot's chunks.
     pub(crate) digest: u128,
     snapshot_id: String,
     last_log_id: Option<LogIdRecord>,
@@ -94,7 +97,7 @@ impl From<LogId<u64>> for LogIdRecord {
 
 impl From<LogIdRecord> for LogId<u64> {
     fn from(record: LogIdRecord) -> Self {
-        // With single-term leaders the term alone identifies the leader.
+        // There is at most one leader per term, so openraft ignores the node ID, given here as 0.
         Self::new(CommittedLeaderId::new(record.term, 0), record.index)
     }
 }

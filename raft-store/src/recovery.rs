@@ -1,5 +1,10 @@
-//! Startup recovery: validates the stored vote, log and snapshot record, then removes what a crash
-//! left behind. All checks run before any write, so a rejected store is left unchanged.
+//! Startup recovery of the Raft store: validates the stored vote, log and snapshot record, then
+//! removes what a crash left behind. All checks run before any write, so a rejected store is left
+//! unchanged.
+//!
+//! The store lives in a key-value `Engine` with three *trees* (keyspaces): metadata, log entries
+//! and snapshot chunks. Each snapshot's chunks are keyed by its local *sequence* number, and the
+//! *snapshot record* in the metadata tree says which snapshot is current.
 
 use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;
@@ -18,7 +23,9 @@ const KEY_SCAN_LIMIT: usize = 10_000;
 pub(crate) struct RecoveredState {
     pub(crate) vote: Option<Vote<u64>>,
     pub(crate) committed: Option<LogId<u64>>,
+    /// The last entry that was removed from the front of the log.
     pub(crate) purged: Option<LogId<u64>>,
+    /// `None` if the log is empty.
     pub(crate) log: Option<LogBounds>,
     pub(crate) snapshot: Option<SnapshotRecord>,
 }
@@ -58,6 +65,7 @@ pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredSta
     check_vote(&recovered)?;
     check_committed::<C>(engine, &recovered)?;
     let purge_write = discard_superseded_log(&mut recovered);
+    // Record the purge before `remove_leftovers` deletes the entries.
     if let Some(write) = purge_write {
         engine.write(vec![write])?;
     }

@@ -132,7 +132,8 @@ impl SledDigest {
             let batch_count = field(offset)?;
             (field(offset + 8)? == hash).then_some(Self { batch_count, hash })
         };
-        // A batch that changes nothing matches both sides and counts as applied.
+        // The digest after the batch is at byte 16 and the one before it at byte 0. A batch that
+        // changes nothing matches both and counts as applied.
         Ok(digest_if_matching(16).or_else(|| digest_if_matching(0)))
     }
 }
@@ -170,6 +171,7 @@ mod tests {
         digest.prepare(&db, &trees, &[put("vote", "2")]).unwrap();
         assert_eq!(recover(), Ok(digest), "a no-op counts as applied");
 
+        // Simulate the loss of an older write while the later ones survive.
         meta.insert("vote", "1").unwrap();
         assert!(matches!(recover(), Err(StoreError::Corrupt { .. })));
     }

@@ -41,7 +41,8 @@ pub(crate) fn exists(directory: &Path) -> bool {
 
 /// Prepares `directory` for sled to open. Creates it durably, and removes crash leftovers that sled
 /// would reject: a partial sled snapshot, or a database whose creation was interrupted. A new
-/// database also gets a watermark file, which records how many writes were acknowledged.
+/// database also gets a *watermark* file, which records how many writes were acknowledged so that
+/// lost writes can be detected.
 pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
     create_dir_durably(directory)?;
     let marker = directory.join(CREATION_MARKER);
@@ -138,8 +139,8 @@ impl SledDisk {
             .map_err(|error| io_error("fdatasync", &path, &error))
     }
 
-    /// Syncs new blob files. The `parts` module keeps values small enough that there should be
-    /// none; this is a safeguard.
+    /// Syncs new blob files. This is only a safeguard: the store splits large values into parts
+    /// small enough that sled should create no blobs.
     fn sync_blobs(&self) -> Result<(), StoreError> {
         let mut names = BTreeSet::new();
         for entry in read_directory(&self.blob_directory)? {

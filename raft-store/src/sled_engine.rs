@@ -1,8 +1,9 @@
 //! The storage [`Engine`] backed by sled.
 //!
 //! sled alone does not guarantee durability, so this engine adds its own syncs, limits how much
-//! sled buffers, and detects lost writes at startup. After the first write or sync error, all later
-//! ones fail with the same error.
+//! sled buffers, and detects lost writes at startup. A *flush* only passes sled's buffers to the
+//! kernel; a *sync* makes them durable. After the first write or sync error, all later ones fail
+//! with the same error.
 
 use std::mem::ManuallyDrop;
 use std::panic::AssertUnwindSafe;
@@ -26,7 +27,8 @@ use crate::{Engine, KeyValue, StoreError, Tree, Write, batches, sled_disk};
 /// it go to blob files, which sled never syncs.
 const SEGMENT_BYTES: usize = 4 << 20;
 
-/// A page holds 16 values, and up to 24 while it changes. It must never become a blob.
+/// A sled page holds 16 values, and up to 24 while it changes. This crate splits values into parts
+/// of at most `MAX_PART_BYTES`, so that a page never becomes a blob.
 const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 
 /// Forces a sync once sled has written this much since the last one.
@@ -61,6 +63,7 @@ pub struct SledEngine {
     /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
     trees: [sled::Tree; 3],
+    /// The database's files, for the syncs that sled omits.
     disk: SledDisk,
     /// Locked for the whole of each write and sync.
     integrity: Mutex<Integrity>,
@@ -68,7 +71,9 @@ pub struct SledEngine {
     synced_position: AtomicI64,
     /// Estimated bytes written since the last flush.
     unflushed_bytes: AtomicUsize,
+    /// The first write or sync error.
     failure: OnceLock<StoreError>,
+    /// A thread that wakes up `flush` calls that sled leaves hanging after an I/O error.
     watchdog: ManuallyDrop<SledWatchdog>,
 }
 
@@ -110,6 +115,7 @@ impl SledEngine {
         };
         let data_path = path.join("db");
         let digest = SledDigest::recover(&data_path, &db, &trees)?;
+        // Fails if fewer batches were recovered than had been synced.
         watermark.check(&data_path, digest.batch_count())?;
         let disk = SledDisk::open(path)?;
         db.flush()
@@ -304,6 +310,7 @@ impl Engine for SledEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         let cost = batch.iter().map(batches::write_cost).sum();
         self.mutate(|integrity| {
+            // Record the batch in the digest first, so that the next startup can verify it.
             let prepared = integrity.digest.prepare(&self.db, &self.trees, &batch);
             let result = prepared.and_then(|()| self.write_batch(batch));
             result.map_err(|error| sled_error("write", &self.data_path(), &error))?;

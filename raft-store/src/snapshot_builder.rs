@@ -14,11 +14,14 @@ use crate::{Offload, SnapshotEncoder, StoreError, StoreMeter, StoreTypes};
 /// Encodes and stores one captured state while later entries continue to be applied.
 pub struct SnapshotBuilder<C: StoreTypes> {
     snapshots: Arc<SnapshotStore<C>>,
-    /// The mutex is needed only because openraft requires builders to be `Sync`.
+    /// An encoder for the copied state, and the log position that the state reflects. The mutex is
+    /// needed only because openraft requires builders to be `Sync`.
     captured: Mutex<Result<CapturedState, StoreError>>,
+    /// Whether to encode on the blocking thread pool or in the calling task.
     offload: Offload,
+    /// Tracks log and snapshot sizes, from which the node decides when to take the next snapshot.
     meter: StoreMeter,
-    /// How much log had been applied when the state was captured.
+    /// The meter's count of applied log entries and bytes when the state was captured.
     position: MeterPosition,
 }
 
@@ -99,6 +102,7 @@ impl<C: StoreTypes> fmt::Debug for SnapshotBuilder<C> {
 impl<C: StoreTypes> RaftSnapshotBuilder<C> for SnapshotBuilder<C> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<u64>> {
         let result = self.build().await;
+        // Record a failure as the store's fatal error, as well as returning it to openraft.
         Ok(result.inspect_err(|error| self.snapshots.health().fail(error))?)
     }
 }

@@ -1,4 +1,5 @@
 //! Stores Raft snapshots in the key-value engine and deletes the ones that have been replaced.
+//! Reads go straight to the engine; writes are sent as `Job`s to the store's I/O worker.
 //!
 //! A snapshot's chunks are written first, under a new sequence number. The record that points to
 //! them is written and synced last, so a crash never leaves an incomplete snapshot current.
@@ -22,6 +23,7 @@ use crate::{
 pub(crate) struct SnapshotStore<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     jobs: mpsc::Sender<Job<C>>,
+    /// Holds the first error of the store.
     health: StoreHealth,
     /// Pending chunks are written and synced once they reach this size.
     sync_bytes: usize,
@@ -78,6 +80,7 @@ impl StoredSnapshot {
         let chunk_index =
             chunk_index.ok_or_else(|| StoreError::corrupt(location(), "there is no such chunk"))?;
         let prefix = keys::chunk(self.record.sequence, chunk_index);
+        // A chunk is stored in several parts, under keys that share `prefix`.
         let encoded = parts::get(self.engine.as_ref(), Tree::Snapshot, &prefix)?;
         let encoded = encoded.ok_or_else(|| StoreError::corrupt(location(), "it is missing"))?;
         let body = frame::decode_raw(record::CHUNK, &encoded)
@@ -254,6 +257,7 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
         Ok(())
     }
 
+    /// The hash of the chunks pushed so far.
     pub(crate) fn digest(&self) -> u128 {
         self.hasher.digest()
     }

@@ -1,5 +1,10 @@
 //! Implementation of openraft's `RaftStateMachine` on top of an in-memory
-//! [`Machine`](crate::Machine): applies committed entries, and captures and installs snapshots.
+//! [`Machine`](crate::Machine), the application's state machine: applies committed entries, and
+//! captures and installs snapshots.
+//!
+//! A *capture* is a cheap point-in-time copy of the state, which is encoded into a snapshot later.
+//! Most machines capture their newest state. A machine whose snapshots lag behind instead marks
+//! some entries as *snapshot points*, and captures the state as of one of those.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -31,6 +36,7 @@ pub struct StateMachineStore<C: StoreTypes> {
     /// Log positions at which the machine may still choose to capture a snapshot, oldest first. The
     /// first is the position of the previous snapshot.
     snapshot_points: VecDeque<AppliedState>,
+    /// Tracks the sizes of the log and the snapshot, which decide when the next snapshot is due.
     meter: StoreMeter,
     config: StoreConfig,
     /// Mutation testing only: the state before the newest entry, which the deliberate bug
@@ -102,8 +108,10 @@ impl<C: StoreTypes> StateMachineStore<C> {
                 let result = machine.apply(index, &payload.0);
                 result.map_err(|error| StoreError::machine(format!("entry {index}"), error))?
             }
+            // `skip` advances the machine past an entry without changing its state.
             EntryPayload::Blank => machine.skip(index),
             EntryPayload::Membership(membership) => {
+                // The machine sees only final voter sets, not the joint ones in between.
                 let reply = match membership.get_joint_config().as_slice() {
                     [voters] => machine.apply_voters(index, voters),
                     _ => machine.skip(index),
@@ -153,6 +161,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok(())
     }
 
+    /// Replaces the machine's state with the snapshot. The inner error means that the machine
+    /// rejected it.
     async fn restore(
         &self,
         last_index: Option<u64>,
@@ -171,6 +181,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         }
     }
 
+    /// Captures the state for a snapshot, with the log position and membership that it reflects.
     fn capture(&mut self) -> Result<CapturedState, StoreError> {
         if self.config.mutant.is(Mutant::SnapshotOffByOne)
             && let Some(encoder) = self.take_stale_capture()
@@ -181,9 +192,11 @@ impl<C: StoreTypes> StateMachineStore<C> {
             encoder,
             last_index,
         } = self.machine.read().map_err(|_| poisoned_error())?.capture();
+        // `None` means that the capture is of the newest applied entry.
         let Some(last_index) = last_index else {
             return Ok((encoder, self.applied.clone()));
         };
+        // Otherwise it is of an earlier snapshot point. Find that point and forget the older ones.
         let is_before =
             |point: &AppliedState| point.last_log_id.is_none_or(|last| last.index < last_index);
         while self.snapshot_points.len() > 1 && self.snapshot_points.front().is_some_and(is_before)

@@ -1,9 +1,11 @@
-//! A record, outside an engine's data files, of how much the engine has acknowledged.
+//! The watermark: a record, outside a storage engine's data files, of how many writes the engine
+//! has acknowledged. Both engines use it: one writes batches to sled, and the other appends frames
+//! (groups of writes) to numbered segment files.
 //!
-//! A log cannot tell a damaged tail from a write that a crash interrupted. The watermark
-//! can: it is written after the data is durable and before the write is acknowledged, so
-//! it is never ahead of intact data. It is not synced, so after a power loss it may lag and miss
-//! damage to the latest writes. See `docs/adr/0039`.
+//! A log cannot tell a damaged tail from a write that a crash interrupted. The watermark can: it is
+//! written after the data is durable and before the write is acknowledged, so it is never ahead of
+//! intact data. It is not synced, so after a power loss it may lag and miss damage to the latest
+//! writes. See `docs/adr/0039`.
 //!
 //! ```text
 //! "QWMARK01" | writes 8 | first segment 8 | checksum 8      little-endian, stored twice
@@ -51,6 +53,7 @@ impl Record {
             writes: field(8)?,
             first_segment: field(16)?,
         };
+        // Encoding the fields again verifies both the magic and the checksum.
         bytes.starts_with(&record.encode()).then_some(record)
     }
 }

@@ -36,6 +36,7 @@ const TRUNCATE_SCAN_LIMIT: usize = 10_000;
 /// ```
 pub(crate) struct Writer<C: StoreTypes> {
     engine: Arc<dyn Engine>,
+    /// Log state shared with the log store and its readers, including the cache of recent entries.
     shared: Arc<SharedLog<C>>,
     /// One past the index of the last entry that was written or added to the current group.
     log_end: u64,
@@ -256,6 +257,7 @@ impl<C: StoreTypes> Writer<C> {
             .engine
             .keys(range.tree, &range.from, &range.to, KEYS_PER_DELETE_STEP);
         let result = keys.and_then(|keys| {
+            // After a full page of keys, more may remain in the range.
             let last_key = keys
                 .last()
                 .filter(|_| keys.len() == KEYS_PER_DELETE_STEP)

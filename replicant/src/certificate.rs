@@ -20,7 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// node's certificate, so the node requests admission again.
 const MAX_FAILED_CHECKS: u32 = 3;
 
-/// Returns only after a fatal error, which has been reported through `Inner::fail`.
+/// Runs the renewal loop; `inner` is the state shared by the replicant's tasks. Returns only after
+/// a fatal error, which has been reported through `Inner::fail`.
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let mut failed_checks = 0;
     loop {
@@ -35,6 +36,8 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
             failed_checks += 1;
         }
         if failed_checks == MAX_FAILED_CHECKS {
+            // By now the node is also fenced: without a core to renew its permission to serve
+            // clients, it acknowledges nothing.
             let elapsed_s = (CHECK_INTERVAL * MAX_FAILED_CHECKS).as_secs();
             tracing::warn!(
                 elapsed_s,
@@ -62,6 +65,7 @@ async fn request_renewal(
 ) -> Option<Option<IssuedCredentials>> {
     let (core, _) = inner.upstream.borrow().clone()?;
     let credentials = inner.identity().membership?.credentials;
+    // The serial numbers of the CAs that this node trusts.
     let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
     let held = Box::new(HeldCredentials {
         signer: credentials.issuer_serial(),
@@ -139,8 +143,8 @@ async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
     let known_cores = inner.cores();
     let mut cores = membership.cores.iter();
     if cores.any(|core| !known_cores.contains(&core.node)) {
-        // The replicated cluster view lacks some of the current cores. Invalidating it makes the
-        // node use the stored list.
+        // The view (this node's copy of the cluster state) lacks some of the current cores.
+        // Invalidating it makes the node use the stored list.
         let is_saved = inner.update_identity(|identity| {
             if let Some(stored) = &mut identity.membership {
                 stored.cores = membership.cores;
@@ -149,8 +153,10 @@ async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
         if !is_saved {
             return false;
         }
+        // `false`: the view is only out of date; the cluster was not restored to an older state.
         inner.invalidate_view(false);
     }
+    // With an external PKI, the node keeps the operator's certificate.
     match inner.settings.pki {
         Some(_) => true,
         None => install_credentials(inner, transport, membership.credentials),

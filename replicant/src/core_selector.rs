@@ -38,6 +38,7 @@ impl CoreSelector {
         let by_failure_time = || self.failed.iter().map(|(core, _)| *core);
         let chosen = preferred.or_else(|| by_failure_time().find(|core| cores.contains(core)));
         let chosen = chosen.or_else(|| cores.first().copied())?;
+        // Stay on a working core for at least `min_stay`, even if a better one is available.
         if let Some((current, since)) = self.current
             && current != chosen
             && cores.contains(&current)
@@ -71,6 +72,7 @@ impl CoreSelector {
         self.failed.iter().any(|(failed, _)| *failed == core)
     }
 
+    /// The eligible core that this node ranks highest.
     fn best(&self, cores: &[NodeId], is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let eligible = cores.iter().copied().filter(|core| is_eligible(*core));
         eligible.max_by_key(|core| mix(self.node.get() ^ mix(core.get())))

@@ -1,8 +1,10 @@
 //! The state shared by a replicant's tasks and its public handle: identity, cluster view, lease and
 //! readiness.
 //!
-//! A replicant is a node outside Raft. Its *view* is a partial copy of the cluster state,
-//! replicated from one *core* (Raft member), its *upstream*. A *revision* is a Raft log index.
+//! A replicant is a node that serves MQTT clients and is outside Raft. Its *view* is a partial copy
+//! of the cluster state, replicated from one *core* (Raft member), its *upstream*. A *revision* is
+//! a Raft log index. The node may serve clients only while it holds a *lease* from the leader; once
+//! that may have expired, the node is *fenced* and acknowledges nothing.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,11 +41,14 @@ enum InvalidView {
 
 pub(crate) struct Inner {
     pub(crate) settings: ReplicantSettings,
+    /// Access to the machine, including the stored identity. The simulator substitutes its own.
     pub(crate) platform: Arc<dyn Platform>,
     identity: Mutex<ReplicantIdentity>,
+    /// The names and addresses of the other nodes, for the transport.
     pub(crate) directory: Arc<PeerDirectory>,
+    /// Counts and logs the connections and requests that this node refuses.
     pub(crate) refusals: Arc<RefusalLog>,
-    /// `None` until the first snapshot is installed.
+    /// The view and its revision. `None` until the first snapshot is installed.
     replica: RwLock<Option<ViewReplica>>,
     /// Set while a snapshot is needed. The old view stays readable until it is replaced.
     invalid_view: Mutex<Option<InvalidView>>,
@@ -61,7 +66,10 @@ pub(crate) struct Inner {
     /// The core that this node replicates from and sends proposals to, and the transport to reach
     /// it.
     pub(crate) upstream: watch::Sender<Option<(NodeId, Transport)>>,
+    /// Numbers this node's requests to change the cluster state. Locked while one is in flight.
     pub(crate) proposer: tokio::sync::Mutex<Proposer>,
+    /// One such proposer per shard of the message log, which stores messages for persistent
+    /// sessions.
     pub(crate) log_writers: LogWriters,
     pub(crate) readiness: watch::Sender<Readiness>,
     /// Whether the cluster has marked up the current incarnation (this run of the node).
@@ -214,6 +222,8 @@ impl Inner {
         *lock(&self.invalid_view) = None;
     }
 
+    /// Applies changes received from the upstream core. Fails if the view no longer matches the
+    /// core's.
     pub(crate) fn apply_update(&self, update: &FeedUpdate) -> Result<(), Divergence> {
         {
             let mut replica = self.replica_mut();
@@ -239,6 +249,7 @@ impl Inner {
         Ok(())
     }
 
+    /// Passes the members in `view` on to the peer directory and the observer.
     fn update_members(&self, view: &ClusterView) {
         let local_node = self.origin().node;
         for member in view.members().filter(|member| member.id != local_node) {
@@ -337,6 +348,8 @@ impl Inner {
         });
     }
 
+    /// This node's status report. A replicant has no Raft term, leader or log, so it reports its
+    /// upstream's revision as `last_log`.
     pub(crate) fn report(&self) -> NodeReport {
         let identity = self.identity();
         let credentials = identity.membership.map(|membership| membership.credentials);

@@ -1,5 +1,9 @@
-//! Joins a replicant (a node outside Raft) to the cluster: requests admission from each known core
-//! (Raft member) in turn until one grants it.
+//! Joins a replicant (a node outside Raft) to the cluster: asks each known core (Raft member) in
+//! turn for *admission*, in which the core verifies the node's token, shared secret or certificate
+//! and adds it as a member.
+//!
+//! `Inner` is the state shared by the replicant's tasks: its settings, its stored identity, and its
+//! access to the network and clock (`platform`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use tokio::time::Instant;
 use crate::identity::{Membership, ReplicantIdentity};
 use crate::inner::{Inner, lock};
 
+/// Maximum number of distinct errors that are logged during one join.
 const MAX_LOGGED_ERRORS: usize = 100;
 /// Joining a healthy cluster takes less time than this. A slower join logs a warning.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
@@ -85,6 +90,8 @@ pub(crate) async fn try_join(
 ) -> Result<Membership, JoinError> {
     let settings = &inner.settings;
     let identity = inner.identity();
+    // A node that was admitted before also tries the cores that it knew then, and expects the same
+    // cluster.
     let stored = identity.membership.as_ref();
     let cores = stored.map_or(&[][..], |membership| &membership.cores);
     let discovered = settings
@@ -167,6 +174,7 @@ async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) ->
     let Ok(socket) = inner.platform.bind_for_join() else {
         return error.into();
     };
+    // `None` only queries the core; the probe asks it to commit to nothing.
     match prober.probe(address, socket, None).await {
         Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
             JoinError::ClusterMismatch {
@@ -179,6 +187,7 @@ async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) ->
     }
 }
 
+/// Describes this node to the core that is asked to admit it.
 fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
     let settings = &inner.settings;
     let key = NodeKey::restore(identity.key.as_bytes())?;

@@ -58,9 +58,10 @@ impl Lease {
         self.last_seq
     }
 
-    /// Handles a poll response. `granted` is the latest poll that the leader has granted,
-    /// `upstream_revision` covers all entries before that grant, and `processed` is this node's
-    /// progress.
+    /// Handles a poll response. `granted` is the sequence number of the latest poll for which the
+    /// leader has granted a lease. The grant takes effect once `processed`, the last revision that
+    /// this node has applied and acted on, reaches `upstream_revision`, which covers all entries
+    /// before the grant.
     pub(crate) fn record_response(
         &mut self,
         granted: Option<u64>,
@@ -164,6 +165,7 @@ mod tests {
         for step in 0..50_000 {
             lease.record_poll(start + step * Duration::from_micros(100));
         }
+        // Five seconds of polls, at one entry per `COALESCE_WINDOW`.
         assert!(lease.polls.len() <= 501);
         lease.record_response(Some(first), REVISION, REVISION);
         assert_eq!(lease.deadline(), Some(start + LEASE));

@@ -1,9 +1,10 @@
 //! The replicant role: a node that serves MQTT clients without being a Raft member. It replicates
 //! the *cluster view* (the part of the cluster state that it needs, such as members and routes)
-//! from one *core* (a Raft member), its *upstream*, and sends its proposals through that core.
+//! from one *core* (a Raft member), its *upstream*, and proposes changes through that core. It may
+//! serve clients only while it holds a *lease*, a time-limited permission from the Raft leader.
 //!
 //! ```text
-//! seeds ──> join ──> Membership on disk ──> Transport
+//! seed addresses ──> join ──> Membership on disk ──> Transport
 //!
 //! replication ── poll ──> upstream ── update ──> ViewReplica ──> ViewObserver (the broker)
 //!      `── on failure: switch to another core, or restore from a snapshot
@@ -17,7 +18,8 @@
 //! - `lifecycle`, `join`, `registration`, `certificate`: becoming and staying a member.
 //! - `replication`, `core_selector`, `view_replica`: replicating the view.
 //! - `lease`, `readiness`: whether the node may serve clients.
-//! - `proposer`, `log`: requests to the cluster state and the message log.
+//! - `proposer`: proposing changes to the cluster state.
+//! - `log`: requests to the message log, in which the cores store messages for persistent sessions.
 //! - `identity`: what is stored on disk.
 //! - `observer`, `platform`: traits that the embedding process implements.
 

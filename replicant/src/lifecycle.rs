@@ -1,6 +1,10 @@
-//! The main task of a replicant, a node that replicates its view of the cluster from the cores (the
-//! Raft members). Joins the cluster, runs the tasks of a member, and joins again under a new
-//! identity if it is removed. Also serves RPCs from other nodes.
+//! The main task of a *replicant*, a node that serves MQTT clients from its *view*: a partial copy
+//! of the cluster state, replicated from the *cores* (the Raft members). Joins the cluster, runs
+//! the tasks of a member, and joins again under a new identity if it is removed. Also serves RPCs
+//! from other nodes.
+//!
+//! A replicant may serve clients only while it holds a *lease* from the leader. If that expires, it
+//! registers again as a new *incarnation* (run of the node).
 //!
 //! ```text
 //! join ──> start transport ──> replicate view ──> register ──> serve clients
@@ -43,7 +47,8 @@ enum MembershipEnd {
     Failed,
 }
 
-/// Runs until the node is shut down or fails.
+/// Runs until the node is shut down or fails. `inner` is the state that all tasks of the replicant
+/// share.
 pub(crate) async fn run(inner: Arc<Inner>) {
     let mut stopping = inner.is_stopping.subscribe();
     tokio::select! {
@@ -102,6 +107,7 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
     };
     *lock(&inner.transport) = Some(transport.clone());
     inner.settings.forward_handler.set_transport(&transport);
+    // The other tasks return only after a fatal error or when the node is stopping.
     let end = tokio::select! {
         biased;
         end = wait_for_eviction(inner, &transport) => end,
@@ -115,6 +121,8 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
     end
 }
 
+/// Marks the node as not registered with the cluster, forgets the core that it replicates from, and
+/// shuts the transport down.
 async fn disconnect(inner: &Inner) {
     inner.is_registered.send_replace(false);
     inner.is_synced.send_replace(false);
@@ -201,7 +209,9 @@ async fn persist_cores(inner: &Inner) {
         tokio::time::sleep(SAVE_CORES_INTERVAL).await;
         let identity = inner.identity();
         let stored = identity.membership.map(|membership| membership.cores);
+        // The cores, with their addresses, according to this node's copy of the cluster state.
         let cores = inner.core_hints().filter(|cores| !cores.is_empty());
+        // That copy cannot be trusted while it is waiting to be replaced by a snapshot.
         let cores = cores.filter(|_| !inner.needs_snapshot());
         if cores.is_some() && cores != stored {
             let cores = cores.unwrap_or_default();

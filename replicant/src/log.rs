@@ -21,11 +21,13 @@ use crate::proposer::{ProposeError, Proposer};
 
 /// Must exceed the time for which a core holds a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shorter than `READ_TIMEOUT`, because after a core fails, the shard's next leader waits for this
-/// node's next fetch before it dispatches messages to shared subscriptions.
+/// Timeout of a fetch for a shared subscription (a *group*). Shorter than `READ_TIMEOUT`, because
+/// after a core fails, the shard's next leader waits for this node's next fetch before it
+/// dispatches messages to shared subscriptions.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One proposer per shard, so that each shard has at most one request from this node in flight.
+/// One `Proposer` per shard, which numbers this node's requests so that retries can be recognised.
+/// Its lock ensures that each shard has at most one request from this node in flight.
 #[derive(Debug, Default)]
 pub(crate) struct LogWriters(Mutex<BTreeMap<u8, Arc<tokio::sync::Mutex<Proposer>>>>);
 
@@ -62,12 +64,14 @@ impl Replicant {
         }
     }
 
+    /// Sends one request to the upstream core. Fails early if the upstream changes in the meantime.
     async fn call_log(
         &self,
         request: &LogRequest,
         timeout: Duration,
     ) -> Result<LogResponse, FeedRefusal> {
-        // Until this node has registered its routes, the cores would skip its messages.
+        // Until this node has registered its routes (the topic filters that its clients subscribe
+        // to), the cores would skip its messages.
         if !*self.inner.is_synced.borrow() {
             return Err(unavailable(
                 "this node has not registered its clients and routes yet",
@@ -106,6 +110,8 @@ impl Inner {
             Arc::clone(writers.entry(shard).or_insert_with(new_writer))
         };
         let mut writer = writer.lock().await;
+        // The origin is this node's ID and its incarnation, which increases on every restart or
+        // rejoin.
         let origin = self.origin();
         let sequence = writer.next_sequence(origin);
         let request = wire::encode_request(&Request {
@@ -114,6 +120,7 @@ impl Inner {
             commands,
         });
         let message = LogRequest::Propose { shard, request }.encode();
+        // The outer error is an invalid response; the inner one is a refusal by the core.
         let decode = |response: &[u8]| match LogResponse::decode(response) {
             Ok(LogResponse::Proposed { outcome }) => Ok(Ok(outcome)),
             Ok(LogResponse::Refused(refusal)) => Ok(Err(refusal)),

@@ -1,9 +1,11 @@
 //! `Replicant`, the public handle for starting, querying and stopping a replicant, and its
 //! settings.
 //!
-//! A replicant serves MQTT clients without being a Raft member. It replicates a *view* of the
-//! cluster state from one *core* (Raft member), its *upstream*. Each restart or rejoin is a new
-//! *incarnation* of the node.
+//! A replicant serves MQTT clients without being a Raft member. It replicates a *view* (part of the
+//! cluster state) from one *core* (Raft member), its *upstream*, and may serve only while it holds
+//! a time-limited *lease* from the leader. Each restart or rejoin is a new *incarnation* of the
+//! node, which must register with the cluster. The node's *identity* is its durable record of its
+//! ID, key, incarnation and membership.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -57,9 +59,11 @@ pub struct ReplicantSettings {
     pub pki: Option<Credentials>,
     pub timing: Timing,
     pub transport: TransportConfig,
+    /// The runtime, clock and DNS resolver, which the simulator replaces.
     pub environment: Environment,
     /// Seeds the hash tables of the view.
     pub hash_seed: u64,
+    /// Notified of changes to the view.
     pub observer: Arc<dyn ViewObserver>,
     /// Receives the messages that other brokers forward to this node.
     pub forward_handler: Arc<dyn ForwardHandler>,
@@ -153,13 +157,16 @@ impl Replicant {
         }
     }
 
-    /// Waits until every node that serves clients has applied `revision` and acted on it.
+    /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
+    /// acted on it.
     pub async fn wait_until_visible(&self, revision: Revision) {
+        // The watermark is the highest revision for which that holds.
         let mut watermark = self.inner.watermark.subscribe();
         // The sender lives as long as this handle.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
     }
 
+    /// This node's status report.
     pub fn report(&self) -> NodeReport {
         self.inner.report()
     }

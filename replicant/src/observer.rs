@@ -12,15 +12,16 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// quick.
     fn members_changed(&self, view: &ClusterView);
 
-    /// Disconnects the clients that match the given bans.
+    /// Disconnects the clients that match the newly banned client IDs, users or addresses.
     fn banned(&self, subjects: Vec<BanSubject>);
 
-    /// Handles notices addressed to this node, such as takeovers. The future completes once they
-    /// have taken full effect.
+    /// Handles notices, the instructions that the cluster addresses to this node: for example, to
+    /// drop a client that has connected to another node. The future completes once they have taken
+    /// full effect.
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
 
-    /// Registers this node's clients and routes again, after the node has restarted or rejoined, or
-    /// after a snapshot that may have skipped notices. The future completes once the cluster has
-    /// them.
+    /// Registers this node's clients and routes (subscribed topic filters) with the cluster again.
+    /// Called after the node has restarted or rejoined, or after a snapshot that may have skipped
+    /// notices. The future completes once the cluster has recorded them.
     fn resync(&self) -> BoxFuture<'static, ()>;
 }

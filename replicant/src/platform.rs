@@ -9,6 +9,7 @@ use quinn::AsyncUdpSocket;
 use crate::identity::ReplicantIdentity;
 
 pub trait Platform: Send + Sync + 'static {
+    /// Loads the node's persistent identity: its name, ID, private key and cluster membership.
     /// Returns `None` on the first start.
     fn load_identity(&self) -> Result<Option<ReplicantIdentity>, DiskError>;
 
@@ -18,7 +19,7 @@ pub trait Platform: Send + Sync + 'static {
     /// Binds the socket at which other nodes reach this one.
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// Binds a temporary socket for an admission request.
+    /// Binds a temporary socket from which to ask to join the cluster.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
     /// Returns unpredictable random bits for IDs.

@@ -39,6 +39,7 @@ pub enum ProposeError {
 /// Numbers the requests of one incarnation of this node, which lasts until it restarts or rejoins.
 #[derive(Debug)]
 pub(crate) struct Proposer {
+    /// This node's ID and incarnation.
     origin: Origin,
     last_sequence: Sequence,
 }
@@ -62,7 +63,8 @@ impl Proposer {
 }
 
 impl Inner {
-    /// Commits the commands and waits until the local view includes them. Concurrent calls queue.
+    /// Commits the commands and waits until this node's copy of the cluster state includes them.
+    /// Concurrent calls queue.
     pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
         let mut proposer = self.proposer.lock().await;
         let origin = self.origin();
@@ -118,6 +120,8 @@ impl Inner {
                 // Retry on the new upstream at once instead of waiting for the old one to time out.
                 _ = upstream.changed() => continue,
             };
+            // From the outside in, the results are those of the call, of decoding the response, and
+            // of the core accepting the request.
             match response.map(|response| decode(&response)) {
                 Ok(Ok(Ok(outcome))) => match wire::decode_outcome(&outcome) {
                     Ok(outcome) => return outcome.map_err(ProposeError::Rejected),

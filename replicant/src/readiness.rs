@@ -1,10 +1,14 @@
-//! The state machine that decides whether a replicant, a node that replicates its view of the
-//! cluster from a core (Raft member), may serve clients. No I/O; time is an argument.
+//! The state machine that decides whether a replicant may serve MQTT clients. It performs no I/O;
+//! time is an argument.
+//!
+//! A replicant is a node outside Raft that copies part of the cluster state, its *view*, from a
+//! core (a Raft member). It may serve only while it holds a *lease*, a time-limited permission from
+//! the Raft leader.
 
 use tokio::time::Instant;
 
-/// The most entries by which a replicant may trail its core to become ready. It stays ready up to
-/// twice this lag, to avoid flapping.
+/// The most Raft entries by which a replicant may trail its core to become ready. It stays ready up
+/// to twice this lag, to avoid flapping.
 const MAX_LAG: u64 = 1_000;
 
 /// Whether a replicant may serve clients, and if not, why.
@@ -16,7 +20,7 @@ pub enum Readiness {
     CatchingUp,
     Ready,
     /// The node was serving, but its lease expired or it must register its clients again. Other
-    /// nodes may have taken them over, so it acknowledges nothing.
+    /// nodes may have taken over those clients, so this node acknowledges nothing.
     Fenced,
 }
 
@@ -30,6 +34,7 @@ pub(crate) struct ReadinessInputs {
     /// `None` if no lease has been granted.
     pub(crate) lease_deadline: Option<Instant>,
     pub(crate) has_view: bool,
+    /// The number of Raft entries by which the view trails the core.
     pub(crate) lag: u64,
 }
 
@@ -77,6 +82,7 @@ mod tests {
             has_view: true,
             lag,
         };
+        // `inputs` takes `is_joined`, `is_synced`, `lease_deadline` and `lag`.
         for (from, inputs, to) in [
             (NotJoined, inputs(true, false, None, 0), CatchingUp),
             (CatchingUp, inputs(true, true, None, 0), CatchingUp),

@@ -1,8 +1,10 @@
-//! Registers a replicant (a node outside Raft) with the cluster, then has the broker register its
-//! clients and routes (a *resync*).
+//! Registers a replicant (a node outside Raft) with the cluster, then has its MQTT broker register
+//! its clients and subscribed filters (a *resync*).
 //!
 //! Each registration is for one *incarnation*, a counter that increases when the node restarts or
-//! rejoins. Starts a new incarnation when the leader has marked the node down.
+//! rejoins. If the node fails to renew its lease (its time-limited permission to serve), the leader
+//! marks it down. The node sees this in its *view*, the local copy of the cluster state, and
+//! registers again under a new incarnation.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,11 +16,13 @@ use quorate_transport::{Backoff, Transport};
 use crate::inner::{Inner, lock};
 use crate::proposer::ProposeError;
 
-/// Returns only after a fatal error or on shutdown.
+/// Keeps the node registered. `inner` is the state shared by the replicant's tasks. Returns only
+/// after a fatal error or on shutdown.
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
+    // Changes whenever the view advances.
     let mut applied = inner.applied.subscribe();
-    // Get a view of the cluster state first: once this node is up, every SUBACK in the cluster
-    // waits for it, and a snapshot can take long.
+    // Get a view first: once this node is up, every SUBACK in the cluster waits until this node has
+    // applied the subscription, and fetching a snapshot can take long.
     while inner.needs_snapshot() {
         if applied.changed().await.is_err() {
             return;
@@ -30,7 +34,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
         }
         inner.is_registered.send_replace(true);
         while !is_marked_down(inner) {
-            let snapshots = inner.snapshots();
+            let snapshot_count = inner.snapshots();
             tokio::select! {
                 () = inner.settings.observer.resync() => {}
                 // The cluster rejects requests from an incarnation that is down, so the resync
@@ -38,16 +42,17 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
                 () = wait_until_marked_down(inner) => break,
             }
             // A snapshot installed in the meantime needs another resync.
-            if snapshots == inner.snapshots() {
+            if snapshot_count == inner.snapshots() {
                 inner.is_synced.send_replace(true);
                 inner.update_readiness();
             }
-            while !is_marked_down(inner) && snapshots == inner.snapshots() {
+            while !is_marked_down(inner) && snapshot_count == inner.snapshots() {
                 if applied.changed().await.is_err() {
                     return;
                 }
             }
         }
+        // The node marked itself down in order to shut down, so it must not rejoin.
         if inner.is_deregistering.load(Relaxed) {
             return std::future::pending().await;
         }
@@ -76,6 +81,7 @@ async fn register(inner: &Inner, transport: &Transport) -> bool {
             addresses: inner.settings.advertise.clone(),
             version: inner.settings.version.clone(),
         };
+        // `Some` if the cluster rejected our incarnation; holds the one that it knows.
         let cluster_incarnation = match inner.propose(vec![up]).await {
             Ok(committed) => match committed.replies.first() {
                 Some(Reply::Rejected(Rejection::IncarnationMismatch { current, .. })) => {
@@ -133,6 +139,7 @@ async fn wait_until_marked_down(inner: &Inner) {
     while !is_marked_down(inner) && applied.changed().await.is_ok() {}
 }
 
+/// Whether the view shows the current incarnation of this node as down.
 fn is_marked_down(inner: &Inner) -> bool {
     let origin = inner.origin();
     let replica = inner.replica();

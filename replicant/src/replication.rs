@@ -1,7 +1,10 @@
 //! Replicates the cluster view (this node's partial copy of the cluster state) by long-polling the
 //! *feed*, or stream of changes, of one core (Raft member), the *upstream*. Switches to another
-//! core when the upstream fails, and restores from a snapshot when the feed cannot be resumed. Each
-//! poll also requests a renewal of this node's lease.
+//! core when the upstream fails, and restores from a snapshot when the feed cannot be resumed.
+//!
+//! Progress is measured in *revisions* (Raft log indexes). Along with the changes come *notices*:
+//! instructions for this node alone, such as to disconnect a client that was taken over. Each poll
+//! also requests a renewal of this node's *lease*, its time-limited permission to serve clients.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -38,9 +41,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 enum Interruption {
     #[error("{0}")]
     UpstreamFailed(String),
+    /// The core cannot continue the feed from this node's revision.
     #[error("{0}")]
     SnapshotRequired(ResyncReason),
-    /// The view has already been invalidated.
+    /// The view no longer matches the core's, and has already been invalidated.
     #[error("{0}")]
     Diverged(Divergence),
 }
@@ -145,7 +149,9 @@ async fn replicate_from(
         return Some(interruption);
     }
     let mut timeout = first_poll_timeout(*failures);
+    // The sequence number of the last poll that renewed the lease, and when that was noticed.
     let mut last_renewal = (lock(&inner.lease).granted_seq(), Instant::now());
+    // Collects an entry that is too large for one response.
     let mut partial = PartialEntry::default();
     loop {
         let poll = inner.next_poll(partial.offset())?;
@@ -168,6 +174,7 @@ async fn replicate_from(
         let is_caught_up = update.revision >= update.core_revision;
         if let Err(divergence) = process_update(inner, update).await {
             inner.divergences.fetch_add(1, Relaxed);
+            // `false`: the history is the same, so the snapshot must not be older than the view.
             inner.invalidate_view(false);
             return Some(Interruption::Diverged(divergence));
         }
@@ -221,7 +228,7 @@ async fn restore_snapshot(
     transport: &Transport,
     core: NodeId,
 ) -> Result<(), Interruption> {
-    // The lease was valid only for a node that had processed every entry.
+    // The lease holds only for a node that processes every entry, and a snapshot skips some.
     lock(&inner.lease).revoke();
     let mut restoring = RestoringView::default();
     let mut chunk = 0;
@@ -247,8 +254,8 @@ async fn restore_snapshot(
     let restored = restoring.finish(inner.settings.hash_seed);
     let restored = restored.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
     let replica = ViewReplica::restored(restored, inner.identity().node);
-    // A snapshot lacks the notices for this node, so it may have missed takeovers and must register
-    // its clients again.
+    // A snapshot carries no notices, so this node may have missed takeovers and must register its
+    // clients again.
     inner.is_synced.send_replace(false);
     if !inner.install_view(replica) {
         return Err(Interruption::UpstreamFailed(String::from(
@@ -273,8 +280,10 @@ async fn call_feed(
 }
 
 impl Inner {
-    /// Builds the next poll and records it as a lease request. Returns `None` without a view.
+    /// Builds the next poll and records it as a lease request. `offset` is how many bytes of the
+    /// next entry have already arrived. Returns `None` without a view.
     fn next_poll(&self, offset: u64) -> Option<FeedPoll> {
+        // The chain hash covers all entries so far, and lets the core detect a different history.
         let (after, chain_hash) = {
             let replica = self.replica();
             let replica = replica.as_ref()?;

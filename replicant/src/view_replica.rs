@@ -1,6 +1,9 @@
-//! The cluster view (part of the cluster state) as held by a replicant, a node outside Raft.
-//! Applies updates from a core (Raft member) and checks the result against the core's digest. No
-//! I/O.
+//! The *view* of a replicant, a node outside Raft: its copy of the part of the cluster state that
+//! is needed to serve clients.
+//!
+//! The replicant polls a core (a Raft member) for updates, each of which holds the changes made by
+//! a run of Raft entries. This module applies them and checks the result against the core's
+//! *digest*, a hash of the view's tables. It performs no I/O.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
@@ -39,20 +42,24 @@ pub(crate) enum Divergence {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UpdateEffects {
     pub(crate) members_changed: bool,
+    /// The nodes that were removed from the cluster.
     pub(crate) removed: Vec<NodeId>,
     pub(crate) banned: Vec<BanSubject>,
 }
 
-/// Reassembles an entry that arrives in pages, so that the view only sees whole entries.
+/// Reassembles the changes of a Raft entry that is too large for one update and so arrives in
+/// pages. The view then only sees whole entries.
 #[derive(Debug, Default)]
 pub(crate) struct PartialEntry(Vec<u8>);
 
 impl PartialEntry {
+    /// The number of bytes buffered, which is where the next page must start.
     pub(crate) fn offset(&self) -> u64 {
         self.0.len() as u64
     }
 
-    /// Buffers the page in `update`, or completes its first entry with the buffered pages.
+    /// Buffers the page in `update.partial`, if any. The last page arrives as the first element of
+    /// `update.changes` instead, and is replaced there by the whole entry.
     pub(crate) fn reassemble(&mut self, update: &mut FeedUpdate) {
         if !self.0.is_empty()
             && let Some(last_page) = update.changes.first_mut()
@@ -108,6 +115,7 @@ impl ViewReplica {
             }
         }
         let actual = self.view.digest();
+        // An update that contains no entries has no digest.
         if let Some(expected) = update.digest
             && expected != actual
         {

@@ -55,8 +55,10 @@ pub struct Transport {
 /// State shared by all `Transport` handles and their background tasks.
 pub(crate) struct TransportInner {
     pub(crate) config: TransportConfig,
+    /// The async runtime, clock and random seeds, which the simulator replaces.
     pub(crate) environment: Environment,
     pub(crate) tasks: TaskGroup,
+    /// The name, addresses and latest incarnation of each known node.
     pub(crate) directory: Arc<PeerDirectory>,
     /// This node's handshake message, including its current incarnation: a counter that increases
     /// whenever the node restarts or rejoins.
@@ -67,6 +69,7 @@ pub(crate) struct TransportInner {
     /// Cleared at shutdown, like the connections: the handler may hold this transport, which would
     /// form a reference cycle.
     handler: Mutex<Option<Arc<dyn Serve>>>,
+    /// The link to each remote node, which holds its connections and dials it when needed.
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Incoming connections that are not authenticated.
     pub(crate) pending_peers: PendingPeers,
@@ -92,8 +95,10 @@ pub struct TransportParts {
     pub environment: Environment,
     pub socket: Arc<dyn AsyncUdpSocket>,
     pub credentials: Credentials,
+    /// How this node describes itself in handshakes.
     pub hello: Hello,
     pub directory: Arc<PeerDirectory>,
+    /// Serves the requests and streams of other nodes.
     pub handler: Arc<dyn Serve>,
     /// Counts and logs refused connections.
     pub refusals: Arc<RefusalLog>,
@@ -141,7 +146,7 @@ impl Transport {
         Ok(Self { inner })
     }
 
-    /// Returns a [`Link`] that can call only `service`.
+    /// Returns a [`Link`], a handle for calling any node, that is restricted to one RPC `service`.
     pub fn link(&self, service: Service) -> Arc<dyn Link> {
         Arc::new(ServiceLink {
             transport: self.clone(),
@@ -378,6 +383,7 @@ impl TransportInner {
             Ok(peer) => Ok(self.start_serving(peer, quic)),
             Err(error) => {
                 close(&quic, CloseCode::Refused, "refused");
+                // Only a core is trusted to say that this node is no longer a member.
                 if let HandshakeError::RefusedByPeer(refusal) = &error
                     && self.is_eviction(refusal)
                     && handshake::is_core(&quic, node, &self.directory)
@@ -420,6 +426,7 @@ impl TransportInner {
         Arc::new(Connection::new(peer, context, self.tasks.clone(), limits))
     }
 
+    /// Makes an established connection available for calls to its peer.
     pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
         let node = connection.peer.node;
         tracing::debug!(%node, name = %connection.peer.name, "connected");

@@ -1,7 +1,7 @@
 //! Shared by the commit benchmarks: starts three cores (Raft members) and runs concurrent callers
 //! that propose commands to them. Any failure panics.
 //!
-//! This module is outside the library so that the load generator builds without the control plane.
+//! This module is outside the library so that the load generator builds without the Raft crates.
 
 // Each benchmark uses only part of this module.
 #![allow(clippy::unwrap_used, dead_code)]
@@ -48,6 +48,7 @@ fn member(id: u64) -> Member {
 /// Starts one core that stores its data in sled, with real fsyncs.
 pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> BenchCore {
     let engine = SledEngine::open(dir).unwrap();
+    // Staggers the cores' election timeouts; must be unique and start at 0.
     let election_slot = u32::try_from(id - 1).unwrap();
     let core = Core::start(
         CoreConfig::new(NodeId::new(id), Incarnation::new(1), election_slot),
@@ -87,7 +88,8 @@ pub(crate) async fn start_cores(dir: &Path) -> Vec<BenchCore> {
 }
 
 /// Returns a caller's command number `index`. Commands alternate between adding and removing a
-/// route, so each one changes the state but the state does not grow.
+/// route (a node's subscription to a topic filter), so each one changes the state but the state
+/// does not grow.
 pub(crate) fn caller_command(caller: usize, index: usize) -> Command {
     let filter_index = index / 2 % FILTERS_PER_CALLER;
     let filter = format!("site/{caller:04}/line/{filter_index:02}/machine/temperature");

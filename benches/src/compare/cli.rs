@@ -15,8 +15,8 @@ use super::scenario::{DEFAULT_SCENARIOS, Scenario};
 use super::{plot, table};
 use crate::load::fd_limit::raise_fd_limit;
 
-/// Connections to raise the open file limit for; enough for all default scenarios. The brokers and
-/// the generator inherit the limit.
+/// The open file limit is raised to allow this many connections, enough for all default scenarios.
+/// The brokers and the load generator inherit the limit.
 const MAX_CONNECTIONS: usize = 16_000;
 const GENERATOR_BINARY: &str = "quorate-bench";
 

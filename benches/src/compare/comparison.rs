@@ -1,5 +1,6 @@
-//! The collected results of `quorate-compare`: all samples by scenario and broker, with summaries
-//! relative to the first broker.
+//! The collected results of `quorate-compare`, which runs the same load scenarios against several
+//! MQTT brokers. A *sample* is the result of one run. Samples are kept by scenario and broker, and
+//! summarised relative to the first broker.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! The scenarios that `quorate-compare` runs: each is a `quorate-bench` command line and the metric
-//! by which the brokers are compared.
+//! The scenarios that `quorate-compare` runs against several MQTT brokers. Each is a command line
+//! for the load generator, `quorate-bench`, and the metric by which the brokers are compared.
 
 use anyhow::{Result, bail};
 

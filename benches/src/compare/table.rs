@@ -48,7 +48,8 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
     text
 }
 
-/// Describes how much CPU time the hypervisor stole during the runs.
+/// Describes how much CPU time the hypervisor stole during the runs, and how many runs were
+/// repeated.
 fn steal_note(comparison: &Comparison) -> String {
     let steal_fractions: Vec<f64> = comparison.samples().map(Sample::steal_fraction).collect();
     let retries: usize = comparison.samples().map(Sample::retries).sum();

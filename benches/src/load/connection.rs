@@ -31,7 +31,7 @@ pub(super) struct Connection {
     partial_packet: Vec<u8>,
     /// The broker has closed its side; data that it sent earlier may still be unread.
     pub(super) is_read_closed: bool,
-    /// Whether the connection is on the pool's list of connections to flush.
+    /// Whether the `ConnectionPool` that owns this connection has listed it for flushing.
     pub(super) is_dirty: bool,
     /// Simulates a slow consumer: readiness events are ignored, and only `read_limited` reads.
     pub(super) is_slow: bool,
@@ -95,7 +95,7 @@ impl Connection {
     }
 
     /// Reads until the socket is empty or the read budget is used up, and passes each packet to
-    /// `handler`.
+    /// `handler`, which knows this connection by the index `client`.
     ///
     /// A short read means that the socket is empty, which saves a system call. If the broker has
     /// closed its side, reading continues until the end of the stream.

@@ -27,6 +27,8 @@ pub struct ConnectionPool {
     target: SocketAddr,
     /// Clients with this index or higher connect to this address instead of `target`.
     alternate_target: Option<(usize, SocketAddr)>,
+    /// The local addresses to connect from, so that many connections do not exhaust the ports of
+    /// one.
     sources: SourceAddresses,
 }
 
@@ -35,6 +37,7 @@ pub struct ConnectionPool {
 #[derive(Debug)]
 struct Connections {
     by_client: Vec<Option<Connection>>,
+    /// The read buffer, shared by all connections.
     buffer: Vec<u8>,
     context: ReadContext,
     /// Clients with output to flush.
@@ -118,6 +121,8 @@ impl ConnectionPool {
     pub fn output_buffer(&mut self, client: usize) -> Option<&mut Vec<u8>> {
         let connections = &mut self.connections;
         let connection = connections.by_client.get_mut(client)?.as_mut()?;
+        // Output that is unflushed although the client is not in `dirty` was left by a blocked
+        // write.
         if !connection.is_established || (!connection.is_dirty && !connection.is_flushed()) {
             return None;
         }
@@ -136,6 +141,7 @@ impl ConnectionPool {
         }
     }
 
+    /// Reads at most `max_bytes` from a slow consumer's socket.
     pub fn read_limited(
         &mut self,
         client: usize,

@@ -1,4 +1,7 @@
 //! Tests of the authenticator's decision for each combination of configuration and credentials.
+//!
+//! The second argument of `decide` says whether the client has a verified TLS certificate. The
+//! decision `Password` means that the password must still be checked against the user file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -28,6 +31,7 @@ fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
 fn decision_depends_on_users_anonymous_access_and_credentials() {
     use AuthDecision::{Accept, Password, Reject};
     let (name, password) = ("alice", &b"secret"[..]);
+    // One byte over the limit.
     let long_password = [b'x'; 1025];
     let not_authorized = Reject(ReasonCode::NotAuthorized);
     let bad_credentials = || Reject(ReasonCode::BadUserNameOrPassword);

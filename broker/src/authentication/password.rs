@@ -1,8 +1,9 @@
 //! Validation of user names and passwords, which are restricted to printable ASCII.
 //!
-//! SASLprep (RFC 4013) normalises strings using Unicode tables, but leaves printable ASCII
-//! unchanged, so the restriction avoids having to implement it. Other characters are rejected when
-//! a user file line is generated, so no such user can exist.
+//! SCRAM authentication calls for SASLprep (RFC 4013), which normalises strings using Unicode
+//! tables but leaves printable ASCII unchanged. The restriction avoids having to implement it.
+//! Other characters are also rejected when an entry for the broker's user file is generated, so no
+//! user can have them.
 
 use std::fmt;
 
@@ -40,6 +41,7 @@ pub(super) fn check_name(name: &str) -> Result<(), TextError> {
     check_printable_ascii(name.as_bytes())?;
     match name {
         _ if name.len() > MAX_NAME_BYTES => Err(TextError::NameTooLong),
+        // In the user file, `#` starts a comment and `:` separates the fields.
         _ if name.starts_with('#') => Err(TextError::StartsWithHash),
         _ if name.contains(':') => Err(TextError::ContainsColon),
         _ => Ok(()),

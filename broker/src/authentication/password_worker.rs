@@ -25,6 +25,7 @@ pub(super) fn spawn(
 
 fn run(queue: &PasswordQueue, users: &Users, now: impl Fn() -> MonotonicTime) {
     while let Some(job) = queue.pop() {
+        // The client's connection attempt has timed out, so nobody waits for the result.
         if job.deadline <= now() {
             continue;
         }

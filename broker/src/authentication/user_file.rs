@@ -1,4 +1,5 @@
-//! Parses the user file and looks up credentials without revealing which users exist.
+//! Parses the user file, which holds the SCRAM credentials (RFC 5802) of MQTT users, and looks them
+//! up without revealing which users exist.
 //!
 //! ```text
 //! # a comment
@@ -111,7 +112,8 @@ impl UserFile {
     }
 }
 
-/// Key derivation parameters, which must be the same on every line.
+/// Key derivation parameters. They must be the same on every line, so that decoy credentials look
+/// like real ones.
 #[derive(Clone, Copy)]
 struct KdfParams {
     iterations: NonZeroU32,

@@ -1,4 +1,8 @@
-//! Tests of user file parsing, line generation and decoy credentials for unknown users.
+//! Tests of user file parsing, line generation and decoy credentials.
+//!
+//! Each line holds one user's SCRAM credentials, as `name:salt:iterations:stored key:server key`.
+//! Looking up an unknown user yields decoy credentials, so that a client cannot tell which users
+//! exist.
 
 #![allow(clippy::unwrap_used)]
 
@@ -104,6 +108,7 @@ fn errors_report_line_number_without_secrets() {
             other => panic!("{other}"),
         }
         assert!(message.starts_with("\"users\", line 3: "), "{message}");
+        // Skip the user name, which is not secret, and fields short enough to match by chance.
         for secret in invalid_line
             .split(':')
             .skip(1)

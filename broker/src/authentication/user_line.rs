@@ -1,5 +1,5 @@
 //! Generates a line of the user file, `user:salt:iterations:stored-key:server-key`, from a name and
-//! password.
+//! password. The file lists the MQTT users with their SCRAM keys (RFC 5802) instead of passwords.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -13,8 +13,8 @@ use super::password::{check_name, check_password};
 
 /// Allowed PBKDF2 iteration counts: from the minimum of RFC 7677 up to about one second of work.
 pub(super) const ITERATIONS_RANGE: RangeInclusive<u32> = 4096..=2_000_000;
-/// Allowed salt lengths. Decoy salts for unknown users are taken from one SHA-256 digest, so a salt
-/// cannot be longer than that.
+/// Allowed salt lengths. To hide which users exist, the broker answers an unknown user with a decoy
+/// salt taken from one SHA-256 digest, so a real salt cannot be longer than that.
 pub(super) const SALT_BYTES_RANGE: RangeInclusive<usize> = 8..=32;
 const GENERATED_SALT_BYTES: usize = 16;
 

@@ -1,4 +1,5 @@
-//! The currently loaded user file, which can be replaced atomically while the broker runs.
+//! Holds the parsed *user file*, which lists the names and password hashes of the MQTT users. It
+//! can be reloaded atomically while the broker runs.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,7 +1,7 @@
 //! The state of one client connection: socket, lifecycle phase and buffers. Each connection is
 //! owned by one reactor (event-loop thread).
 //!
-//! - `socket`: a TCP stream, or the Unix socket of a QUIC bridge.
+//! - `socket`: a TCP stream or, for a QUIC client, a Unix socket to which its stream is bridged.
 //! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.
 //! - `pending_connect`: a client between CONNECT and CONNACK.
 //! - `sequencer`: incoming packets that must wait for earlier ones.
@@ -59,9 +59,10 @@ pub(crate) struct Connection {
     pub(crate) is_dirty: bool,
     /// The socket may have unread data, so it must be read again without waiting for an event.
     pub(crate) may_have_unread: bool,
-    /// Reads are paused by backpressure: too many uncommitted commands or undelivered messages.
-    /// `input` may contain complete packets.
+    /// Reads are paused by backpressure: too many undelivered messages, or too many changes to the
+    /// cluster state that Raft has not committed yet. `input` may contain complete packets.
     pub(crate) is_paused: bool,
+    /// Packets that have been read but must wait for earlier ones to complete.
     pub(crate) sequencer: Sequencer,
     /// The client has closed its sending side, so the connection ends once the socket is drained.
     /// Recorded because the socket reports this only once, possibly together with the last bytes.
@@ -85,8 +86,8 @@ pub(crate) enum Phase {
     },
     /// A password check or an enhanced authentication exchange is in progress.
     Authenticating(Box<Authenticating>),
-    /// The node is claiming ownership of the client ID from the cluster. Reads are paused until the
-    /// result arrives.
+    /// The node is asking the cluster to record it as the one node that serves this client ID.
+    /// Reads are paused until the result arrives.
     Claiming(Box<PendingConnect>),
     Connected(SessionKey),
     /// The remaining output is being flushed before the socket is closed.

@@ -1,4 +1,8 @@
-//! Checks that the outgoing buffer's memory stays bounded for a client that always lags slightly.
+//! Checks that the memory of `Output`, a connection's buffer of unsent bytes, stays bounded for a
+//! client that always lags slightly.
+//!
+//! `MAX_POOLED_BYTES` (64 KiB) is the capacity of the largest buffer that the broker keeps for
+//! reuse.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::message::MessageMeta;
@@ -68,6 +72,8 @@ fn buffer_stays_bounded_when_never_fully_drained() {
     let mut expected = Vec::new();
     for index in 0..20_000_u32 {
         let mut payload = index.to_be_bytes().to_vec();
+        // An occasional large payload is queued by reference instead of being copied into the
+        // buffer.
         payload.resize(if index % 50 == 0 { 1500 } else { 100 }, 7);
         let length = payload.len();
         push_publish(&mut output, &payload);
@@ -83,6 +89,7 @@ fn buffer_stays_bounded_when_never_fully_drained() {
         }
         expected.extend([0, 1, b'a']);
         expected.extend(payload);
+        // Once more than 10,000 bytes are queued, let the socket accept all but the last 10,000.
         if index > 100 {
             socket.capacity += expected.len() - socket.bytes.len() - socket.capacity - 10_000;
             assert_eq!(output.write_to(&mut socket).unwrap(), WriteStatus::Blocked);

@@ -1,4 +1,8 @@
-//! Tests of the outgoing buffer: size accounting, payload sharing and partial writes.
+//! Tests of `Output`, a connection's outgoing buffer: size accounting, payload sharing and partial
+//! writes.
+//!
+//! The buffer copies packets into `bytes`, except for large payloads, which it holds by reference
+//! in `payloads`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -70,6 +74,7 @@ fn push_publish(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
 fn pending_bytes_are_counted_and_limited() {
     let mut output = Output::default();
     assert!(output.is_empty());
+    // A connection that has no buffer yet has room.
     assert!(has_capacity(None));
     let mut expected = Vec::new();
     let payload = vec![1; 100_000];
@@ -106,6 +111,7 @@ fn large_payload_is_shared_between_receivers() {
             payload_bytes: payload.len(),
         };
         output.push_message(&head, &message);
+        // Only the part before the payload was copied.
         assert!(output.bytes.len() < 16);
     }
     let [first, second] = &outputs;

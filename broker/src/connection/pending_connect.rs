@@ -1,5 +1,6 @@
-//! The state of a client between CONNECT and CONNACK, while it is authenticated and the node claims
-//! its client ID from the cluster.
+//! The state of a client between CONNECT and CONNACK. In that time the client is authenticated, and
+//! this node *claims* its client ID: it asks the cluster to record it as the ID's owner, in place
+//! of any node that served the client before.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ pub(crate) struct PendingConnect {
     pub(crate) user: Option<Arc<str>>,
     /// The final data of enhanced authentication, to be sent in the CONNACK.
     pub(crate) final_auth_data: Option<Vec<u8>>,
-    /// The epoch of the client ID's current owner (the cluster state revision of its claim), which
-    /// this claim expects to replace; `None` if there is no owner.
+    /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
+    /// owner's epoch is the Raft index at which its own claim committed.
     pub(crate) expected_epoch: Option<Epoch>,
     /// The current owner has already been asked to release the session, so the claim need not wait
     /// for it again.

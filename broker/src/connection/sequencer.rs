@@ -1,5 +1,5 @@
-//! Decides which of a connection's packets must wait for earlier ones, and queues them in the
-//! connection's *backlog*.
+//! Decides which of a connection's incoming packets must wait for earlier ones, and queues them in
+//! the connection's *backlog*.
 //!
 //! | packet | waits for |
 //! | --- | --- |
@@ -9,7 +9,8 @@
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the backlog |
 //!
-//! No wait depends on further input from the client, so pausing reads cannot deadlock.
+//! The *lease* is the time-limited permission to serve clients that a node gets from the cluster's
+//! leader. No wait depends on further input from the client, so pausing reads cannot deadlock.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -142,8 +143,8 @@ impl Sequencer {
         self.pending_changes -= 1;
     }
 
-    /// Returns false if there is no room. A DISCONNECT does not count against the connection's
-    /// limit, because nothing follows it.
+    /// Queues a packet. Returns false if there is no room. A DISCONNECT does not count against the
+    /// connection's limit, because nothing follows it.
     pub(crate) fn push(&mut self, frame: Frame<'_>, budget: &mut BacklogBudget) -> bool {
         let bytes = cost(frame);
         let backlog = self.backlog.as_ref();

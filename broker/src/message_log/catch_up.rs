@@ -1,8 +1,9 @@
-//! Batches the reads of persistent sessions that lag behind the tail of a message log shard.
+//! Batches the reads of persistent sessions that lag behind the newest messages.
 //!
-//! A reactor (broker thread) has at most one catch-up read in flight per shard, however many
-//! sessions lag. A read starts at one session's offset and includes the sessions ahead of it, so
-//! that they share one scan of the log. Reads alternate between two starting points:
+//! Messages for persistent sessions are stored in the replicated *message log*, which is split into
+//! *shards*. A reactor (broker thread) has at most one catch-up read in flight per shard, however
+//! many sessions lag. A read starts at one session's offset and includes the sessions ahead of it,
+//! so that they share one scan of the log. Reads alternate between two starting points:
 //!
 //! - the lowest offset, which merges sessions into ever larger batches;
 //! - the session that has waited longest, so that a deep backlog cannot starve the others.
@@ -22,8 +23,8 @@ pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
     /// The first message that the session has not seen.
     pub(crate) offset: Offset,
-    /// The cluster state revision at which this node became the session's owner. The core node that
-    /// serves the read must have applied it.
+    /// The revision (Raft index) of the cluster state at which this node became the session's
+    /// owner. The node that serves the read must have applied it.
     pub(crate) claimed_at: Revision,
 }
 
@@ -110,6 +111,8 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
     /// sessions that the response advances, with their offsets. The others keep their place.
     pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
         let mut advanced = BTreeMap::new();
+        // `response.next` is the offset at which the scan stopped. `response.skipped` lists the
+        // sessions that the response does not cover, by their index in the request.
         for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
             if let Some(response) = response
                 && let Some(&(session, CatchUpCursor { offset, .. })) = self.entries.get(&id)
@@ -144,6 +147,8 @@ mod tests {
         queue
     }
 
+    /// Completes the read in flight with a response that ends at offset `next`, and returns the
+    /// sessions that it advances.
     fn finish(queue: &mut CatchUpQueue<usize>, next: u64, skipped: &[u32]) -> Vec<usize> {
         let mut response = MessageBatch::empty(Offset::new(next));
         response.skipped = skipped.to_vec();
@@ -204,6 +209,7 @@ mod tests {
                 },
             );
         }
+        // The fifth ID takes the total past `MAX_CLIENT_ID_BYTES`.
         assert_eq!(queue.start_read(0).unwrap().sessions.len(), 5);
     }
 }

@@ -1,5 +1,11 @@
-//! Sends the broker's requests to the message log (the sharded, replicated store of messages for
-//! persistent sessions), and posts the responses to the mailboxes of the reactors (broker threads).
+//! Sends the broker's requests to the *message log*, the replicated store of messages for
+//! persistent sessions, and posts the responses to the mailboxes (event queues) of the *reactors*
+//! (broker threads).
+//!
+//! The log is split into *shards*. Sessions that are up to date with a shard share one repeated
+//! fetch of its newest messages, the *tail*; those that lag behind use catch-up reads. `Shared` is
+//! the state common to all reactors, and its `control` carries the requests to the nodes that store
+//! the log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,8 +34,8 @@ impl Shared {
         }
     }
 
-    /// Notifies the waiters of a finished write, resumes paused publishers and starts the next
-    /// write.
+    /// Notifies the waiters of a finished write (the publishes and PUBRELs to acknowledge), resumes
+    /// paused publishers and starts the next write.
     fn on_written(
         self: &Arc<Self>,
         shard: u8,
@@ -51,6 +57,7 @@ impl Shared {
         }
         for reply in outcome.iter().flat_map(|committed| &committed.replies) {
             if let Reply::Appended { end } = reply {
+                // Record the offset after this node's last append.
                 let appended = &self.log.shards()[usize::from(shard)].appended;
                 appended.store(end.get(), Ordering::Release);
             }
@@ -65,6 +72,7 @@ impl Shared {
                 });
             }
         }
+        // `finish_write` returns whether the write queue has stopped being full.
         if self.log.shards()[usize::from(shard)]
             .writer
             .finish_write(bytes)
@@ -109,14 +117,20 @@ impl Shared {
     ) {
         let tail = &self.log.shards()[usize::from(shard)].tail;
         match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
+            // A newer fetch has replaced this one, so the response is discarded.
             FetchOutcome::Superseded => {}
+            // Also replaced, but sessions that want to join the tail were waiting for a fetch.
             FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),
+            // The first fetch only finds the end of the shard, where new sessions start. Wake the
+            // clients that wait for it.
             FetchOutcome::EndOffset(next) => {
                 for mailbox in &self.mailboxes {
                     mailbox.push(ReactorEvent::LogEndKnown);
                 }
                 self.send_tail_fetch(shard, next);
             }
+            // Each reactor delivers the messages to its sessions; the last one to finish sends the
+            // next fetch.
             FetchOutcome::Batch(batch) => {
                 let batch = Arc::new(batch);
                 for mailbox in &self.mailboxes {

@@ -1,7 +1,9 @@
 //! Tracks echoes: messages that a persistent session publishes to its own subscriptions.
 //!
-//! An echo comes back through the message log, usually after its PUBACK. A later UNSUBSCRIBE from
-//! the same client waits for it, or it would take effect before the PUBLISH.
+//! Persistent sessions receive messages by reading the *message log*, a replicated store that is
+//! split into shards and addressed by offset. An echo comes back that way too, usually after its
+//! PUBACK. A later UNSUBSCRIBE from the same client must wait for the echo; otherwise the
+//! UNSUBSCRIBE would take effect before the PUBLISH.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ struct Echo {
 }
 
 impl Echoes {
-    /// Replaces an earlier echo of the session: the latest one is delivered last.
+    /// Records that `session` expects an echo from `shard`. This replaces the session's earlier
+    /// echo, if any, because the latest one is delivered last.
     pub(crate) fn insert(&mut self, session: SessionKey, shard: u8) {
         self.0.insert(session, Echo { shard, end: None });
     }
@@ -44,22 +47,27 @@ impl Echoes {
     /// Ends the wait once the session has read past its echo or its outbound queue is full. Call
     /// only after all of the session's publishes are acknowledged.
     ///
-    /// For each shard, `cursors` has the session's position, `tail` the offset up to which the
-    /// reactor has dispatched, and `appended` the offset after this node's last append.
+    /// The other arguments are indexed by shard:
+    ///
+    /// - `cursors`: how far the session has read.
+    /// - `dispatched`: the offset up to which the reactor has delivered new messages to the
+    ///   sessions that are up to date.
+    /// - `appended_end`: returns the offset after this node's last append.
     pub(crate) fn remove_if_caught_up(
         &mut self,
         session: SessionKey,
         cursors: &[ReadState],
-        tail: &[Offset],
-        appended: impl FnOnce(usize) -> Offset,
+        dispatched: &[Offset],
+        appended_end: impl FnOnce(usize) -> Offset,
     ) {
         let Some(echo) = self.0.get_mut(&session) else {
             return;
         };
         let shard = usize::from(echo.shard);
-        let end = *echo.end.get_or_insert_with(|| appended(shard));
-        // A lagging cursor with no read in flight is paused by a full outbound queue. That queue
-        // drains only on acks from the client, so waiting could deadlock.
+        let end = *echo.end.get_or_insert_with(|| appended_end(shard));
+        // A session that is behind but not queued for a read (`is_queued: false`) is paused by a
+        // full outbound queue. That queue drains only on acks from the client, so waiting could
+        // deadlock.
         let is_paused = matches!(
             cursors[shard],
             ReadState::CatchingUp {
@@ -67,7 +75,7 @@ impl Echoes {
                 ..
             }
         );
-        if is_paused || cursors[shard].next_offset(tail[shard]) >= end {
+        if is_paused || cursors[shard].next_offset(dispatched[shard]) >= end {
             self.remove(session);
         }
     }

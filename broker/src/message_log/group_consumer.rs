@@ -1,10 +1,11 @@
-//! Consumes one shard of the message log for the local members of a shared subscription (a
-//! *group*).
+//! Fetches messages for this node's members of a shared subscription (a *group*). The messages come
+//! from one shard of the message log, the replicated store of messages for persistent sessions.
+//! Each shard is a Raft group, and an offset is a message's position in it.
 //!
 //! The *dispatcher* on the shard's leader assigns messages to nodes. This node leases each assigned
-//! message to a member, which either acks it or returns it by dropping the lease. The next fetch
-//! reports the acks and asks for more. Acks are remembered until the cluster has committed them, so
-//! that they can be repeated to a new dispatcher.
+//! message to a member, which either acks the message or returns it by dropping the lease. The next
+//! fetch reports the acks and asks for more. Acks are remembered until the cluster has committed
+//! them, so that they can be repeated to a new dispatcher.
 //!
 //! ```text
 //! fetch ──> dispatcher ──> assignment: each message leased to a member
@@ -43,6 +44,7 @@ pub(crate) enum MemberStatus {
     Ready,
 }
 
+/// This node's delivery progress for one group and one shard.
 #[derive(Debug)]
 pub(crate) struct GroupConsumer {
     /// The Raft term of the dispatcher that responded last; 0 if unknown.
@@ -118,6 +120,10 @@ impl GroupConsumer {
 
     /// Returns the fetch to send now, unless one is in flight or there is nothing to request or
     /// report.
+    ///
+    /// The dispatcher must have applied the cluster state up to Raft index `min_revision` before it
+    /// responds. `affinity` restricts the assignment to messages whose routing key hashes to this
+    /// node.
     pub(crate) fn next_fetch(
         &mut self,
         shard: u8,
@@ -159,11 +165,12 @@ impl GroupConsumer {
         })
     }
 
-    /// Handles the response to a fetch; `None` if the fetch failed.
+    /// Handles the response to a fetch; `None` if the fetch failed. Forgets the acks below
+    /// `assignment.committed`, which the cluster has committed.
     pub(crate) fn on_response(&mut self, assignment: Option<&Assignment>) {
         self.is_fetching = false;
         let Some(assignment) = assignment else {
-            // The dispatcher may not have received the acks.
+            // The dispatcher may not have received the acks, and its term is now unknown (0).
             return self.resend_acks(0);
         };
         self.acked = self.acked.split_off(&assignment.committed);
@@ -181,14 +188,15 @@ impl GroupConsumer {
         *self = Self::default();
     }
 
+    /// Makes the next fetch repeat all uncommitted acks, for the dispatcher of `leader_term`.
     fn resend_acks(&mut self, leader_term: u64) {
         self.leader_term = leader_term;
         self.unreported_acks = self.acked.iter().copied().collect();
         self.needs_report = true;
     }
 
-    /// Creates the delivery lease for an assigned message. Returns `None` if it is already leased
-    /// or acked.
+    /// Creates the delivery lease for an assigned message. Returns `None` if the message is already
+    /// leased or acked. In the latter case the dispatcher has missed the ack, so it is sent again.
     pub(crate) fn lease(
         &mut self,
         offset: Offset,

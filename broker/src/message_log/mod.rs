@@ -1,5 +1,6 @@
-//! The broker's client for the message log: the sharded, replicated log that stores messages for
-//! persistent sessions. The log itself lives on the core nodes.
+//! The broker's client for the *message log*, which stores messages for persistent sessions. It is
+//! distinct from the Raft log of the cluster state, and is split into *shards*, each replicated on
+//! the core nodes (the Raft members).
 //!
 //! - `writer` batches appends to a shard.
 //! - `tail` follows the end of a shard on behalf of all up-to-date sessions.
@@ -55,7 +56,7 @@ impl LogShard {
 
 impl MessageLog {
     /// Returns the shards, creating their local state on first use. `None` while this node's view
-    /// of the cluster has no message log.
+    /// (its copy of the cluster state) has no message log.
     pub(crate) fn open(&self, control: &dyn ControlPlane) -> Option<&[LogShard]> {
         if let Some(shards) = self.shards.get() {
             return Some(shards);
@@ -82,8 +83,8 @@ impl MessageLog {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// Returns a cursor at the end of each shard, which is where a new session starts. `None` while
-    /// any shard's end is unknown.
+    /// Returns a cursor (a session's read position) at the end of each shard, which is where a new
+    /// session starts. `None` while any shard's end is unknown.
     pub(crate) fn end_cursors(&self) -> Option<Vec<Cursor>> {
         let shards = (0..).zip(self.shards());
         let end_cursors = shards.map(|(shard, log_shard)| {

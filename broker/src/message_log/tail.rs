@@ -1,6 +1,9 @@
-//! Follows the end of one message log shard on behalf of all up-to-date (*tailing*) sessions of
-//! this node. The message log stores messages for persistent sessions on the core nodes (Raft
-//! members).
+//! Follows the end (*tail*) of one shard of the message log on behalf of this node's sessions.
+//!
+//! The message log stores messages for persistent sessions. It is split into shards and kept on the
+//! *cores*, the nodes that run Raft. Up-to-date (*tailing*) sessions share one sequence of fetches.
+//! A session that has read its older messages *joins* them once a fetch covers its offset. Sessions
+//! are spread over the *reactors*, the broker's event-loop threads.
 //!
 //! ```text
 //! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get
@@ -30,7 +33,8 @@ pub(crate) struct Tail(Mutex<State>);
 struct State {
     /// The offset up to which the shard has been fetched. `None` until its end is known.
     next: Option<Offset>,
-    /// The cluster state revision that the core must have applied to know this node's sessions.
+    /// The revision (Raft index) of the cluster state that the core must have applied to know this
+    /// node's sessions.
     min_revision: Revision,
     /// The lowest offset needed by the sessions waiting to join.
     join_from: Option<Offset>,
@@ -38,6 +42,7 @@ struct State {
     seq: u64,
     /// The latest fetch is in flight and is not a long poll.
     is_urgent: bool,
+    /// The number of outstanding fetches, including superseded ones.
     in_flight: usize,
     /// The number of reactors still dispatching the latest batch.
     busy_reactors: usize,
@@ -117,8 +122,9 @@ impl Tail {
         end.get().saturating_sub(next.get()) <= MAX_JOIN_LAG
     }
 
-    /// Registers a session that wants to join the tail at offset `next`. Returns a fetch to send
-    /// now, or `None` if the session has to wait for a later one.
+    /// Registers a session that wants to join the tail at offset `next`, and that this node has
+    /// owned since revision `claimed_at`. Returns a fetch to send now, or `None` if the session has
+    /// to wait for a later one.
     pub(crate) fn join(&self, next: Offset, claimed_at: Revision) -> Option<FetchRequest> {
         let mut state = self.lock();
         state.request_join_from(next);
@@ -146,7 +152,9 @@ impl Tail {
         }
         state.is_urgent = false;
         let batch = batch.unwrap_or_else(|| MessageBatch::empty(request.from));
+        // A fetch from `LogRead::END` asks only for the shard's end offset.
         if request.from == LogRead::END {
+            // If the fetch failed, the end is still unknown and the next fetch asks for it again.
             if batch.next != LogRead::END {
                 state.advance(batch.next);
             }

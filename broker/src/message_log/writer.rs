@@ -1,9 +1,10 @@
-//! Batches this node's writes to one shard of the message log, which stores messages for persistent
-//! sessions. One batch is in flight while the next ones accumulate.
+//! Batches this node's writes to one shard (partition) of the *message log*, which stores messages
+//! for persistent sessions. One batch is in flight while the next ones accumulate.
 //!
-//! A write either appends a message or, after a PUBREL, releases the packet ID by which the log
-//! deduplicates a QoS 2 publish. Both carry the session's *epoch*, which increases whenever a node
-//! claims the session, and the log ignores those with an outdated one.
+//! A write either appends a message or, after a PUBREL, *releases* the packet ID by which the log
+//! deduplicates a QoS 2 publish. Such an ID is a `PublishId`: the publisher's session and packet ID
+//! (`unreleased`), and the session's *epoch*, which increases whenever a node takes ownership of
+//! the session. The log ignores writes with an outdated epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -54,7 +55,8 @@ struct Queue {
 /// The appends and releases that are written in one request.
 #[derive(Debug, Default)]
 pub(crate) struct LogBatch {
-    /// The highest cluster state revision against which any of the messages was routed.
+    /// The highest revision (Raft index) of the cluster state against which any of the messages was
+    /// routed.
     view_revision: Revision,
     released_ids: Vec<PublishId>,
     messages: MessageWriter,
@@ -105,6 +107,8 @@ impl LogWriter {
         batch.released_ids.push(id);
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
+        // A message that reuses the ID must go in a later batch, or it would be applied before the
+        // release and discarded as a duplicate.
         batch.is_closed = waiter.is_none();
         batch.waiters.extend(waiter);
         queue.bytes += RELEASE_BYTES;
@@ -163,7 +167,8 @@ impl Queue {
 }
 
 impl LogBatch {
-    /// Releases go last: applied first, they would invalidate messages with an older epoch.
+    /// Converts the batch into commands for the shard. Releases go last: applied first, they would
+    /// invalidate messages with an older epoch.
     pub(crate) fn into_commands(self) -> Vec<Command> {
         let mut commands = Vec::new();
         if !self.messages.is_empty() {

@@ -92,6 +92,7 @@ pub(crate) struct BatchWriter(Vec<u8>);
 pub(crate) struct ReceivedMessage<'a> {
     pub(crate) message: MessageRef<'a>,
     pub(crate) groups: Vec<&'a str>,
+    /// How often the message was passed on by a node that no longer had a member of its group.
     pub(crate) hops: u8,
 }
 
@@ -148,6 +149,7 @@ impl BatchWriter {
             for group in groups.take(count) {
                 put_u16_prefixed(bytes, group.as_bytes());
             }
+            // The hash of the publisher's client ID is sent only with groups.
             let publisher = meta.publisher.map_or(0, |hash| hash.0);
             bytes.extend_from_slice(&publisher.to_le_bytes());
         }

@@ -1,9 +1,13 @@
 //! The network tasks that forward messages between brokers: a send loop for each link to another
-//! node, and a receive loop for each incoming stream. A link has one *lane* of numbered batches per
-//! sending reactor (broker thread).
+//! node, and a receive loop for each incoming stream. A link is an ordered, acknowledged channel
+//! with one *lane* of numbered batches per sending reactor (broker thread). Received batches go to
+//! a reactor's *mailbox*, its queue of events from other threads.
 //!
 //! The send loop reconnects with backoff and resends unacknowledged batches. If the peer cannot be
 //! reached directly, it relays through a core node (Raft member).
+//!
+//! `PeersInner` holds the state of all links, and `Shared` the local broker's state that its
+//! reactors share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -115,6 +119,7 @@ async fn send_via_relay(
         return;
     };
     let broker = inner.broker();
+    // Counts this peer as relayed in the metrics until the function returns.
     let _relay_guard = broker.map(|broker| RelayGuard::new(&broker.metrics));
     let direct_route_restored = async {
         loop {
@@ -186,6 +191,8 @@ pub(super) async fn receive_loop(inner: Arc<PeersInner>, from: Origin, mut strea
     }
 }
 
+/// Handles one frame. `link_id` is the link that the stream belongs to, as set by its `Open` frame.
+/// An error ends the stream.
 async fn handle_frame(
     inner: &PeersInner,
     receiver: &Arc<PeerReceiver>,
@@ -215,6 +222,7 @@ async fn handle_frame(
             // Mutants are deliberate bugs, enabled only to test the consistency checkers.
             let inject_duplicates = broker.is_mutant(Mutant::ForgetBatches);
             let duplicate = inject_duplicates.then(|| messages.clone());
+            // The closure runs only if this is the next batch of its lane.
             let status = receiver.receive(*link_id, lane, seq, || {
                 let size = messages.len();
                 let key = BatchKey {

@@ -76,6 +76,7 @@ impl PeerReceiver {
         }
     }
 
+    /// The highest acknowledged sequence number in each lane, for resending after a reconnect.
     pub(super) fn acks(&self) -> BatchAcks {
         self.lock().acks.clone()
     }
@@ -93,8 +94,8 @@ impl PeerReceiver {
         if state.link_id != link_id {
             return BatchStatus::StaleLink;
         }
-        // A lane may start above 1, if either node has changed its ID since the earlier batches
-        // were acknowledged.
+        // Accept any sequence number for a lane's first batch. It is above 1 if either node has
+        // changed its node ID since the earlier batches were acknowledged.
         let last_received = state
             .last_received
             .entry(lane)

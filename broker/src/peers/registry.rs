@@ -1,8 +1,14 @@
 //! `Peers`: the broker's connection to the rest of the cluster.
 //!
-//! It keeps one outgoing link to every other node that serves clients, accepts their incoming
-//! streams, and passes cluster events (takeovers, bans, lease changes) to the reactors, the
-//! broker's event-loop threads.
+//! It keeps one *link* to every other node that serves clients: an ordered, acknowledged channel on
+//! which this broker forwards batches of messages. A link leads to one *incarnation* of a peer, a
+//! counter that increases when the peer restarts or rejoins. If there is no direct connection, a
+//! *core* (a Raft member) relays the link.
+//!
+//! `Peers` also accepts the other nodes' links, and passes cluster events to the *reactors*, the
+//! broker's event-loop threads, through their mailboxes. Those events include bans, takeovers (a
+//! client has connected to another node) and changes to the *lease*, the time for which this node
+//! may serve clients without contacting the leader.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,13 +53,18 @@ pub(super) struct PeersInner {
     members: Mutex<BTreeMap<NodeId, Incarnation>>,
     /// The other core nodes (Raft members), which can act as relays.
     cores: Mutex<Vec<NodeId>>,
+    /// The sending end of the link to each peer.
     senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
+    /// Whether `senders` is non-empty, readable without its lock.
     has_peers: AtomicBool,
     lease: Mutex<ServingLease>,
     link_counter: AtomicU32,
+    /// The receiving end of each peer's link to this node.
     receivers: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
+    /// The node-to-node transport and its tokio runtime. `None` until `set_transport` is called.
     network: RwLock<Option<(Transport, Handle)>>,
-    /// Weak, so that a stopped broker is freed while this handle lives on.
+    /// The state that the broker's reactors share. Weak, so that a stopped broker is freed while
+    /// this handle lives on.
     broker: OnceLock<Weak<Shared>>,
     /// Notified when a reactor's mailbox is no longer congested.
     pub(super) capacity_available: Notify,
@@ -73,6 +84,8 @@ impl Peers {
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
         *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
+        // Once the cluster stores messages for persistent sessions in its message log, the broker
+        // must check each publish against their subscriptions.
         if view.is_log_used()
             && let Some(broker) = self.inner.broker()
         {
@@ -83,8 +96,9 @@ impl Peers {
         self.reconcile_links();
     }
 
-    /// Passes the cluster's notices about clients to their reactors. The future completes when all
-    /// takeovers among them have been handled, or after a timeout.
+    /// Passes each notice (an event from the cluster about one client) to that client's reactor. A
+    /// notice's `epoch` identifies the period of ownership of the client ID that it concerns. The
+    /// future completes when all takeovers among the notices have been handled, or after a timeout.
     pub fn apply_notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
@@ -138,8 +152,9 @@ impl Peers {
         }
     }
 
-    /// Registers all local clients and routes with the cluster again. The future completes when
-    /// that is done.
+    /// Registers all local clients and their topic filters with the cluster again. The future
+    /// completes when every reactor has dropped its clone of `done`, which it does once it has
+    /// finished.
     pub fn resync(&self) -> BoxFuture<'static, ()> {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
@@ -174,9 +189,12 @@ impl Peers {
         lock(&self.inner.lease).is_expired()
     }
 
+    /// Connects this handle to the newly started broker, and passes on the state that arrived
+    /// earlier.
     pub(crate) fn attach(&self, broker: &Arc<Shared>) {
         // A process has at most one broker, so a second call is ignored.
         let _ = self.inner.broker.set(Arc::downgrade(broker));
+        // As in `members_changed`, which may have run before the broker existed.
         broker.control.view(&mut |view| {
             if view.is_log_used() {
                 broker.log.mark_used();
@@ -211,6 +229,8 @@ impl Peers {
             seq,
         } = batch;
         receiver.ack(*link_id, *lane, *seq);
+        // The ack travels on this node's own link to the peer. `lane` and `seq` identify the batch
+        // within the peer's link, which has one ordered lane per reactor.
         if let Some(sender) = self.inner.sender(receiver.node) {
             sender.queue_ack(*link_id, *lane, *seq);
         }
@@ -355,6 +375,8 @@ impl ForwardHandler for Peers {
         route: StreamRoute,
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
+        // The peer cannot reach this node directly, so have the link in the other direction probed
+        // too.
         if route == StreamRoute::Relayed
             && let Some(sender) = self.inner.sender(from.node)
         {
@@ -387,7 +409,8 @@ impl ForwardHandler for Peers {
     }
 }
 
-/// Completes when all senders have been dropped, or after `NOTICE_TIMEOUT`.
+/// Completes when all senders of the `all_done` channel have been dropped, or after
+/// `NOTICE_TIMEOUT`.
 fn wait_until_handled(mut all_done: mpsc::Receiver<()>) -> BoxFuture<'static, ()> {
     async move {
         if tokio::time::timeout(NOTICE_TIMEOUT, all_done.recv())

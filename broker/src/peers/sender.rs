@@ -26,6 +26,7 @@ const FULL_BYTES: usize = 256 * 1024 * 1024;
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
 /// A handle to a publish that waits for acknowledgements, in the table of the reactor that sent it.
+/// The generation distinguishes successive publishes at the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingAckId {
     pub(crate) index: u32,
@@ -61,6 +62,7 @@ pub(crate) struct PeerEvents {
 pub(crate) struct UnackedBatch {
     /// Encoded messages; decode them with [`read_messages`](super::read_messages).
     pub(crate) messages: Bytes,
+    /// The publishes that were waiting for this batch to be acknowledged.
     pub(crate) waiters: Vec<PendingAckId>,
 }
 
@@ -75,6 +77,7 @@ impl UnackedBatch {
 
 #[derive(Debug)]
 pub(crate) struct PeerSender {
+    /// The destination node and its incarnation.
     pub(crate) peer: Origin,
     /// Higher than the ID of any earlier link of this node.
     pub(super) link_id: u64,
@@ -112,6 +115,7 @@ struct Lane {
 struct Batch {
     seq: u64,
     bytes: Bytes,
+    /// The publishes that wait for this batch to be acknowledged.
     waiters: Vec<PendingAckId>,
 }
 
@@ -166,6 +170,8 @@ impl PeerSender {
         }
     }
 
+    /// Makes the next `should_probe` return true. Called when the peer cannot reach this node
+    /// directly.
     pub(super) fn mark_suspect(&self) {
         self.lock().is_suspect = true;
     }
@@ -224,7 +230,7 @@ impl PeerSender {
         state.made_progress = true;
         let previous_load = state.load();
         state.is_unreachable = false;
-        let mut bytes = 0;
+        let mut freed_bytes = 0;
         for (lane, seq) in &acks.lanes {
             let reactor = ReactorNumber(*lane);
             let Some(lane) = state.lanes.get_mut(&reactor) else {
@@ -237,14 +243,14 @@ impl PeerSender {
                 && let Some(batch) = lane.batches.pop_front()
             {
                 lane.sent = lane.sent.saturating_sub(1);
-                bytes += batch.bytes.len();
+                freed_bytes += batch.bytes.len();
                 if !batch.waiters.is_empty() {
                     let acked = events.acked.entry(reactor).or_default();
                     acked.extend(batch.waiters);
                 }
             }
         }
-        state.bytes -= bytes;
+        state.bytes -= freed_bytes;
         events.load_changed = state.load() != previous_load;
         events
     }
@@ -271,6 +277,7 @@ impl PeerSender {
             state.bytes = 0;
             for (reactor, lane) in mem::take(&mut state.lanes) {
                 let unacked = lane.batches.into_iter().map(|batch| UnackedBatch {
+                    // Strip the frame header, leaving the encoded messages.
                     messages: batch.bytes.slice(HEADER_BYTES..),
                     waiters: batch.waiters,
                 });
@@ -354,6 +361,7 @@ mod tests {
         let payload = vec![0; payload_len];
         let mut batch = BatchWriter::default();
         let message = MessageRef::new(meta, "t", &[], &payload);
+        // No shared subscription groups, a hop count of 0, and an arbitrary current time.
         batch.add(
             &message,
             std::iter::empty::<&str>(),

@@ -32,6 +32,8 @@ enum Family {
     Unix,
 }
 
+/// Parses the header at the start of `input`, whose signature the caller has checked. Returns
+/// `None` if more bytes are needed.
 pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
     let Some((fixed, rest)) = input.split_first_chunk::<FIXED_HEADER_BYTES>() else {
         return Ok(None);

@@ -17,6 +17,7 @@ fn binary_header(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
     [SIGNATURE, &[command, family], &length, body].concat()
 }
 
+/// Encodes a type-length-value (TLV) field, the format of the extensions to a version 2 header.
 fn tlv(kind: u8, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(value.len()).unwrap().to_be_bytes();
     [&[kind], length.as_slice(), value].concat()
@@ -69,6 +70,7 @@ fn parse_valid(input: &[u8]) -> ProxyHeader {
 
 #[test]
 fn parses_text_headers() {
+    // A text header has at most 107 bytes, including CRLF.
     let longest = format!("PROXY UNKNOWN {}\r\n", "f".repeat(91));
     assert_eq!(longest.len(), 107);
     let v6 = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
@@ -172,6 +174,7 @@ fn parses_binary_addresses() {
     let (v4_source, v4_destination) = ("192.0.2.1:50123", "198.51.100.2:1883");
     let (v6_source, v6_destination) = ("[2001:db8::1]:65535", "[::1]:8883");
     let unix = [b'/'; 216];
+    // The command, family and body, then the expected source and destination.
     let cases: [(u8, u8, &[u8], &str, &str); 14] = [
         (0x21, 0x11, &TCP4_ADDRESSES, v4_source, v4_destination),
         (0x21, 0x12, &TCP4_ADDRESSES, v4_source, v4_destination),
@@ -264,6 +267,8 @@ fn truncated_tlvs_are_rejected() {
 fn parses_tls_tlv() {
     let name = tlv(0x22, "sensor-é".as_bytes());
     let version = tlv(0x21, b"TLSv1.3");
+    // The expected result: whether TLS is used, whether the client certificate was verified, and
+    // its common name.
     let proxy_tls = |ssl, verified, name: Option<&str>| ProxyTls {
         ssl,
         verified_client_certificate: verified,
@@ -333,6 +338,7 @@ fn rejects_invalid_tls_tlvs() {
 
 #[test]
 fn checksum_is_verified_when_present() {
+    // Field 0x03 is the CRC32C checksum, and 0x04 is padding.
     let checksum = tlv(0x03, &[0; 4]);
     let noop = tlv(0x04, b"");
     for fields in [
@@ -342,6 +348,8 @@ fn checksum_is_verified_when_present() {
     ] {
         let mut input = with_fields(&fields);
         let preceding_bytes = if fields[0] == noop { noop.len() } else { 0 };
+        // Skip the 16-byte fixed header, the addresses, any earlier field, and the checksum field's
+        // own type and length.
         let offset = 16 + TCP4_ADDRESSES.len() + preceding_bytes + 3;
         write_checksum(&mut input, offset);
         assert_eq!(
@@ -382,6 +390,7 @@ fn any_binary_header() -> impl Strategy<Value = Vec<u8>> {
     let tail = proptest::collection::vec(any::<u8>(), 0..6);
     (command, family, any::<bool>(), fields, tail).prop_map(
         |(command, family, has_addresses, fields, tail)| {
+            // The size of the address block for IPv4, IPv6 and Unix sockets.
             let length = match family {
                 0x11 => 12,
                 0x21 => 36,

@@ -52,6 +52,8 @@ fn verify_checksum(header: &[u8], field: Field<'_>) -> Result<(), ProxyError> {
     Ok(())
 }
 
+/// Parses `client flags u8 | verify result u32 | nested TLV fields`. A verify result of 0 means
+/// that the proxy verified the client's certificate.
 fn parse_tls(value: &[u8]) -> Result<ProxyTls, ProxyError> {
     let [client_flags, a, b, c, d, fields @ ..] = value else {
         return Err(ProxyError::TruncatedTls);

@@ -1,5 +1,9 @@
 //! Accepts a QUIC connection: completes the handshake, waits for the first stream, and hands the
-//! connection to a reactor (MQTT event-loop thread) through a socket pair.
+//! connection to a reactor (MQTT event-loop thread).
+//!
+//! The reactor gets one end of a Unix socket pair, which it treats like a TCP connection. The
+//! *bridge*, which runs in the connection's task, copies MQTT packets between the other end and the
+//! QUIC streams.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -158,6 +162,7 @@ fn socket_pair() -> io::Result<(tokio::net::UnixStream, UnixStream)> {
     ))
 }
 
+/// The names in the client's certificate, if it presented one. The handshake has verified it.
 fn client_names(connection: &Connection) -> Option<ClientNames> {
     let identity = connection.peer_identity()?;
     let chain = identity.downcast::<Vec<CertificateDer<'static>>>().ok()?;

@@ -1,5 +1,7 @@
-//! Tracks MQTT packet boundaries in a byte stream that is relayed unchanged, so that the QUIC
-//! bridge can switch to per-packet routing between two packets.
+//! Tracks MQTT packet boundaries in a byte stream without decoding the packets.
+//!
+//! While a QUIC client uses a single stream, its bytes are relayed unchanged. Once it opens more
+//! streams, packets must be routed one by one, and that switch can happen only between two packets.
 
 use quorate_mqtt::codec::frame::{MAX_FIXED_HEADER_BYTES, Split, split};
 
@@ -37,6 +39,7 @@ impl BoundaryTracker {
                     self.header.clear();
                     return offset;
                 }
+                // The fixed header is complete, so the packet's total length is known.
                 Ok(Split::Partial { total: Some(total) }) => {
                     self.remaining = total - self.header.len();
                     self.header.clear();
@@ -55,6 +58,7 @@ impl BoundaryTracker {
         offset + consumed
     }
 
+    /// Consumes all of `bytes`, across any number of packets.
     pub(super) fn advance(&mut self, bytes: &[u8]) {
         let mut offset = 0;
         while offset < bytes.len() {

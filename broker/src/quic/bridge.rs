@@ -29,7 +29,10 @@ const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct Bridge {
     pub(super) limits: BridgeLimits,
+    /// The writing half of the socket to the reactor.
     pub(super) uplink: tokio::sync::Mutex<Uplink>,
+    /// The outgoing queue of each data stream, and the `Demux` that tracks on which stream each
+    /// response or message belongs. Allocated when the first data stream opens.
     streams: Mutex<LazyStreamQueues>,
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
@@ -42,6 +45,7 @@ pub(super) struct Bridge {
 #[derive(Clone, Copy)]
 pub(super) struct BridgeLimits {
     pub(super) max_packet_bytes: usize,
+    /// Seeds the hash tables of the `Demux`.
     pub(super) hash_seed: u64,
 }
 
@@ -72,6 +76,8 @@ pub(super) async fn run(
 ) {
     let (from_reactor, to_reactor) = socket.into_split();
     let (stage, _) = watch::channel(Stage::Connecting);
+    // Nothing is sent on this channel. Each data stream holds a clone of `stream_guard`, so
+    // `streams_done` closes once they have all finished.
     let (stream_guard, streams_done) = mpsc::channel(1);
     let bridge = Arc::new(Bridge {
         limits,
@@ -208,6 +214,8 @@ impl Bridge {
             }
             Some(SplitError::Malformed(error)) => {
                 tracing::debug!(%error, "malformed packet on QUIC stream; closing connection");
+                // Pass the bad header on, so that the reactor rejects it and disconnects the
+                // client.
                 let header = &bytes[consumed..];
                 let header = &header[..header.len().min(MAX_FIXED_HEADER_BYTES)];
                 Err(uplink.write_malformed(header).await)

@@ -1,6 +1,9 @@
 //! The task that serves one QUIC data stream, which is any stream after the client's first (the
 //! control stream). It forwards the client's packets to the reactor (MQTT event-loop thread) and
 //! writes the packets queued for the stream.
+//!
+//! The `Bridge` is the state that all streams of one QUIC connection share to reach the reactor. A
+//! *response* is any packet for the client other than a PUBLISH.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -53,6 +56,7 @@ async fn write_queued(
             chunk = receiver.queue.recv() => chunk,
             result = &mut stopped => {
                 if let Ok(Some(_)) = result {
+                    // No write was in progress, so none has lost a response.
                     on_stopped(bridge, key, receiver, false).await;
                 }
                 return;
@@ -75,8 +79,9 @@ async fn write_queued(
     }
 }
 
-/// Closes the stream after the client has stopped reading it, and reports whether responses were
-/// lost.
+/// Closes the stream after the client has stopped reading it, and tells the bridge whether
+/// responses were lost, in which case the bridge closes the connection so that the client recovers
+/// them.
 async fn on_stopped(
     bridge: &Bridge,
     key: StreamKey,

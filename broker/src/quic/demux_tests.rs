@@ -1,5 +1,7 @@
-//! Tests of how MQTT packets are routed to the control stream (the client's first) and the data
+//! Tests of how `Demux` routes MQTT packets to the control stream (the client's first) and the data
 //! streams of a QUIC connection.
+//!
+//! `Demux::close` returns whether the stream had unanswered requests or unacknowledged messages.
 //!
 //! Raw packets start with 0x40 PUBACK, 0x50 PUBREC, 0x62 PUBREL, 0x70 PUBCOMP, 0x90 SUBACK, 0xa2
 //! UNSUBSCRIBE, 0xb0 UNSUBACK, 0xd0 PINGRESP or 0xe0 DISCONNECT.
@@ -174,6 +176,7 @@ fn failed_pubrec_releases_packet_id() {
     demux
         .client_sends(FIRST, &publish_packet("a", Some(1), QoS::ExactlyOnce))
         .unwrap();
+    // Reason code 0x97 (Quota exceeded) is an error; 0x10 (No matching subscribers) is not.
     assert_eq!(demux.broker_sends(&ack_packet(0x50, 1, Some(0x97))), FIRST);
     demux
         .client_sends(SECOND, &publish_packet("a", Some(1), QoS::ExactlyOnce))
@@ -208,6 +211,7 @@ fn messages_go_to_subscribing_stream() {
             target
         );
     }
+    // Packet ID 3 is still in use on the control stream.
     demux
         .client_sends(FIRST, &subscribe_packet(3, &["a/#"]))
         .unwrap_err();
@@ -243,6 +247,7 @@ fn data_streams_reject_control_packets_and_topic_aliases() {
         let packet = [packet_type << 4, 0];
         let result = demux.client_sends(FIRST, &packet);
         match packet_type {
+            // PUBLISH and its acknowledgements, SUBSCRIBE and UNSUBSCRIBE.
             3..=8 | 10 => assert_eq!(result, Ok(())),
             packet_type => assert_eq!(result, Err(StreamViolation::ControlOnlyPacket(packet_type))),
         }

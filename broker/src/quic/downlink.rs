@@ -1,6 +1,9 @@
-//! The broker-to-client half of a QUIC bridge: reads MQTT bytes from the socket of a reactor
-//! (event-loop thread) and writes them to the control stream (the client's first) or, once the
-//! client has opened further data streams, to the stream that each packet belongs to.
+//! The broker-to-client half of a QUIC bridge, which connects an MQTT over QUIC client to a reactor
+//! (one of the broker's event-loop threads) through a local socket. The other half is the *uplink*.
+//!
+//! The downlink reads MQTT bytes from that socket and writes them to the *control stream*, the
+//! first stream that the client opened. Once the client has opened further *data streams*, each
+//! packet goes to the stream that it belongs to.
 
 use std::convert::Infallible;
 use std::io;
@@ -29,7 +32,8 @@ struct Downlink<'a> {
 enum Mode {
     /// Watching for a successful CONNACK. Holds a partial packet.
     AwaitingConnAck(BytesMut),
-    /// Bytes are relayed unchanged to the control stream.
+    /// Bytes are relayed unchanged to the control stream. Tracks where packets end, so that the
+    /// mode can change between two of them.
     SingleStream(BoundaryTracker),
     /// Each packet is routed to its stream. Holds a partial packet.
     MultiStream(BytesMut),
@@ -60,6 +64,7 @@ pub(super) async fn run(
         tokio::join!(shut_down_uplink, discard);
     }
     bridge.advance_to(Stage::Closed);
+    // Drop the data streams' queues, so that each stream ends once it has written its output.
     *bridge.lock_streams() = LazyStreamQueues::Closed;
     if downlink.control.finish().is_ok() {
         let _ = downlink.control.stopped().await;
@@ -149,10 +154,12 @@ impl Downlink<'_> {
         let Mode::SingleStream(boundary) = &mut self.mode else {
             return Ok(());
         };
+        // The bridge reaches `Switching` when the client opens its first data stream.
         if !self.bridge.has_reached(Stage::Switching) {
             boundary.advance(&bytes);
             return self.write_control(bytes).await;
         }
+        // Finish the current packet on the control stream before changing the mode.
         let rest = match boundary.is_between_packets() {
             true => bytes,
             false => {
@@ -174,16 +181,21 @@ impl Downlink<'_> {
             return Ok(());
         };
         buffer.extend_from_slice(&bytes);
+        // Each batch is a run of packets for one stream. There are no queues once the bridge has
+        // closed.
         let (batches, consumed) = match self.bridge.lock_streams().get() {
             Some(queues) => queues.route_packets(buffer),
             None => return Ok(()),
         };
         let packets = buffer.split_to(consumed).freeze();
+        // Release the allocation, so that an idle connection holds none.
         if buffer.is_empty() {
             *buffer = BytesMut::new();
         }
         for batch in batches {
             let bytes = packets.slice(batch.range);
+            // A batch without a sender belongs to the control stream, which also takes the batches
+            // of data streams that have closed.
             let for_control_stream = match batch.sender {
                 Some(sender) => sender.send(bytes, batch.has_responses).await.err(),
                 None => Some(bytes),

@@ -154,6 +154,7 @@ impl Acceptor {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         let peer = incoming.remote_address();
+        // Under load, make the client validate its address with a QUIC Retry first.
         if self.state.requires_retry(&incoming) {
             if let Err(error) = incoming.retry() {
                 error.into_incoming().ignore();

@@ -21,7 +21,8 @@ use crate::mailbox::Mailbox;
 use crate::peers::Peers;
 use crate::reactor::Clock;
 
-/// A stub control plane. No client in this test gets far enough to use it.
+/// A stub for the broker's interface to the cluster. No client in this test gets far enough to use
+/// it.
 struct NoCluster;
 
 impl ControlPlane for NoCluster {
@@ -79,6 +80,7 @@ fn broker_state() -> Arc<Shared> {
 #[test]
 fn listener_exits_with_error_when_socket_is_lost() {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    // The last argument is the index of the listener in the configuration.
     let listener = QuicListener::start(socket, &broker_state(), 0).unwrap();
     sleep(Duration::from_millis(20));
     assert!(!listener.is_finished());

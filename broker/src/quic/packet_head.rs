@@ -27,6 +27,7 @@ pub(super) fn connect_version(bytes: &[u8]) -> Option<Version> {
 
 /// Whether the frame is a CONNACK that accepts the connection.
 pub(super) fn is_successful_connack(frame: Frame<'_>) -> bool {
+    // Packet type 2 is CONNACK. Its second body byte is the reason code, 0 for success.
     frame.first_byte >> 4 == 2 && frame.body.get(1) == Some(&0)
 }
 
@@ -82,6 +83,8 @@ mod tests {
                 let shortest =
                     (0..bytes.len()).find(|end| connect_version(&bytes[..*end]) == Some(expected));
                 let shortest = shortest.unwrap();
+                // The level follows at least 8 bytes: a fixed header of 2 and the name `MQTT` with
+                // its length.
                 assert!(
                     shortest <= VERSION_PREFIX_BYTES && shortest > 8,
                     "{shortest} {level_offset}"
@@ -91,6 +94,7 @@ mod tests {
                 }
             }
         }
+        // An unknown protocol level, then an unknown protocol name.
         assert_eq!(
             connect_version(&[0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 6]),
             None
@@ -99,14 +103,17 @@ mod tests {
             connect_version(&[0x10, 7, 0, 4, b'M', b'Q', b'I', b's', 5]),
             None
         );
+        // Bridges set the high bit of the protocol level.
         let bridge_mode_connect = [0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 0x84];
         assert_eq!(connect_version(&bridge_mode_connect), Some(Version::V3_1_1));
+        // A malformed Remaining Length.
         assert_eq!(connect_version(&[0x10, 0xff, 0xff, 0xff, 0xff]), None);
     }
 
     #[test]
     fn truncated_packets_yield_no_fields() {
         let frame = |first_byte, body| Frame { first_byte, body };
+        // 0x30 is a QoS 0 PUBLISH, 0x32 a QoS 1 PUBLISH and 0x20 a CONNACK.
         assert_eq!(publish_topic_and_id(frame(0x30, &[])), None);
         assert_eq!(publish_topic_and_id(frame(0x30, &[0, 2, b'a'])), None);
         assert_eq!(

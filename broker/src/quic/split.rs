@@ -44,6 +44,7 @@ mod tests {
 
     #[test]
     fn stops_at_partial_refused_or_oversized_packet() {
+        // A PINGREQ (2 bytes), a PUBACK (4 bytes) and the start of another PUBACK.
         let two_and_a_half = [0xc0, 0, 0x40, 2, 0, 7, 0x40, 2, 0];
         let mut visited = Vec::new();
         let mut visit = |frame: Frame<'_>, packet: &[u8]| {
@@ -61,12 +62,15 @@ mod tests {
             split_packets(&third_is_refused, 100, &mut visit),
             (6, error)
         );
+        // A PINGREQ, then the header of a PUBLISH with 128 more bytes, which exceeds the limit of
+        // 100.
         let (offset, error) = split_packets(&[0xc0, 0, 0x30, 0x80, 1], 100, &mut visit);
         assert_eq!(offset, 2);
         assert!(matches!(
             error,
             Some(SplitError::Malformed(DecodeError::TooLarge { .. }))
         ));
+        // The first byte and length of each packet visited in the three calls above.
         assert_eq!(
             visited,
             [

@@ -1,6 +1,6 @@
-//! Bounded outgoing queues for the data streams of one QUIC connection, which are all streams but
-//! the first (the control stream). A full queue blocks the sender, which applies backpressure to
-//! the reactor (MQTT event-loop thread).
+//! Bounded queues of outgoing MQTT packets for the data streams of one QUIC connection, which are
+//! all streams but the first (the control stream). The packets come from a reactor (MQTT event-loop
+//! thread). A full queue blocks the sender, which applies backpressure to that reactor.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::demux::{Demux, StreamKey, StreamRef};
 use super::split::split_packets;
 
-/// Queued bytes per stream. A stream that the client does not read blocks the others only beyond
-/// this.
+/// Queued bytes per stream. A stream that the client does not read blocks the other streams only
+/// once it has this much queued.
 const MAX_STREAM_BYTES: usize = 64 * 1024;
 /// Queued bytes across all streams of the connection.
 const MAX_TOTAL_BYTES: usize = 256 * 1024;
@@ -24,13 +24,14 @@ const PUBLISH_TYPE: u8 = 3;
 
 /// The queues, allocated on first use because most clients open no data stream.
 pub(super) enum LazyStreamQueues {
-    /// No data stream has been opened. Holds the future `StreamQueues::stream_guard`.
+    /// No data stream has been opened. Holds what will become `StreamQueues::stream_guard`.
     Unused(mpsc::Sender<Infallible>),
     Active(Box<StreamQueues>),
     Closed,
 }
 
 pub(super) struct StreamQueues {
+    /// Decides which stream each packet belongs to, and tracks what is unanswered on each stream.
     pub(super) demux: Demux,
     senders: HashMap<StreamKey, StreamSender>,
     total_budget: Arc<Semaphore>,
@@ -50,8 +51,10 @@ pub(super) struct StreamSender {
 /// One or more complete packets queued for a stream.
 pub(super) struct QueuedChunk {
     pub(super) bytes: Bytes,
-    /// Whether any of the packets is not a PUBLISH.
+    /// Whether any of the packets is not a PUBLISH, and so answers a packet from the client. If the
+    /// stream is stopped, the caller needs to know that a response was lost.
     pub(super) has_responses: bool,
+    /// The chunk's share of the stream's and the connection's byte budgets, released on drop.
     _permits: [OwnedSemaphorePermit; 2],
 }
 
@@ -179,6 +182,7 @@ impl StreamQueues {
 impl StreamSender {
     /// Queues `bytes`, waiting for capacity. Returns them if the stream has closed.
     pub(super) async fn send(&self, bytes: Bytes, has_responses: bool) -> Result<(), Bytes> {
+        // Cap the permits at each budget, or an oversized chunk would wait forever.
         let (stream_bytes, total_bytes) = (
             bytes.len().min(MAX_STREAM_BYTES),
             bytes.len().min(MAX_TOTAL_BYTES),

@@ -1,5 +1,6 @@
-//! Maps the topic filters of one QUIC connection to the data streams that subscribed to them, so
-//! that each message is sent on its subscriber's stream.
+//! Maps the topic filters of one MQTT over QUIC connection to the streams that subscribed to them,
+//! so that each message is sent on its subscriber's stream. The client's first stream is the
+//! *control stream*; any others that it opens are *data streams*, and only those appear here.
 
 use std::collections::{HashMap, HashSet};
 
@@ -15,7 +16,8 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 pub(super) struct Subscriptions {
-    /// Entries by pattern. A shared and a non-shared subscription can have the same pattern.
+    /// Entries by pattern, the filter without any `$share/GROUP/` prefix. A shared and a non-shared
+    /// subscription can have the same pattern.
     index: FilterIndex<Vec<Entry>>,
     by_filter: HashMap<TopicFilter, StreamKey>,
     by_stream: HashMap<StreamKey, HashSet<TopicFilter>>,
@@ -183,6 +185,7 @@ mod tests {
         while subscriptions.add(filter(&format!("{stored}/{long}")), StreamKey(1)) {
             stored += 1;
         }
+        // Each entry counts about 120 kB against the limit of 4 MiB.
         assert!((30..40).contains(&stored), "{stored}");
         assert!(subscriptions.add(filter("a"), StreamKey(1)));
         subscriptions.validate();

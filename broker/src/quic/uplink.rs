@@ -1,6 +1,10 @@
-//! The client-to-broker half of a QUIC bridge: merges the client's control stream (its first) and
-//! data streams into the socket of a reactor (event-loop thread), interleaving them only at MQTT
-//! packet boundaries.
+//! The client-to-broker half of a QUIC *bridge*, which connects a client's QUIC streams to the Unix
+//! socket through which a reactor (MQTT event-loop thread) serves that client.
+//!
+//! The client's first stream is the control stream, and any others are data streams. They are
+//! merged into the socket, interleaved only at MQTT packet boundaries. When the first data stream
+//! opens, the bridge enters `Stage::Switching`; once the control stream has finished its current
+//! packet, it enters `Stage::MultiStream`.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -126,6 +130,7 @@ async fn relay_raw(
             return Ok(None);
         };
         let bytes = chunk.bytes;
+        // Learn the MQTT version from the first bytes of the CONNECT.
         if bridge.version.get().is_none() && connect_prefix.len() < VERSION_PREFIX_BYTES {
             let missing = VERSION_PREFIX_BYTES - connect_prefix.len();
             connect_prefix.extend_from_slice(&bytes[..bytes.len().min(missing)]);
@@ -147,7 +152,8 @@ async fn relay_raw(
     }
 }
 
-/// Relays a stream packet by packet, until it ends or the sender of `stop` is dropped.
+/// Relays a stream packet by packet, until it ends or the sender of `stop` is dropped. `input`
+/// holds bytes that were already read from the stream.
 pub(super) async fn relay_packets(
     bridge: &Bridge,
     source: StreamRef,

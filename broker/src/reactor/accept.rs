@@ -146,6 +146,7 @@ impl Reactor {
         connect_deadline: MonotonicTime,
     ) -> bool {
         let shared = &self.shared;
+        // The stages between the socket and MQTT, such as TLS and WebSocket.
         let layers = match shared.listeners[config_index]
             .layers_builder(self.now)
             .build()
@@ -160,6 +161,7 @@ impl Reactor {
         shared.metrics.connections.fetch_add(1, Ordering::Relaxed);
         let needs_tls_handshake = shared.listeners[config_index].needs_tls_handshake();
         let connection = Connection {
+            // The key is assigned when a reactor adopts the connection.
             key: ConnectionKey::NONE,
             listener: config_index as u16,
             socket,
@@ -179,7 +181,7 @@ impl Reactor {
         };
         match needs_tls_handshake {
             // Handshakes are CPU-intensive, so spread them over the reactors. Other connections are
-            // cheap to keep here until their CONNECT determines the reactor.
+            // cheap to keep here until the client ID in their CONNECT determines their reactor.
             true => self.assign_round_robin(connection),
             false => self.adopt_connection(connection),
         }

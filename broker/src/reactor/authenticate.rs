@@ -1,6 +1,7 @@
 //! Authenticates a connecting client by certificate, password or MQTT 5 enhanced authentication (an
-//! exchange of AUTH packets). On success, this node goes on to claim ownership of the client ID in
-//! the cluster.
+//! exchange of AUTH packets). This runs on the reactor, the broker's event-loop thread, that owns
+//! the connection. On success, `claim_client` goes on to make this node the owner of the client ID
+//! in the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,6 +21,7 @@ use crate::connection::{
 use crate::mailbox::ReactorEvent;
 
 impl Reactor {
+    /// Starts authenticating the client that sent `connect` on connection `key`.
     pub(super) fn authenticate(
         &mut self,
         key: ConnectionKey,
@@ -33,6 +35,7 @@ impl Reactor {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
         let has_certificate = connection.has_verified_cert();
+        // The count orders competing connections of one client.
         self.connect_count += 1;
         let pending = Box::new(PendingConnect::new(params, self.connect_count, deadline));
         match self.shared.authenticator.decide(connect, has_certificate) {

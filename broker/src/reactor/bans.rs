@@ -1,5 +1,6 @@
-//! Enforces bans and kicks issued by operators. Bans are read from the view (this node's copy of
-//! the cluster state) and match a client ID, an IP address or a user name.
+//! Enforces bans and kicks issued by operators on the clients of one reactor (broker thread). Bans
+//! are read from the view (this node's copy of the cluster state) and match a client ID, an IP
+//! address or a user name.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;

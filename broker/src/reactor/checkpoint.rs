@@ -1,8 +1,14 @@
 //! Checkpoints persistent sessions: commits their cursors and in-flight QoS 2 state to the cluster
-//! state, so that they can resume on another node.
+//! state, so that they can resume on another node. Each `Reactor` (event-loop thread) does this for
+//! its own sessions.
 //!
-//! A *cursor* is the offset up to which a session has consumed one shard of the replicated message
-//! log. Commands carry the session's *epoch*, which changes whenever a node claims the client ID.
+//! Persistent sessions read their messages from the replicated *message log*, which is split into
+//! *shards*. In each shard, a session's *read offset* is how far messages have been passed to it,
+//! and its *cursor* is how far the client has acknowledged them. Commands carry the session's
+//! *epoch*, which changes whenever a node claims the client ID.
+//!
+//! A `SessionKey` can be reused after its session ends, so deferred work also records the session's
+//! number, which never is.
 
 use quorate_model::mutant::Mutant;
 use quorate_model::session::{Cursor, SessionCheckpoint};
@@ -165,6 +171,7 @@ impl Reactor {
             persistent.last_checkpoint.cursors.clear();
             return self.schedule_checkpoint(session);
         }
+        // Each waiting PUBCOMP records the sequence number of the checkpoint that it needs.
         let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_seq;
         let released: Vec<PendingPubcomp> = persistent
             .pending_pubcomps
@@ -183,8 +190,10 @@ impl Reactor {
         }
     }
 
-    /// Handles a PUBREL. If a checkpoint lists the packet ID, a new one must commit before the
-    /// PUBCOMP is sent, because the client could then reuse the ID on another node.
+    /// Handles a PUBREL. If the last checkpoint lists the packet ID, a new one must commit before
+    /// the PUBCOMP is sent, because the client could then reuse the ID on another node.
+    /// `release_in_log` then removes the ID from the log's duplicate detection and completes the
+    /// PUBREL.
     pub(super) fn on_pubrel(
         &mut self,
         session: SessionKey,
@@ -228,6 +237,8 @@ impl Reactor {
             let next = deferred.map_or(read_offset, |position| position.offset.min(read_offset));
             persistent.read_states[shard] = ReadState::catching_up(next);
         }
+        // Drop any messages that were being collected from several shards to be sorted after a
+        // reconnect.
         persistent.resume_merge = None;
         self.log.cancel_catch_up(session);
         persistent.is_going_offline = true;

@@ -1,5 +1,11 @@
-//! Closes connections, removes sessions and drains the reactor (broker thread) for shutdown. Also
-//! runs the reactor's timers, including keep-alive and session expiry.
+//! Closes connections, removes sessions and drains the reactor (one of the broker's event-loop
+//! threads) for shutdown. Also runs the reactor's timers, including keep-alive and session expiry.
+//!
+//! Packets that must wait for earlier ones are queued in the connection's *backlog*, which its
+//! `sequencer` manages. A connection whose client has gone may stay until that backlog is handled.
+//!
+//! The key of a removed session can be reused, but its *session number* cannot. Code that may have
+//! ended a session compares the number before it uses the key again.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -39,6 +45,7 @@ impl Reactor {
         };
         let previous_phase = std::mem::replace(&mut connection.phase, closing);
         connection.input = Vec::new();
+        // Protocol layers such as TLS and WebSocket may have closing messages of their own to send.
         let has_final_output = connection.output.is_some() || connection.layers.is_some();
         if let Some(layers) = &mut connection.layers {
             layers.close();
@@ -78,7 +85,8 @@ impl Reactor {
         self.unblock_failed_socket(key);
     }
 
-    /// Closes a connection without sending anything more. Queued packets are still handled first.
+    /// Closes a connection without sending anything more. If it has a backlog, the close is
+    /// deferred until those packets have been handled.
     pub(super) fn abort_connection(&mut self, key: ConnectionKey) {
         if self.defer_close(key) {
             return;
@@ -107,7 +115,8 @@ impl Reactor {
     }
 
     pub(super) fn decrement_connection_counts(&self, connection: &Connection) {
-        // Bridged sockets belong to QUIC listeners, which count their own connections.
+        // A bridge socket carries a QUIC connection, and QUIC listeners count their own
+        // connections.
         if !connection.socket.is_bridge() {
             self.shared.listeners[usize::from(connection.listener)].remove_connection();
         }
@@ -139,7 +148,8 @@ impl Reactor {
         if let Some(connection) =
             connection.filter(|connection| connection.is_paused || connection.sequencer.is_closed())
         {
-            // The connection is not being read, so PINGREQs go unseen: extend the keep-alive.
+            // The connection is paused, or waits only for its backlog. It is not being read, so
+            // PINGREQs go unseen: extend the keep-alive.
             let key = connection.key;
             self.extend_keep_alive(key);
         }
@@ -172,10 +182,14 @@ impl Reactor {
             for timer in timers {
                 match timer {
                     Timer::Connection(key) => self.on_connection_timer(key),
+                    // Registers again the clients and filters that the cluster has not confirmed.
                     Timer::ResyncRetry => self.on_resync_retry_timer(),
+                    // Stops waiting for the client's previous node to hand over its session.
                     Timer::SessionHandover(key) => self.claim_after_handover(key),
+                    // Both checkpoint timers commit the delivery progress of persistent sessions.
                     Timer::Checkpoint => self.on_checkpoint_timer(),
                     Timer::IdleCheckpoint => self.checkpoint_idle_sessions(),
+                    // Polls for the stored messages of shared subscriptions.
                     Timer::GroupFetch => self.on_group_timer(),
                     Timer::RateLimit(key) => self.on_rate_limit_timer(key),
                     Timer::DeferredClose(key) => self.flush_backlog(key),
@@ -183,6 +197,7 @@ impl Reactor {
                     Timer::Listener(listener) => {
                         self.on_accept_timer(usize::from(listener));
                     }
+                    // Ends a resumed session's wait for its offline messages.
                     Timer::ResumeMerge(key, _) => {
                         let entry = self.sessions.get(key);
                         let session_number = entry.map(|entry| entry.session.number());
@@ -218,6 +233,7 @@ impl Reactor {
             Phase::Authenticating(ref authenticating) if authenticating.pending.deadline <= now => {
                 self.on_authentication_timeout(key);
             }
+            // The cluster has not confirmed in time that this node owns the client ID.
             Phase::Claiming(ref pending) if pending.deadline <= now => {
                 self.on_claim_unresolved(key);
             }
@@ -235,6 +251,8 @@ impl Reactor {
     /// client ID.
     pub(super) fn remove_session(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
         let entry = &mut self.sessions[session];
+        // Deleting a persistent session from the cluster state takes more work the more filters it
+        // has.
         let cost = match entry.persistent {
             Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
             None => 0,
@@ -243,12 +261,15 @@ impl Reactor {
         for filter in filters {
             self.remove_from_router(session, filter);
         }
+        // Stop reading stored messages for the session, and stop waiting for those that it
+        // published to its own subscriptions (echoes).
         self.log.cancel_catch_up(session);
         self.log.echoes.remove(session);
         let mut entry = self.sessions.remove(session);
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
         self.release_claim(&entry, will, cost);
+        // Cluster commands that the session was holding back will never be sent now.
         let deferred_commands = entry
             .persistent
             .as_mut()

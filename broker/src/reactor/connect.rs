@@ -1,9 +1,14 @@
-//! Handles CONNECT: negotiates parameters, claims the client ID and attaches a session.
+//! Handles CONNECT in a reactor (a broker thread with its own connections and sessions): negotiates
+//! parameters, claims the client ID and attaches a session.
 //!
 //! A *claim* is the cluster command that makes this node the owner of a client ID. Its *epoch* is
 //! the Raft index at which it committed, and the highest epoch wins. A successful CONNACK is sent
-//! only after the claim has been granted. A node that is *fenced* (its lease may have expired)
-//! refuses all clients.
+//! only after the claim has been granted. A *session claim* also creates or resumes a persistent
+//! session, which is stored in the cluster and reads its messages from the replicated *message
+//! log*.
+//!
+//! A node is *fenced* when its lease, a time-limited permission to serve clients, may have expired.
+//! It then refuses all clients.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -108,6 +113,8 @@ impl Reactor {
 
     fn is_quic(&self, key: ConnectionKey) -> bool {
         let connection = self.connections.get(key.slot);
+        // Only QUIC connections reach the reactor through a bridge, a task that relays their
+        // streams.
         connection.is_some_and(|connection| connection.socket.is_bridge())
     }
 
@@ -135,6 +142,8 @@ impl Reactor {
             return self.refuse_connect(key, version, ReasonCode::QuotaExceeded);
         }
         if self.needs_session_claim(&pending) {
+            // A new session starts at the end of the message log. If that is not known yet, the
+            // connect is parked until it is.
             let Some(ready) = self.wait_for_log_ends(key, pending) else {
                 return;
             };
@@ -155,6 +164,8 @@ impl Reactor {
             self.read(previous);
             self.scratch.input = saved_buffer;
             let connection = self.connection(previous);
+            // If that connection has ended, also handle the packets that it had queued behind
+            // unfinished operations.
             if connection.is_some_and(|connection| connection.sequencer.is_closed()) {
                 self.flush_backlog(previous);
             }
@@ -187,6 +198,7 @@ impl Reactor {
     fn connack_fits(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
         let limits = &self.shared.config.limits;
+        // The Session Present flag does not affect the size.
         let connack = params.connack(false, pending.final_auth_data.as_deref(), limits);
         params.negotiated.fits_packet(&Packet::ConnAck(connack))
     }
@@ -243,14 +255,18 @@ impl Reactor {
                 };
                 self.on_claim_granted(key, client, pending, grant);
             }
+            // The claim failed and the client is gone, so there is nothing to undo.
             (None, _) => {}
             (Some(mut pending), Reply::Rejected(Rejection::UserMismatch)) => {
                 if self.needs_session_claim(&pending) {
                     return self.refuse_user_mismatch(key, &pending);
                 }
+                // The stored session belongs to an authenticated user. Retry as a session claim,
+                // which checks whether it is the same user.
                 pending.session_has_user = true;
                 self.claim_client(key, pending);
             }
+            // The current owner must first save the session's state to the cluster.
             (Some(pending), Reply::HandoverPending) => self.await_handover(key, pending),
             (
                 Some(mut pending),
@@ -295,6 +311,8 @@ impl Reactor {
             return self.on_unused_grant(client, &grant);
         };
         let epoch = grant.epoch;
+        // Handle the packets still queued on the client's older local connection before it is
+        // closed.
         self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
         let version = pending.params.negotiated.version;
         let local_session = self.sessions.find(&client);
@@ -364,7 +382,8 @@ impl Reactor {
         }
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
-                // The claim stored the failed connection's will. Reclaim to restore this session's.
+                // The claim stored the failed connection's will. Claim again to restore this
+                // session's will.
                 self.sessions[session].set_epoch(epoch);
                 return self.reclaim(session, Some(epoch), None);
             }
@@ -503,6 +522,7 @@ impl Reactor {
         // Retransmit what the previous connection left unacknowledged.
         let output = self.drive_session(session, Input::Writable);
         self.on_session_output(session, output);
+        // Continue sending retained messages to the session's new subscriptions.
         self.continue_replays(session);
         match session_present {
             true => self.resume_log_reads(session),

@@ -8,7 +8,7 @@ use super::Reactor;
 const MAX_REPORTED_FILTERS: usize = 1_000;
 
 impl Reactor {
-    /// Returns `None` if the client has no session on this reactor.
+    /// Returns `None` if the client has no session on this reactor (broker thread).
     pub(super) fn describe_client(
         &self,
         client: &ClientId,

@@ -17,7 +17,8 @@ pub(super) struct DispatchBuffers {
     /// Each reactor's batch and its size in bytes, indexed by reactor number.
     batches: Vec<(Vec<Dispatch>, usize)>,
     is_empty: bool,
-    /// A mailbox is full. All reads on this reactor pause until that mailbox has been emptied.
+    /// Another reactor's mailbox is full. All reads on this reactor pause until that mailbox has
+    /// been emptied.
     pub(super) is_congested: bool,
 }
 
@@ -32,6 +33,8 @@ impl DispatchBuffers {
 }
 
 impl Reactor {
+    /// Adds `message` to the batch for `reactor`. `recipient` says which of that reactor's sessions
+    /// are to get it.
     pub(super) fn dispatch_to_reactor(
         &mut self,
         reactor: ReactorNumber,
@@ -62,6 +65,7 @@ impl Reactor {
         let (batch, bytes) = mem::take(&mut self.outgoing.batches[reactor.index()]);
         if !batch.is_empty() {
             let mailbox = &self.shared.mailboxes[reactor.index()];
+            // `push_dispatches` returns whether the mailbox is now full.
             self.outgoing.is_congested |= mailbox.push_dispatches(batch, bytes);
         }
     }

@@ -1,5 +1,10 @@
 //! Handles the events that other threads put into the mailbox (event queue) of a reactor (broker
 //! thread).
+//!
+//! Many events concern the *message log*, the sharded, replicated store of messages for persistent
+//! sessions. Others concern the ownership of a client ID: one node owns it at a time, and each new
+//! owner has a higher *epoch*. A node may serve clients only while it holds a *lease* from the
+//! cluster's leader; while that may have expired, the node is *fenced*.
 
 use quorate_mqtt::reason::ReasonCode;
 
@@ -17,13 +22,14 @@ impl Reactor {
         }
     }
 
-    /// Handles one event. Message log reads are held back while the node is fenced, that is, while
-    /// its lease may have expired.
+    /// Handles one event. While the node is fenced, messages read from the log for persistent
+    /// sessions are held back, because other nodes may own those sessions by now.
     pub(super) fn on_mailbox_event(&mut self, event: ReactorEvent) {
         match event {
             _ if self.is_fenced && event.is_for_persistent_sessions() => {
                 self.log.withheld_events.push(event);
             }
+            // The outcomes of commands that this reactor proposed to the cluster.
             ReactorEvent::ProposalResults(results) => self.on_proposal_results(results),
             ReactorEvent::ReplyCountMismatch { commands, replies } => {
                 panic!(
@@ -31,6 +37,7 @@ impl Reactor {
                      a reply for each command"
                 )
             }
+            // Messages from another reactor, for sessions on this one.
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
             ReactorEvent::MigratedConnection(connection) => self.adopt_connection(*connection),
             ReactorEvent::CapacityAvailable => self.on_capacity_available(),
@@ -46,9 +53,13 @@ impl Reactor {
                 waiters,
                 is_written,
             } => self.on_append_result(waiters, is_written),
+            // A shard's end offset has been fetched, so clients that waited for it can connect.
             ReactorEvent::LogEndKnown => self.on_log_ends_known(),
+            // A shard's newest messages, for the sessions that are up to date with it.
             ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch),
+            // Older messages, for sessions that lag behind.
             ReactorEvent::CatchUp { shard, response } => self.on_catch_up(shard, response.as_ref()),
+            // Messages that a shard has assigned to this node's members of a shared subscription.
             ReactorEvent::GroupAssignment {
                 group,
                 shard,
@@ -65,7 +76,8 @@ impl Reactor {
                 epoch,
                 done: _guard,
             } => {
-                // Another node now owns the client. Epochs order the owners of a client ID.
+                // `epoch` is that of the new owner, on another node. Dropping `_guard` tells the
+                // sender that the event has been handled.
                 self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
                 self.on_takeover(client, epoch);
             }
@@ -76,6 +88,8 @@ impl Reactor {
             } => self.on_orphaned_will(client, epoch, &will),
             ReactorEvent::Kicked { client, epoch } => self.on_kicked(&client, epoch),
             ReactorEvent::HandoverRequested { client, epoch } => {
+                // The client has connected to another node, which waits for this one to give up the
+                // session. Here `epoch` is this node's own, hence `<=`.
                 self.flush_before_takeover(&client, |local_epoch| local_epoch <= epoch);
                 self.on_handover_requested(&client, epoch);
             }
@@ -91,6 +105,8 @@ impl Reactor {
                 }
             }
             ReactorEvent::Banned(banned) => self.disconnect_banned(&banned),
+            // Register all clients and subscriptions with the cluster again; the sender waits for
+            // `guard` to be dropped.
             ReactorEvent::Resync(guard) => self.resync(&guard),
             // The event may be stale, so check the lease against the current time.
             ReactorEvent::LeaseChanged => {
@@ -101,8 +117,8 @@ impl Reactor {
         }
     }
 
-    /// Resumes paused connections after a mailbox or the proposal queue has drained. They are
-    /// paused again if another one is still full.
+    /// Resumes paused connections after a mailbox or the queue of commands for the cluster has
+    /// drained. They are paused again if another queue is still full.
     fn on_capacity_available(&mut self) {
         let mut mailboxes = self.shared.mailboxes.iter();
         self.outgoing.is_congested = mailboxes.any(|mailbox| mailbox.is_congested());

@@ -1,9 +1,13 @@
-//! Forwards published messages to the peers (other nodes) that have matching subscribers.
+//! Forwards published messages from a reactor (broker thread) to the peers (other nodes) that have
+//! matching subscribers.
 //!
 //! Destinations come from the *routes* in the *view*, this node's copy of the cluster state. A
-//! route maps a topic filter to a node, or to the message log that persistent sessions read. One
-//! node is chosen for each shared-subscription group. Messages are collected into one batch per
-//! peer and sent at the end of each *turn* of the reactor's event loop.
+//! route maps a topic filter to a node, or to the *message log*, the replicated store from which
+//! persistent sessions read. A message that is appended there is *logged*. For each *group*, the
+//! subscribers of one shared subscription, a single node is chosen.
+//!
+//! Messages are collected into one batch per peer and sent at the end of each *turn* (iteration) of
+//! the reactor's event loop.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -45,7 +49,7 @@ pub(super) struct Forwarding {
     /// Result of the latest `find_destinations`.
     destinations: Destinations,
     has_peers: bool,
-    /// Revision of the cluster view at the latest lookup.
+    /// Revision (Raft index) of the view at the latest lookup.
     last_view_revision: Option<Revision>,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
@@ -62,9 +66,12 @@ pub(super) struct Forwarding {
 /// A route that matches a topic.
 #[derive(Clone, Debug)]
 enum CachedRoute {
+    /// A peer with ordinary subscribers.
     Node(NodeId),
-    /// A node that needs a forwarded copy only if the message does not go to the message log.
+    /// A peer whose persistent sessions read the topic from the message log. It needs a forwarded
+    /// copy only if the message is not logged.
     LogReader(NodeId),
+    /// The message log itself.
     Log,
     /// A shared-subscription group: one of `nodes` gets the message, or this node if it has
     /// members.
@@ -228,6 +235,7 @@ impl Forwarding {
             publisher,
         };
         let is_for_log = router.is_logged_qos(qos);
+        // The closure below runs only if there is a view.
         destinations.is_unknown = true;
         shared.control.view(&mut |view| {
             destinations.is_unknown = false;
@@ -318,6 +326,7 @@ impl CachedRoute {
                 Self::Group {
                     filter: filter.clone(),
                     nodes: nodes.filter(|node| node.is_real_node()).collect(),
+                    // The message log appears among the members under a pseudo node ID.
                     is_logged: members.contains(&NodeId::LOG),
                 }
             }
@@ -388,7 +397,8 @@ impl Reactor {
     }
 
     /// Adds the message to the node's batch, as several copies if the group names exceed
-    /// `MAX_GROUP_NAME_BYTES`.
+    /// `MAX_GROUP_NAME_BYTES`. `hops` counts the nodes that have passed a group's message on; it is
+    /// 0 for a message from its publisher's node.
     pub(super) fn add_to_peer_batch(
         &mut self,
         node: NodeId,

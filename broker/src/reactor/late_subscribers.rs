@@ -1,8 +1,9 @@
 //! Closes the race between publishing a retained message and subscribing on another node.
 //!
-//! A node that subscribes after the message was forwarded, but before it was committed, misses the
-//! live copy and may not find the retained one. After the commit, the message is forwarded to such
-//! nodes.
+//! A *reactor* (broker thread) forwards a retained message to the subscribed nodes at once, and
+//! also commits it to the replicated cluster state. A node that subscribes between the two misses
+//! the live copy and may not find the retained one. After the commit, the message is forwarded to
+//! such nodes.
 
 use std::sync::Arc;
 
@@ -26,6 +27,8 @@ impl Reactor {
         }
     }
 
+    /// `forwarded_to` describes the original forwarding: the nodes it reached, and a hash of its
+    /// payload, or `None` if it cleared the retained message.
     fn forward_late_retained(&mut self, topic_name: &TopicName, forwarded_to: &ForwardedTo) {
         let shared = Arc::clone(&self.shared);
         let topic = topic_name.as_str();
@@ -40,12 +43,14 @@ impl Reactor {
             .map(|message| content_hash(&message.payload))
             != forwarded_to.payload_hash
         {
-            // Another node has replaced the message and forwards its own.
+            // Another node has since replaced the message, and forwards the replacement itself.
             return;
         }
+        // If the retained message was cleared, an empty message is forwarded.
         let (qos, expires) = message.as_ref().map_or((QoS::AtMostOnce, None), |message| {
             (message.qos, message.expires)
         });
+        // Find the nodes that subscribe now, then keep those that have not received the message.
         self.forwarding
             .find_destinations(&shared, &shared.router(), (topic, qos), None);
         if !self.forwarding.keep_late_destinations(forwarded_to) {
@@ -61,6 +66,7 @@ impl Reactor {
             (&message.properties, &message.payload)
         });
         let message_ref = MessageRef::new(meta, topic, properties, payload);
+        // No acknowledgement waits for this copy, and there is no publisher to pause.
         self.forward(&message_ref, None, None);
     }
 }

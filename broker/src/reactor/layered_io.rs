@@ -1,5 +1,9 @@
-//! Reads and writes connections that have layers between the socket and MQTT: the PROXY protocol,
-//! TLS, WebSocket or a rate limit.
+//! Reads and writes client connections that have *layers* between the socket and MQTT: the PROXY
+//! protocol, TLS, WebSocket or a rate limit.
+//!
+//! These are methods of the `Reactor`, a broker thread that runs an event loop over its own
+//! connections. A connection may be closed by any step that handles packets, so each method looks
+//! it up again by its key.
 
 use std::io::Read;
 
@@ -19,6 +23,7 @@ impl Reactor {
         let Some(layers) = &mut connection.layers else {
             return;
         };
+        // A closing connection's input is discarded, so the rate limit does not apply.
         let limit = match is_closing {
             true => buffer.len(),
             false => layers.read_budget(now).min(buffer.len()),
@@ -33,6 +38,8 @@ impl Reactor {
             Err(error) if is_transient(&error) => return,
             Err(_) => return self.abort_connection(key),
         };
+        // More data, or the end of the stream, may follow without another readiness event, so read
+        // again after the next poll.
         if bytes_read == limit || connection.is_half_closed {
             self.readable.push(key);
         }
@@ -68,9 +75,11 @@ impl Reactor {
         // keep-alive.
         let has_mqtt_bytes = !decoded.is_empty();
         let mut input = std::mem::take(&mut connection.input);
+        // A layer has data of its own to send, such as a TLS handshake message: schedule a write.
         if layers.wants_write() {
             self.mark_dirty(key);
         }
+        // Handle the new bytes in place, unless they continue input buffered by an earlier read.
         let consumed = if input.is_empty() {
             let consumed = self.process_rate_limited_packets(key, decoded);
             self.store_remainder(key, &decoded[consumed..]);
@@ -81,9 +90,12 @@ impl Reactor {
             self.restore_input_buffer(key, input, consumed);
             consumed
         };
+        // Part of a packet counts as activity: a large one may take longer than the keep-alive to
+        // arrive.
         if consumed == 0 && has_mqtt_bytes {
             self.extend_keep_alive(key);
         }
+        // Until CONNECT is accepted, even small buffers count against the memory budget.
         if !is_connected {
             self.update_partial_packet_usage(key);
         }
@@ -115,6 +127,7 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
+        // Input may be held up by the handling of CONNECT or by backpressure.
         let is_waiting = connection.phase.blocks_input() || connection.is_paused;
         if matches!(connection.phase, Phase::Closing { .. }) {
             return;
@@ -127,6 +140,7 @@ impl Reactor {
         let has_unhandled_input = is_waiting || layers.has_delayed_packets();
         if !has_unhandled_input && let Some(reason) = layers.close_reason() {
             tracing::debug!(%peer, %reason, "closing connection: transport layer ended");
+            // If packets are still queued behind earlier ones, the close waits for them.
             if !self.defer_close(key) {
                 self.close_connection(key);
             }

@@ -1,11 +1,15 @@
-//! Appends published messages to the replicated message log, from which persistent sessions read.
+//! How a reactor (broker thread) appends published messages to the message log: a replicated log,
+//! separate from that of the cluster state, from which persistent sessions read.
 //!
 //! The log is split into shards. All messages of one client go to one shard, in order. A retained
 //! message is appended only after the cluster has answered the command that retains it, and later
-//! appends to that shard queue behind it.
+//! appends to that shard queue behind it. An `ack_id` identifies the publish whose acknowledgement
+//! waits for the append.
 //!
 //! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
-//! that deduplication when the client may reuse the ID.
+//! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
+//! IDs carry the session's *epoch*, which increases each time a node takes ownership of the
+//! session.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,6 +44,7 @@ pub(super) struct AppendSource {
     /// Deduplication ID, set for QoS 2 messages of persistent sessions, which the client may
     /// retransmit to another node.
     pub(super) id: Option<PublishId>,
+    /// The publisher's session, which is paused if the log cannot keep up.
     session: Option<SessionKey>,
 }
 
@@ -126,6 +131,7 @@ impl LogState {
             ack_id,
         };
         let queue = &mut self.append_queues[usize::from(source.shard)];
+        // The entry is not ready (`false`) until `unblock_append` is called.
         AppendSlot {
             shard: source.shard,
             sequence: queue.push(entry, false),
@@ -146,6 +152,7 @@ impl Reactor {
         if message.meta.qos == QoS::AtMostOnce && !stores_qos_0 {
             return None;
         }
+        // `dispatched` has one element per shard.
         let shard_count = self.log.dispatched.len() as u64;
         if shard_count == 0 {
             return None;
@@ -185,9 +192,9 @@ impl Reactor {
         message.memory_size() <= MAX_MESSAGE_BYTES
     }
 
-    /// Appends a message behind any queued entries. `view_revision` is the revision of the cluster
-    /// state at which its topic was routed to the log. Pauses the publisher if the queue or the
-    /// shard's writer is full.
+    /// Appends a message behind any queued entries. `view_revision` is the version of this node's
+    /// cluster state in which a subscription required the message to be logged. Pauses the
+    /// publisher if the queue or the shard's writer is full.
     pub(super) fn append_to_log(
         &mut self,
         message: &MessageRef<'_>,
@@ -333,7 +340,8 @@ impl Reactor {
             Some(view_revision) => {
                 self.write_to_log(message, source, view_revision, ack_id);
             }
-            // The topic has no log route now, so the ack need not wait for an append.
+            // No subscription needs the topic logged any more, so the ack need not wait for an
+            // append.
             None => {
                 if let Some(ack_id) = ack_id {
                     self.confirm_publish(ack_id);
@@ -343,6 +351,7 @@ impl Reactor {
     }
 
     /// Completes a PUBREL, first releasing the log's deduplication entry if there may be one.
+    /// `reason` is the reason code for the PUBCOMP.
     pub(super) fn release_in_log(
         &mut self,
         session: SessionKey,
@@ -354,6 +363,7 @@ impl Reactor {
         let persistent = entry.persistent.as_mut();
         let session_id = persistent.and_then(|persistent| {
             let is_logged = persistent.unreleased.remove(&ack_token.packet_id());
+            // An error means that this node does not know the packet ID, but the log still might.
             let may_be_logged = is_logged || reason != ReasonCode::Success;
             may_be_logged.then_some(persistent.id)
         });

@@ -1,6 +1,12 @@
-//! Delivers messages from the message log to connected persistent sessions.
+//! Delivers messages from the message log to the connected persistent sessions of one reactor (a
+//! broker thread; a *turn* is one iteration of its event loop).
 //!
-//! For each shard, a session either shares the node's reads of the tail (the newest messages) or
+//! The *message log* stores the messages of persistent sessions. It is split into shards, which are
+//! replicated on the *cores* (the Raft nodes) and read from one of them. A read serves a session
+//! only if that core has applied the session's *claim*, the command that made this node its owner;
+//! `claimed_at` is the claim's Raft index.
+//!
+//! For each shard, a session either shares the node's reads of the *tail* (the newest messages) or
 //! catches up through separate reads:
 //!
 //! ```text
@@ -8,6 +14,10 @@
 //!                  ^                                                                 |
 //!                  `------------------ session's queue was full ---------------------'
 //! ```
+//!
+//! A tail batch *covers* a session if it starts at or before the session's next offset and was read
+//! after its claim. After a reconnect, a session's `resume_merge` buffers its messages from all
+//! shards, so that they can be delivered in timestamp order.
 
 use std::sync::Arc;
 
@@ -30,7 +40,10 @@ use crate::session_table::SessionKey;
 /// Bounds the work of one turn of the event loop. The rest of a catch-up response is read again.
 const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
 
-/// A reactor's state for reading, appending to and checkpointing the message log.
+/// A reactor's state for reading and appending to the message log, and for checkpoints, which save
+/// a session's progress in the cluster.
+///
+/// Session keys are reused, so queued keys are paired with the session's unique number.
 #[derive(Debug, Default)]
 pub(super) struct LogState {
     /// For each shard, the offset before which all messages have been delivered to tailing
@@ -55,8 +68,8 @@ pub(super) struct LogState {
     postponed_reads: Vec<(SessionKey, SessionNumber)>,
     /// Connects that wait until the log's end offsets are known.
     pub(super) awaiting_log_ends: Vec<ConnectionKey>,
-    /// Read results held back while this node is fenced: its lease may have expired, so other nodes
-    /// may own its sessions.
+    /// Read results held back while this node is out of contact with the cluster's leader, because
+    /// other nodes may have taken its sessions.
     pub(super) withheld_events: Vec<ReactorEvent>,
     /// Connects that wait for another node to hand over their session.
     pub(super) awaiting_handover: Vec<(ClientId, ConnectionKey)>,
@@ -102,7 +115,7 @@ impl Reactor {
     }
 
     /// Restarts the session's reads after this node has claimed the session again, so that they are
-    /// served only by a core (a node that stores the log) that has applied the new claim.
+    /// served only by a core that has applied the new claim.
     pub(super) fn restart_log_reads(&mut self, session: SessionKey) {
         if let Some(persistent) = &mut self.sessions[session].persistent {
             let read_offsets = persistent.next_offsets(&self.log.dispatched);
@@ -116,7 +129,8 @@ impl Reactor {
         }
     }
 
-    /// Moves a stopped reader to the tail if it is close enough, or else to the catch-up queue.
+    /// Resumes a session that is behind in `shard` and not yet queued for a read. It joins the tail
+    /// if it is close enough, or else enters the catch-up queue.
     fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
         let entry = &mut self.sessions[session];
         let (session_number, claimed_at) = (entry.session.number(), entry.epoch.revision());
@@ -204,6 +218,7 @@ impl Reactor {
             let ReadState::JoiningTail(next) = persistent.read_states[shard] else {
                 continue;
             };
+            // A merging session keeps joining until its merge is flushed.
             if let Some(merge) = &mut persistent.resume_merge {
                 let next = merge.end_or(shard, next);
                 match batch.covers(next, claimed_at) {
@@ -216,12 +231,14 @@ impl Reactor {
                 self.log.joining[shard].push((session, session_number));
                 continue;
             }
+            // The batch leaves a gap for this session, so ask for one that covers it.
             if !batch.covers(next, claimed_at) {
                 self.log.joining[shard].push((session, session_number));
                 tail.join(next, claimed_at);
                 continue;
             }
             let reached = next.max(end);
+            // The session advanced but is still behind the tailing sessions.
             if reached < dispatched && batch.made_progress() {
                 persistent.read_states[shard] = ReadState::catching_up(reached);
                 lagging.push((session, reached));
@@ -229,7 +246,8 @@ impl Reactor {
             }
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
-                // No other node can have sent messages from here on, so they are not duplicates.
+                // `maybe_sent` is the offset below which another node may have sent messages to the
+                // client. Messages from `end` on cannot be duplicates.
                 persistent.maybe_sent[shard] = persistent.maybe_sent[shard].min(end);
                 continue;
             }
@@ -253,9 +271,11 @@ impl Reactor {
                 self.continue_shard_read(session, batch.shard);
             }
         }
+        // An UNSUBSCRIBE may be waiting for the client's own message to come back through the log.
         for session in self.log.echoes.sessions_in(batch.shard) {
             self.wake_backlog_if_acked(session);
         }
+        // The last reactor to finish the batch fetches the next one.
         let tail = &self.shared.log.shards()[shard].tail;
         if let Some(request) = tail.finish_dispatch() {
             self.shared.send_tail_fetch(batch.shard, request);
@@ -300,6 +320,7 @@ impl Reactor {
                     }
                 }
                 (ReadState::JoiningTail(next), None) if !is_due(next) => {}
+                // The session has already received this message.
                 (ReadState::Tailing, _) if offset < self.log.dispatched[shard] => {}
                 (ReadState::CatchingUp { .. }, _) => {}
                 (ReadState::Tailing | ReadState::JoiningTail(_), _) => {
@@ -344,7 +365,7 @@ impl Reactor {
     }
 
     /// Delivers a message and updates the session's read state. Returns false if the session
-    /// deferred the message, which is then read again later.
+    /// deferred the message because its queue is full; the message is then read again later.
     pub(super) fn deliver_logged(
         &mut self,
         message: &MessageRef<'_>,
@@ -369,11 +390,13 @@ impl Reactor {
         !is_deferred
     }
 
-    /// Delivers a catch-up response and schedules the next read of each session that it advances.
+    /// Delivers a catch-up response, which is `None` if the read failed, and schedules the next
+    /// read of each session that it advances.
     pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&MessageBatch>) {
         let index = usize::from(shard);
         let mut readers = self.log.catch_up[index].finish_read(response);
         let Some(response) = response else { return };
+        // Keep only the sessions that are still waiting at the offset for which they were queued.
         readers.retain(|session, &mut next| {
             let persistent = self
                 .sessions

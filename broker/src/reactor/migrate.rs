@@ -17,6 +17,7 @@ use crate::session_addr::ReactorNumber;
 impl Reactor {
     /// Schedules a migration and returns true if `frame` is a CONNECT for another reactor.
     pub(super) fn schedule_migration(&mut self, key: ConnectionKey, frame: Frame<'_>) -> bool {
+        // There is one mailbox (event queue) per reactor, so this is the only reactor.
         if self.shared.mailboxes.len() == 1 {
             return false;
         }
@@ -47,7 +48,8 @@ impl Reactor {
                 continue;
             }
             let mut connection = self.connections.remove(key.slot);
-            // Clear the pause and rate-limit wait: the new reactor would never resume them.
+            // Clear the backpressure pause and any rate-limit wait. Only this reactor tracks them,
+            // so the new one would never resume reading.
             connection.is_paused = false;
             if let Some(layers) = &mut connection.layers {
                 layers.end_throttle();
@@ -78,6 +80,7 @@ impl Reactor {
 
     /// Registers a new or migrated connection with this reactor and handles its buffered input.
     pub(super) fn adopt_connection(&mut self, mut connection: Connection) {
+        // The generation distinguishes successive connections in the same slot.
         let key = ConnectionKey {
             slot: self.connections.next_index(),
             generation: self.next_generation,
@@ -99,6 +102,8 @@ impl Reactor {
         };
         connection.phase = Phase::AwaitingConnect { deadline };
         connection.key = key;
+        // "Dirty" means listed for flushing. The flag may refer to the previous reactor's list, so
+        // it is reset before `mark_dirty` adds the connection to this one's.
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.connections.insert(connection);

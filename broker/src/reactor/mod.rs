@@ -1,7 +1,7 @@
 //! The reactor: a broker thread whose event loop serves its own MQTT connections and sessions.
 //!
 //! One iteration of the loop is a *turn*. A turn handles all input before it writes, so that socket
-//! writes and cluster proposals are batched:
+//! writes and *proposals* (commands for the Raft-replicated cluster state) are batched:
 //!
 //! ```text
 //! poll --> read, decode, session, route --> output buffers --> propose, forward, write
@@ -9,8 +9,11 @@
 //!   `--------------------------------------------------------------------'
 //! ```
 //!
-//! A session never leaves its reactor. Reactors interact only through their mailboxes and `Shared`,
-//! which holds the router, the proposal queue, the peer links and the message log.
+//! A session never leaves its reactor. Reactors interact only through their mailboxes (event
+//! queues) and `Shared`, which holds the router, the proposal queue, the links to *peers* (other
+//! nodes) and the *message log*, the replicated store of messages for persistent sessions. To serve
+//! a client, a node *claims* its client ID in the cluster state; the claim's *epoch* orders it
+//! among the claims of other nodes.
 //!
 //! `impl Reactor` is split by subject:
 //!
@@ -154,20 +157,20 @@ pub(crate) struct Reactor {
     forwarding: Forwarding,
     /// Publishes that wait for peers or the message log before they can be acknowledged.
     pending_acks: PendingAcks,
-    /// State for the message log, which stores messages for persistent sessions.
+    /// This reactor's progress in reading the message log, and its sessions' pending checkpoints.
     log: LogState,
     /// The shared subscriptions for which this reactor reads the message log.
     groups: GroupConsumers,
-    /// Clients recently claimed by other nodes, each with its new epoch: the cluster state revision
-    /// of the claim.
+    /// Clients recently claimed by other nodes, each with the epoch of that claim.
     recent_takeovers: VecDeque<(ClientId, Epoch)>,
     /// Commands that register clients and routes with the cluster again (a resync), to be retried
     /// when the retry timer fires.
     resync_retries: Vec<ResyncItem>,
-    /// Wills and claim releases that wait for their client's new epoch.
+    /// Wills to publish and claims to release. They wait while this node claims their client again,
+    /// because they need the new epoch.
     deferred_releases: Vec<DeferredRelease>,
-    /// This node's lease may have expired, so other nodes may own its clients. No publish is
-    /// acknowledged while this is set.
+    /// This node's lease (its time-limited permission from the leader to serve clients) may have
+    /// expired, so other nodes may own its clients. No publish is acknowledged while this is set.
     is_fenced: bool,
     counters: LocalCounters,
     /// The time of the latest poll.
@@ -180,14 +183,18 @@ pub(crate) struct Reactor {
     readable: Vec<ConnectionKey>,
     /// Connections paused because the proposal queue or another reactor's mailbox is full.
     paused: Vec<ConnectionKey>,
-    /// Connections whose queued packets may be able to proceed.
+    /// Connections whose backlog (packets queued behind an unfinished operation) may be able to
+    /// proceed.
     woken_backlogs: Vec<ConnectionKey>,
+    /// Bytes held in all of those backlogs.
     backlog_budget: BacklogBudget,
     /// Set by `propose`; reveals whether handling a packet queued a command.
     has_proposed: Cell<bool>,
     /// Connections to move to their client's reactor at the end of the turn.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
-    /// Sessions whose retained-message replay waits for scan budget.
+    /// Sessions whose retained-message replay waits for `retained_scan_budget`. Here and below, the
+    /// `SessionNumber`, which is never reused, shows whether the key still refers to the same
+    /// session.
     scheduled_replays: VecDeque<(SessionKey, SessionNumber)>,
     /// Sessions whose replay waits for a retained message to appear in this node's copy of the
     /// cluster state, keyed by that message's sequence number in
@@ -320,6 +327,7 @@ impl Reactor {
         self.continue_scheduled_replays();
         self.drain_woken_backlogs();
         self.disconnect_overflowed();
+        // A checkpoint commits a persistent session's progress to the cluster state.
         self.run_urgent_checkpoints();
         self.shared.propose();
         self.shared.write_log();
@@ -331,6 +339,7 @@ impl Reactor {
         self.shared.write_log();
         self.flush_dispatches();
         self.send_peer_batches();
+        // Read the message log for the sessions that have fallen behind it.
         self.start_catch_up_reads();
         self.migrate_connections();
         self.counters.flush_to(&self.shared.metrics);
@@ -452,6 +461,7 @@ impl Reactor {
     }
 }
 
+/// Packs the key's generation into the high 32 bits and its slot into the low 32 bits.
 const fn token_for_key(key: ConnectionKey) -> Token {
     Token((key.generation as usize) << 32 | (key.slot as usize + FIRST_CONNECTION_TOKEN))
 }

@@ -1,8 +1,10 @@
 //! Drives each connection's [`Sequencer`](crate::connection::Sequencer), which makes a client's
-//! packets take effect in order.
+//! packets take effect in order. Runs on the connection's reactor (event-loop thread).
 //!
-//! A packet that depends on an unfinished operation, or arrives while the node is fenced (its lease
-//! may have expired), is queued in the connection's *backlog* and handled once it may proceed.
+//! A packet that depends on an unfinished operation is queued in the connection's *backlog* and
+//! handled once it may proceed. So is a QoS 2 PUBLISH while the node is *fenced*: its lease, the
+//! time for which the cluster lets it serve clients, may have expired. When a connection is ending,
+//! its backlog can be *flushed*: the packets are handled without waiting any longer.
 
 use std::mem;
 
@@ -46,6 +48,8 @@ impl Reactor {
         let entry = &self.sessions[session];
         Barriers {
             is_fenced: self.is_fenced,
+            // A persistent session's publishes are acknowledged only once they are in the message
+            // log, the replicated store of messages for such sessions.
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
             // An echo is a message that the session published to its own subscription and that has
             // yet to come back through the message log.
@@ -106,13 +110,15 @@ impl Reactor {
         }
     }
 
-    /// Wakes a subscription change that waited for the session's publishes.
+    /// Wakes a SUBSCRIBE or UNSUBSCRIBE that waited for the session's publishes to be acknowledged.
     #[inline]
     pub(super) fn wake_backlog_if_acked(&mut self, session: SessionKey) {
         if let Some(entry) = self.sessions.get(session)
             && let Some(persistent) = &entry.persistent
             && !entry.session.has_unsent_acks()
         {
+            // Stop waiting for an echo if the session has read the message log past this node's
+            // last append.
             let appended = |shard: usize| self.shared.log.shards()[shard].appended();
             self.log.echoes.remove_if_caught_up(
                 session,
@@ -244,8 +250,9 @@ impl Reactor {
         }
     }
 
-    /// Flushes the backlog of the client's connection if `is_superseded` holds for its epoch, the
-    /// number that orders the owners of a client ID.
+    /// Called before a newer connection takes over `client`. Flushes the backlog of the current
+    /// connection if `is_superseded` holds for its epoch, the number that orders the owners of a
+    /// client ID.
     pub(super) fn flush_before_takeover(
         &mut self,
         client: &ClientId,
@@ -255,7 +262,8 @@ impl Reactor {
             && is_superseded(self.sessions[session].epoch)
             && let Some(key) = self.sessions[session].connection
         {
-            // A persistent client retransmits QoS 2 to the new owner, which would duplicate it.
+            // A persistent client retransmits its queued QoS 2 messages to the new owner, so
+            // flushing them here would duplicate them.
             let is_persistent = self.sessions[session].persistent.is_some();
             if !(is_persistent && self.connections[key.slot].sequencer.has_queued_qos2()) {
                 self.flush_backlog(key);

@@ -1,5 +1,8 @@
-//! Limits the memory used by partially received packets. Connected clients and those that have not
-//! completed CONNECT have separate budgets, so that the latter cannot evict the former.
+//! Limits the memory that partially received packets use in a reactor, a broker thread with its own
+//! connections.
+//!
+//! Connected clients and those that have not completed CONNECT have separate budgets, so that the
+//! latter cannot evict the former.
 
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input};
@@ -15,12 +18,15 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
+        // Protocol layers below MQTT, such as TLS and WebSocket, buffer input of their own.
         let layers = connection.layers.as_ref();
         let buffered = connection.input.len() + layers.map_or(0, |layers| layers.buffered_bytes());
         let (pre_connect_bytes, connected_bytes) = match connection.phase {
             Phase::Closing { .. } => (0, 0),
             Phase::Connected(_) if buffered <= SMALL_REMAINDER_BYTES => (0, 0),
             Phase::Connected(_) => (0, buffered),
+            // No CONNACK yet: the CONNECT is incomplete, or the connection is still being moved to
+            // another reactor, authenticated or registered with the cluster.
             Phase::AwaitingConnect { .. }
             | Phase::Migrating { .. }
             | Phase::Authenticating(_)

@@ -1,8 +1,10 @@
-//! Delays a publisher's PUBACK or PUBREC until this node, the destination peers and the message log
-//! have all confirmed the message.
+//! Delays a publisher's PUBACK or PUBREC until the message has been confirmed by this node, by the
+//! peers (other nodes) it was forwarded to and, if persistent sessions need it, by the replicated
+//! message log. Each reactor (broker thread) tracks its own publishers.
 //!
-//! Also handles fencing: while this node's lease may have expired, the acks of new publishes are
-//! withheld.
+//! Also handles *fencing*. A node may serve clients only while it holds a lease from the cluster's
+//! leader. While that lease may have expired, the node is fenced and withholds the acks of new
+//! publishes.
 
 use quorate_model::mutant::Mutant;
 use quorate_mqtt::reason::ReasonCode;
@@ -102,15 +104,18 @@ impl Reactor {
         // Mutants are deliberate bugs that tests enable.
         let is_fenced = is_fenced && !self.shared.is_mutant(Mutant::NoFencing)
             || self.is_fenced && self.shared.is_mutant(Mutant::StayFenced);
+        // Resume the connections whose queued packets waited for the lease.
         if self.is_fenced && !is_fenced {
             self.wake_all_backlogs();
         }
         self.is_fenced = is_fenced;
         if is_fenced {
+            // Refuse the clients that are still connecting, so that they can try another node.
             self.refuse_pending_claims();
         } else {
             let withheld = std::mem::take(&mut self.pending_acks.withheld);
             self.confirm_publishes(withheld);
+            // Messages read from the log for persistent sessions while this node was fenced.
             for event in std::mem::take(&mut self.log.withheld_events) {
                 self.on_mailbox_event(event);
             }

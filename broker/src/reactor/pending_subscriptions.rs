@@ -1,6 +1,9 @@
-//! Tracks SUBSCRIBE and UNSUBSCRIBE packets whose acknowledgement waits for the cluster to commit a
-//! *route* (which makes other nodes forward a filter's messages here) or a change to a persistent
-//! session.
+//! Tracks SUBSCRIBE and UNSUBSCRIBE packets whose acknowledgement waits for commands to commit in
+//! the cluster's Raft group.
+//!
+//! A command either adds a *route*, which makes other nodes forward a filter's messages here, or
+//! changes a persistent session. Such a session is stored in the cluster and can read its messages
+//! from the *message log*, a replicated store of published messages.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -17,7 +20,8 @@ use crate::connection::ConnectionKey;
 use crate::session_table::SessionKey;
 use crate::slab::Slab;
 
-/// A subscription whose `AddRoute` command is in flight.
+/// A subscription whose `AddRoute` command is in flight. Session keys are reused, so the unique
+/// `SessionNumber` tells a session from a later one with the same key.
 pub(super) type RouteRequest = (SessionKey, SessionNumber, TopicFilter);
 
 /// Counts route requests made while another for the same filter was in flight. If the earlier one
@@ -130,7 +134,8 @@ pub(super) struct PendingFilter {
     pub(super) survives_rejection: bool,
     /// The session is persistent and receives this filter's messages from the message log.
     pub(super) is_logged: bool,
-    /// If `is_logged`, the cluster state revision after which messages come from the log.
+    /// If `is_logged`, the revision (Raft index) of the cluster state after which messages come
+    /// from the message log.
     pub(super) logged_since: Revision,
     /// The reason code for the SUBACK.
     pub(super) reason_code: u8,

@@ -1,5 +1,5 @@
 //! Decides how long the next poll of a reactor (broker thread) may block, and when its event loop
-//! exits during shutdown.
+//! exits during shutdown. At shutdown, each reactor *drains*: it disconnects its clients.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,12 +7,15 @@ use std::time::Duration;
 use super::Reactor;
 use crate::shared::POLL_INTERVAL;
 
-/// How long after starting to drain a reactor without connections still waits for the others.
+/// How long a reactor without connections waits for the other reactors, counted from when it
+/// started to drain.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
 
 impl Reactor {
     /// Returns `None` to block until an event arrives.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
+        // Do not block if work is left: unread socket data, replays of retained messages to new
+        // subscribers, or queued packets that may now be able to proceed.
         if !self.readable.is_empty()
             || !self.scheduled_replays.is_empty()
             || !self.woken_backlogs.is_empty()
@@ -34,7 +37,8 @@ impl Reactor {
     }
 
     /// Whether the event loop can exit: all connections are closed, persistent sessions have been
-    /// marked offline, and no other reactor can still dispatch a shared-subscription message here.
+    /// marked offline, and no other reactor can still put a shared-subscription message into this
+    /// one's mailbox (event queue).
     pub(super) fn is_finished(&self) -> bool {
         if !self.is_draining || !self.connections.is_empty() {
             return false;

@@ -1,5 +1,11 @@
-//! Handles the results of commands that this reactor proposed to the cluster, and reports publish
-//! results to the publishing sessions. Each command's `Continuation` names the operation to resume.
+//! Handles the results of commands that this reactor (broker thread) proposed to the cluster's Raft
+//! group, and reports publish results to the publishing sessions.
+//!
+//! Each command's `Continuation` names the operation to resume. A *claim* makes this node the owner
+//! of a client ID, and a *route* makes other nodes forward a filter's messages here. After
+//! rejoining the cluster, the node registers both again in a *resync*, which is complete once every
+//! command has dropped its *guard*. Persistent sessions read their messages from the replicated
+//! *message log* and save their progress in a *checkpoint*.
 
 use quorate_model::ids::Revision;
 use quorate_model::state::reply::Reply;
@@ -24,6 +30,8 @@ impl Reactor {
                 None => self.on_no_reply(continuation),
             }
         }
+        // Send newly committed retained messages to nodes that have subscribed since they were
+        // published.
         self.forward_to_late_subscribers();
     }
 
@@ -54,7 +62,7 @@ impl Reactor {
                 self.shared.proposals.finish_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that
-                    // the resync (registering this node's routes again) does not wait for it.
+                    // the resync does not wait for it.
                     let (dummy_guard, _) = mpsc::channel(1);
                     self.schedule_resync_retry(ResyncItem::Route(filter, dummy_guard));
                 }
@@ -95,6 +103,8 @@ impl Reactor {
                 publisher,
                 forwarded_to,
             } => {
+                // The message's append to the message log was held back until this command
+                // completed.
                 if let Some(slot) = append_slot {
                     self.unblock_append(slot);
                 }
@@ -109,8 +119,9 @@ impl Reactor {
         }
     }
 
-    /// Handles a command that got no reply because this node's lease expired and it must rejoin.
-    /// Client requests fail; state that the node still holds is proposed again after rejoining.
+    /// Handles a command that got no reply because this node's lease (its permission to serve
+    /// clients) expired and it must rejoin. Client requests fail; state that the node still holds
+    /// is proposed again after rejoining.
     pub(super) fn on_no_reply(&mut self, continuation: Continuation) {
         match continuation {
             Continuation::Nothing => {}
@@ -161,8 +172,8 @@ impl Reactor {
         }
     }
 
-    /// Completes this node's part of a publish. The ack may still wait for peers or the message
-    /// log.
+    /// Completes this node's part of a publish. The ack may still wait for other nodes or the
+    /// message log.
     pub(super) fn on_local_publish_done(&mut self, publisher: Option<Publisher>) {
         let Some(publisher) = publisher else {
             return;
@@ -200,15 +211,19 @@ impl Reactor {
     /// Passes a publish result to the publisher's session, if that still exists.
     pub(super) fn notify_publisher(&mut self, publisher: &Publisher, input: Input<'static>) {
         let session = self.sessions.get(publisher.session);
+        // Session keys are reused, so also compare the unique session number.
         if session.is_some_and(|entry| entry.session.number() == publisher.session_number) {
             let entry = &mut self.sessions[publisher.session];
             let is_persistent = entry.persistent.is_some();
             if is_persistent {
-                // Publishes that were refused on arrival never reached the log.
+                // Discard earlier rejections: those publishes were refused on arrival and never
+                // reached the message log.
                 entry.session.take_sent_rejections();
             }
             let output = self.drive_session(publisher.session, input);
             if is_persistent {
+                // The client may reuse a rejected QoS 2 packet ID, so the message log must stop
+                // treating it as a duplicate.
                 for packet_id in self.sessions[publisher.session]
                     .session
                     .take_sent_rejections()
@@ -217,6 +232,8 @@ impl Reactor {
                 }
             }
             self.on_session_output(publisher.session, output);
+            // Two things may have waited for this result: marking a disconnected session as offline
+            // in the cluster, and a queued subscription change.
             self.leave_session_when_settled(publisher.session);
             self.wake_backlog_if_acked(publisher.session);
         }

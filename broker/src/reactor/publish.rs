@@ -1,10 +1,15 @@
-//! Routes a published message to local subscribers, peers (other nodes), the message log of
-//! persistent sessions and the retained store, and delivers messages to the sessions of this
-//! reactor (broker thread).
+//! Routes a published message to local subscribers, peers (other nodes), the message log (the
+//! replicated store for persistent sessions) and the retained store, and delivers messages to the
+//! sessions of this reactor (broker thread). A *group* is the set of subscribers of one shared
+//! subscription.
 //!
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
-//! acknowledged it and its retain command, if any, has committed. It is not acknowledged while the
-//! node is *fenced*, that is, while its lease may have expired.
+//! acknowledged it and its retain command, if any, has committed through Raft. It is not
+//! acknowledged while the node is *fenced*, that is, while the Raft leader's permission to serve
+//! clients may have expired.
+//!
+//! The log deduplicates QoS 2 messages by packet ID. Such an ID is *unreleased* until the log is
+//! told to forget it.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -62,6 +67,7 @@ impl Reactor {
             is_matched: false,
             pending_ack: None,
         });
+        // A failed node may have logged the original, so its ID will have to be released.
         if publish.duplicate && publish.qos == QoS::ExactlyOnce {
             self.assume_unreleased(session, inbound.ack_token);
         }
@@ -121,17 +127,22 @@ impl Reactor {
             false => self.forwarding.clear_destinations(),
         }
         let destinations = self.forwarding.destinations();
+        // `log_revision` is set if a persistent subscription needs the message in the log. It is
+        // the Raft index of the cluster state that showed this.
         let (peer_count, log_revision) = (destinations.node_count(), destinations.log_revision);
-        // A retained message is logged after its commit, if the topic has a log route by then.
+        // `append_source` describes the publisher to the log, and is set if the message may be
+        // appended. A retained message is appended after its commit, if a persistent subscription
+        // matches by then.
         let will_retain = retain_command.is_some() && !exceeds_retained_quota;
-        let source = (has_peers_or_log && (log_revision.is_some() || will_retain))
+        let append_source = (has_peers_or_log && (log_revision.is_some() || will_retain))
             .then(|| self.append_source(message, origin, publisher.as_ref()))
             .flatten();
         let is_log_full = self.forwarding.destinations().is_log_full;
         // Log a will even if the log is full: it is published once and no client can retry it.
         let is_refusable = publisher.is_some() || message.meta.qos == QoS::AtMostOnce;
-        let is_unloggable =
-            source.is_some() && (is_log_full && is_refusable || !Self::fits_into_log(message));
+        let is_unloggable = append_source.is_some()
+            && (is_log_full && is_refusable || !Self::fits_into_log(message));
+        // The routes are briefly unknown while this node has no copy of the cluster state.
         let are_routes_unknown = self.forwarding.destinations().is_unknown;
         if let Some(publisher) = &publisher
             && (is_proposal_queue_overfull
@@ -154,8 +165,8 @@ impl Reactor {
                 Input::PublishResult(publisher.ack_token, refusal),
             );
         }
-        let source = source.filter(|_| !is_unloggable);
-        if let Some((source, session)) = source.zip(origin)
+        let append_source = append_source.filter(|_| !is_unloggable);
+        if let Some((append_source, session)) = append_source.zip(origin)
             && router.reads_from_log(
                 self.session_addr(session),
                 message.topic,
@@ -163,7 +174,7 @@ impl Reactor {
             )
         {
             // The publisher will get its own message back through the log.
-            self.log.echoes.insert(session, source.shard);
+            self.log.echoes.insert(session, append_source.shard);
         }
         router.route(
             message,
@@ -180,7 +191,8 @@ impl Reactor {
         if let Some(publisher) = &mut publisher {
             publisher.is_matched =
                 recipients.is_matched() || peer_count > 0 || log_revision.is_some();
-            let awaits_log = source.is_some() && !self.shared.is_mutant(Mutant::AckBeforeLogged);
+            let awaits_log =
+                append_source.is_some() && !self.shared.is_mutant(Mutant::AckBeforeLogged);
             let remote_acks = match self.shared.is_mutant(Mutant::AckBeforePeerAck) {
                 true => 0,
                 false => peer_count + usize::from(awaits_log),
@@ -191,16 +203,20 @@ impl Reactor {
             }
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        let is_locally_done = match retain_command {
+        let has_no_pending_retain = match retain_command {
             Some(command) if !exceeds_retained_quota => {
                 // Propose under the router lock: a later subscriber misses the live message, but
                 // its route then commits after this command, so it finds the retained one.
                 let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
                 let pending_retained = &self.shared.pending_retained;
+                // Supersede any retained message for this topic that a peer has forwarded but that
+                // the cluster state does not show yet.
                 pending_retained.record_local(message, control, quota, self.now);
                 let forwarded_to = self.forwarding.forwarded_to(&command);
-                let append_slot =
-                    source.map(|source| self.log.queue_retained_append(message, source, ack_id));
+                let append_slot = append_source.map(|append_source| {
+                    self.log
+                        .queue_retained_append(message, append_source, ack_id)
+                });
                 let continuation = Continuation::Retain {
                     append_slot,
                     publisher,
@@ -217,15 +233,15 @@ impl Reactor {
         if peer_count > 0 {
             self.forward(message, ack_id, origin);
         }
-        if let Some(source) = source {
-            self.track_unreleased(origin, source);
-            if let Some(view_revision) = log_revision.filter(|_| is_locally_done) {
-                self.append_to_log(message, source, view_revision, ack_id);
+        if let Some(append_source) = append_source {
+            self.track_unreleased(origin, append_source);
+            if let Some(view_revision) = log_revision.filter(|_| has_no_pending_retain) {
+                self.append_to_log(message, append_source, view_revision, ack_id);
             }
         }
         if exceeds_retained_quota {
             self.on_retained_quota_exceeded(publisher);
-        } else if is_locally_done {
+        } else if has_no_pending_retain {
             self.on_local_publish_done(publisher);
         }
     }
@@ -243,25 +259,27 @@ impl Reactor {
             matches!(&retain_command, Some(command) if self.exceeds_retained_quota(command));
         let retain_command = retain_command.filter(|_| !exceeds_retained_quota);
         let log_revision = self.forwarding.log_revision(&self.shared, message.topic);
-        let source = self.append_source(message, Some(origin), publisher.as_ref());
-        let source = source.filter(|source| {
-            let is_deduplicated = source.id.is_some() && Self::fits_into_log(message);
+        let append_source = self.append_source(message, Some(origin), publisher.as_ref());
+        let append_source = append_source.filter(|append_source| {
+            let is_deduplicated = append_source.id.is_some() && Self::fits_into_log(message);
             is_deduplicated && (log_revision.is_some() || retain_command.is_some())
         });
         let publisher = publisher.map(|mut publisher| {
             publisher.is_matched = true;
-            if source.is_some() {
+            if append_source.is_some() {
                 self.pending_acks.add(&mut publisher, 1, self.is_fenced);
             }
             publisher
         });
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
-        if let Some(source) = source {
-            self.track_unreleased(Some(origin), source);
+        if let Some(append_source) = append_source {
+            self.track_unreleased(Some(origin), append_source);
         }
         if let Some(command) = retain_command {
-            let append_slot =
-                source.map(|source| self.log.queue_retained_append(message, source, ack_id));
+            let append_slot = append_source.map(|append_source| {
+                self.log
+                    .queue_retained_append(message, append_source, ack_id)
+            });
             let continuation = Continuation::Retain {
                 append_slot,
                 publisher,
@@ -269,8 +287,8 @@ impl Reactor {
             };
             return self.propose(command, continuation);
         }
-        if let Some((source, view_revision)) = source.zip(log_revision) {
-            self.append_to_log(message, source, view_revision, ack_id);
+        if let Some((append_source, view_revision)) = append_source.zip(log_revision) {
+            self.append_to_log(message, append_source, view_revision, ack_id);
         }
         match exceeds_retained_quota {
             true => self.on_retained_quota_exceeded(publisher),
@@ -323,6 +341,8 @@ impl Reactor {
         let Some(group) = target.group else {
             return self.deliver(message, target);
         };
+        // A leased message came from the message log, and returns to the group by itself if the
+        // lease is dropped without an ack.
         if target.lease.is_some() {
             if entry.is_some() {
                 self.deliver(message, target);
@@ -366,6 +386,7 @@ impl Reactor {
     fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
         let filter = self.shared.router().group_filter(group).cloned();
         filter.is_some_and(|filter| {
+            // No hops so far, and no local member can queue the message.
             self.forward_to_group_peer(message, &filter, 0, false)
                 .is_some()
         })
@@ -375,6 +396,7 @@ impl Reactor {
     fn redispatch_to_group(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
         let filter = self.shared.router().group_filter(group).cloned();
         if let Some(filter) = filter {
+            // No hops between nodes so far.
             self.deliver_to_group(message, &filter, 0);
         }
     }
@@ -433,8 +455,9 @@ impl Reactor {
         }
     }
 
-    /// Passes the message to the target's session. Returns the outcome and the number of queued
-    /// messages evicted to make space.
+    /// Passes the message to the target's session. `stamp` is its position and time in the message
+    /// log, if it was read from there. Returns the outcome and the number of queued messages
+    /// evicted to make space.
     pub(super) fn deliver_to_session(
         &mut self,
         message: &MessageRef<'_>,
@@ -519,6 +542,8 @@ impl Reactor {
             self.overflowed.push((target.session, session_number));
         }
         self.record_delivery(outcome, dropped);
+        // If retained messages are still being sent for a new subscription, note what happened to
+        // this one, so that it is not sent twice.
         if message.meta.retain
             && let Some(entry) = self.sessions.get_mut(target.session)
             && let Some(replays) = &mut entry.retained_cursors

@@ -1,5 +1,11 @@
 //! Reads from client sockets, splits the bytes into MQTT packets and handles them. Also pauses and
 //! resumes reads to apply backpressure.
+//!
+//! This runs on a *reactor*, one of the broker's event-loop threads. A connection's *layers* are
+//! the optional stages between its socket and MQTT, such as TLS, WebSocket and a rate limit. A
+//! packet that must wait for earlier ones is queued in the connection's *backlog*, which its
+//! `sequencer` manages. Handling a packet may *propose* a command, that is, queue it to be
+//! committed to the cluster through Raft.
 
 use std::io::{self, Read};
 use std::mem;
@@ -31,7 +37,8 @@ const PUBLISH_TYPE: u8 = 3;
 
 impl Reactor {
     /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. A
-    /// closed connection still counts as present if its next packet is known to be a PUBLISH.
+    /// client that closed the connection has not hung up yet if its next packet is known to be a
+    /// PUBLISH.
     pub(super) fn has_hung_up(&mut self, key: ConnectionKey) -> bool {
         let Some(connection) = self.connection(key) else {
             return true;
@@ -108,6 +115,8 @@ impl Reactor {
         if consumed == 0 {
             self.extend_keep_alive(key);
         }
+        // Limit the memory that clients can occupy with incomplete packets before they are
+        // connected.
         if !is_connected {
             self.update_partial_packet_usage(key);
         }
@@ -156,9 +165,9 @@ impl Reactor {
         }
     }
 
-    /// Whether backpressure applies to this connection. The queue of commands proposed to the
-    /// cluster can stay full for a long time, so it pauses a connected client only once that client
-    /// proposes something (see `process_frame`).
+    /// Whether backpressure applies to this connection. A congested event queue on another reactor
+    /// pauses all connections. The proposal queue can stay full for a long time, so it pauses a
+    /// connected client only once that client proposes something (see `process_frame`).
     pub(super) fn should_pause_reads(&mut self, key: ConnectionKey) -> bool {
         self.outgoing.is_congested
             || (self.shared.proposals.is_full()
@@ -228,6 +237,8 @@ impl Reactor {
                 phase if phase.blocks_input() => return consumed,
                 _ if connection.is_paused => return consumed,
                 Phase::Closing { .. } => return bytes.len(),
+                // The client has disconnected and only its backlog remains, so discard further
+                // input.
                 Phase::Connected(_) if connection.sequencer.is_closed() => return bytes.len(),
                 Phase::Connected(_) => {}
                 _ => max_packet_bytes = max_packet_bytes.min(MAX_CONNECT_BYTES),
@@ -239,7 +250,8 @@ impl Reactor {
                 return consumed;
             }
             match frame::split(&bytes[consumed..], max_packet_bytes) {
-                // Leave the CONNECT in the buffer for the reactor that the connection migrates to.
+                // A connection moves to the reactor that its client ID hashes to. Leave the CONNECT
+                // in the buffer for that reactor.
                 Ok(Split::Complete { frame, .. }) if self.schedule_migration(key, frame) => {
                     return consumed;
                 }
@@ -299,7 +311,8 @@ impl Reactor {
             }
             Err(error) => return self.on_decode_error(key, error),
         }
-        // An acknowledgement may have let the session send more of its queue.
+        // An acknowledgement may have let the session send more of its queue. Tell its shared
+        // subscriptions, which prefer members that keep up, and resume sending retained messages.
         self.update_member_backlog(session, frame.is_acknowledgement());
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.retained_cursors.is_some()) {

@@ -1,5 +1,5 @@
 //! MQTT 5 re-authentication: an AUTH exchange on an established connection, during which other
-//! packets continue to flow.
+//! packets continue to flow. It runs on the reactor (event-loop thread) that owns the session.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,8 +1,10 @@
-//! Delivers messages forwarded by peers (other nodes), and finds a new recipient for
-//! shared-subscription messages whose node has no connected member of the group or is down.
+//! Delivers the messages that peers (other nodes) forward to this reactor (broker thread).
 //!
-//! Such a message travels from node to node in ID order, and `hops` counts the nodes that have
-//! passed it on.
+//! A forwarded message goes to all matching ordinary subscribers here. It also lists the *groups*
+//! (the subscribers of a shared subscription) for which the sender chose this node. If such a group
+//! has no connected member here, the message travels on from node to node in ID order, and `hops`
+//! counts the nodes that have passed it on. Group messages sent to a peer that went down are
+//! redirected in the same way.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +54,8 @@ impl Reactor {
     }
 
     /// Returns why the message must not be delivered, if it is invalid. This node's packet size
-    /// limit for clients does not apply, because the publisher gets its ack regardless.
+    /// limit for clients does not apply: the publisher gets its ack regardless, so the message
+    /// would be lost silently.
     fn validation_error(&self, message: &MessageRef<'_>) -> Option<&'static str> {
         let limits = &self.shared.config.limits;
         let topic = message.topic;
@@ -110,6 +113,8 @@ impl Reactor {
             &mut recipients,
         );
         if message.meta.retain {
+            // Note that this retained message is newer than the one in the local copy of the
+            // cluster state, until replication catches up.
             let shared = &self.shared;
             let quota = shared.config.retained_quota;
             let control = &*shared.control;
@@ -180,6 +185,7 @@ impl Reactor {
             local_node = view.local_node();
             peers = peers_with_route(view, filter);
         });
+        // Keep only the peers to which this node has a link.
         peers.retain(|node| self.shared.peers.sender(*node).is_some());
         let all_tried = can_queue_locally && usize::from(hops) >= peers.len();
         if peers.is_empty() || all_tried || hops >= MAX_HOPS {
@@ -190,7 +196,8 @@ impl Reactor {
     }
 
     /// Handles batches that a peer had not acknowledged when it was marked down. Group messages go
-    /// to other members; the rest are dropped, because that peer's clients are gone.
+    /// to other members; the rest are dropped, because that peer's clients are gone. `ack_ids` are
+    /// the publisher acks that were waiting for a batch.
     pub(super) fn redispatch_unacked_batches(&mut self, batches: Vec<UnackedBatch>) {
         for UnackedBatch {
             messages,
@@ -218,6 +225,8 @@ impl Reactor {
             if let Err(error) = result {
                 panic!("failed to decode a locally encoded batch: {error}");
             }
+            // The publishers now wait for the fallback peers instead of the failed one, which
+            // counts as having confirmed.
             for peer in fallback_peers {
                 self.pending_acks.require_extra_confirmation(&ack_ids);
                 self.await_peer_ack(peer, &ack_ids);

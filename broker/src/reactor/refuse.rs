@@ -1,4 +1,5 @@
-//! Refuses connection attempts, with an error CONNACK where the protocol version allows one.
+//! Lets a reactor (event-loop thread) refuse connection attempts, with an error CONNACK where the
+//! protocol version allows one.
 
 use quorate_mqtt::codec::DecodeError;
 use quorate_mqtt::packet::{ConnAck, Packet};

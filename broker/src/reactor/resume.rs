@@ -1,8 +1,14 @@
-//! Delivers a resumed persistent session's backlog in publication order.
+//! Delivers the messages that a persistent session missed while offline, in publication order.
 //!
-//! The backlog is spread over the shards of the message log. After a reconnect, messages are
-//! buffered until every shard has responded, the buffer is full or a timeout passes. They are then
-//! delivered in timestamp order, and later messages are delivered as they are read.
+//! These messages are in the *message log*, a replicated store of published messages that is split
+//! into independently ordered *shards*. After a reconnect, the reactor (broker thread) merges the
+//! shards: it buffers messages until every shard has responded, the buffer is full or a timeout
+//! passes, and then delivers them in timestamp order. Later messages are delivered as they are
+//! read.
+//!
+//! A shard's *tail* is its newest messages, which the node fetches once for all sessions that are
+//! up to date. A session in the state `JoiningTail(offset)` has every message before `offset` and
+//! is about to follow the tail.
 
 use quorate_mqtt::message::MessageRef;
 
@@ -19,14 +25,15 @@ impl Reactor {
     /// Starts reading all shards for a client that has reconnected, merging them if possible.
     pub(super) fn resume_log_reads(&mut self, session: SessionKey) {
         self.continue_log_reads(session);
+        // `dispatched` has one entry per shard: the offset up to which this reactor has delivered
+        // the tail.
         let shard_count = self.log.dispatched.len();
         let entry = &mut self.sessions[session];
         let session_number = entry.session.number();
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
-        // Merge only near the tail (the newest messages). A session that lags far behind gets
-        // messages as they are read.
+        // Merge only near the tail. A session that lags far behind gets messages as they are read.
         let is_near_tail = |read_state: &ReadState| matches!(read_state, ReadState::JoiningTail(_));
         if shard_count > 1 && persistent.read_states.iter().all(is_near_tail) {
             let deadline = self.now.plus_millis(MERGE_TIMEOUT_MS);
@@ -44,7 +51,8 @@ impl Reactor {
             return;
         }
         if self.is_fenced {
-            // This node's lease may have expired and the session moved, so deliver nothing yet.
+            // This node's lease (its permission to serve clients) may have expired and the session
+            // may have moved to another node, so deliver nothing yet.
             let session_number = self.sessions.session_number(session);
             let retry_at = self.now.plus_millis(MERGE_TIMEOUT_MS);
             return self
@@ -74,17 +82,21 @@ impl Reactor {
             break;
         }
         let entry = &mut self.sessions[session];
+        // The Raft index at which this node became the session's owner. Fetches for the session
+        // must reflect at least that state.
         let claimed_at = entry.epoch.revision();
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
         for (shard, read_state) in persistent.read_states.iter_mut().enumerate() {
-            // The session is still registered as joining the tail, so only its offset changes.
+            // Continue from where the merge ended. The session is still registered as joining the
+            // tail, so only its offset changes.
             if let (ReadState::JoiningTail(_), Some(merged_offset)) =
                 (*read_state, merge.end(shard))
             {
                 *read_state = ReadState::JoiningTail(merged_offset);
                 let tail = &self.shared.log.shards()[shard].tail;
+                // The tail has moved on in the meantime, so the gap must be fetched.
                 if merged_offset < self.log.dispatched[shard]
                     && let Some(request) = tail.join(merged_offset, claimed_at)
                 {

@@ -1,9 +1,16 @@
-//! Keeps this node's clients consistent with the ownership recorded in the cluster state.
+//! Keeps the clients of a reactor (a broker thread) consistent with the ownership recorded in the
+//! Raft-replicated cluster state.
 //!
 //! A node owns a client through a *claim*, and the claim with the highest *epoch* (the Raft index
-//! at which it committed) wins. This module ends sessions that another node has claimed, and
-//! performs *resync*: claiming all local clients and adding all routes (the filters that this node
-//! subscribes to) again after the node rejoined or restored its cluster state from a snapshot.
+//! at which it committed) wins. The claim also stores the client's will, so that the cluster can
+//! publish it if the node fails. A node that loses contact with the leader for too long (its
+//! *lease* expires) loses its claims and its *routes*, the topic filters for which other nodes
+//! forward messages to it.
+//!
+//! This module ends sessions that another node has claimed, and performs *resync*: claiming all
+//! local clients and adding all routes again after the node rejoined or restored its cluster state
+//! from a snapshot. Each command is proposed with a `Continuation`, which says how to handle its
+//! reply.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +39,11 @@ const RESYNC_RETRY_DELAY_MS: u64 = 200;
 /// Work to retry because its command was rejected or got no reply.
 #[derive(Debug)]
 pub(super) enum ResyncItem {
+    /// A client to claim again. Session keys are reused, so the number confirms that it is still
+    /// the same session.
     Client(SessionKey, SessionNumber, Option<ResyncGuard>),
     Route(TopicFilter, ResyncGuard),
+    /// A subscription to remove from the cluster state.
     Unsubscription(Box<Unsubscription>),
     /// A request for the right to publish this will.
     Will(Box<DueWill>),
@@ -91,6 +101,8 @@ impl Reactor {
     /// Claims all local clients and adds all routes again, because the cluster may have dropped
     /// them or given the clients to other nodes.
     pub(super) fn resync(&mut self, guard: &ResyncGuard) {
+        // Publishes received while the lease was in doubt may have missed subscribers on other
+        // nodes.
         self.reject_withheld_publishes();
         // Retry pending wills first: a new claim of the same client would discard them.
         let retries = std::mem::take(&mut self.resync_retries);
@@ -127,6 +139,7 @@ impl Reactor {
     }
 
     /// Claims the client of an existing session again, storing its current will with the claim.
+    /// `expected_epoch` is that of the claim to replace, or `None` if the cluster has dropped it.
     pub(super) fn reclaim(
         &mut self,
         session: SessionKey,
@@ -154,8 +167,13 @@ impl Reactor {
         self.propose(command, continuation);
     }
 
-    /// Handles the reply to `reclaim`. `had_stored_will` means that the cluster should still have
-    /// had the client's will; `claim_was_lost` that it had dropped this node's earlier claim.
+    /// Handles the reply to `reclaim`. `had_stored_will` is set if this node had stored a will for
+    /// the client before the reclaim. `claim_was_lost` is set if the cluster had dropped this
+    /// node's earlier claim.
+    ///
+    /// If the client disconnected during the reclaim, publishing its will and releasing its claim
+    /// had to wait for the epoch. `finish_deferred_releases` carries those out, or drops them if
+    /// given `None`.
     pub(super) fn on_reclaimed(
         &mut self,
         (session, session_number): (SessionKey, SessionNumber),
@@ -192,6 +210,7 @@ impl Reactor {
             return self.drop_unused_routes(grant);
         }
         match reply {
+            // The client has no owner: the cluster dropped this node's claim. Claim it afresh.
             Reply::Rejected(Rejection::ClaimLost { current: None }) => {
                 entry.has_stored_will = had_stored_will;
                 let epoch = Some(entry.epoch);
@@ -214,6 +233,8 @@ impl Reactor {
                     self.restart_log_reads(session);
                     self.propose_deferred_commands(session);
                     self.drop_cancelled_will(session);
+                    // A claim returns the will that it replaces. If that will is gone, the cluster
+                    // has published it.
                     let will_was_published = had_stored_will && !will_was_returned;
                     if will_was_published {
                         self.drop_stored_will(session);

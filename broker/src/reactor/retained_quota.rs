@@ -1,5 +1,5 @@
-//! Handles retained messages that exceed the cluster's size limit or quota. They still reach
-//! current subscribers, but are not stored.
+//! How a reactor (broker thread) handles retained messages that exceed the cluster's size limit or
+//! quota. They still reach current subscribers, but are not stored.
 
 use std::sync::atomic::Ordering;
 
@@ -12,9 +12,9 @@ use super::Reactor;
 use crate::proposals::Publisher;
 
 impl Reactor {
-    /// Whether the cluster is certain to reject the command, which saves a Raft entry. The view
-    /// (this node's copy of the cluster state) cannot tell while other retain commands are in
-    /// flight.
+    /// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be
+    /// skipped. The quota is checked against the view, this node's copy of the cluster state, and
+    /// only while no other retain commands are in flight, since those could free some of it.
     pub(super) fn exceeds_retained_quota(&self, command: &Command) -> bool {
         let Command::Retain {
             topic,
@@ -45,6 +45,7 @@ impl Reactor {
     }
 
     /// Counts and logs a message that was delivered but not retained, and answers its publisher.
+    /// `publisher` is `None` if no ack is expected.
     pub(super) fn on_retained_quota_exceeded(&mut self, publisher: Option<Publisher>) {
         let metrics = &self.shared.metrics;
         let total = metrics.not_retained.fetch_add(1, Ordering::Relaxed) + 1;
@@ -57,7 +58,8 @@ impl Reactor {
         }
         let session = publisher.and_then(|publisher| self.sessions.get(publisher.session));
         let is_v5 = session.is_some_and(|entry| entry.session.negotiated().version.is_v5());
-        // MQTT 3 has no error ack, and a client that gets no ack would retransmit forever.
+        // MQTT 3 has no error ack, and a client that gets no ack would retransmit forever, so
+        // acknowledge the publish as a success.
         match is_v5 {
             true => self.on_retain_failed(publisher, ReasonCode::QuotaExceeded),
             false => self.on_local_publish_done(publisher),

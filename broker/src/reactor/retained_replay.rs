@@ -1,9 +1,15 @@
-//! Sends retained messages to new subscriptions.
+//! Sends retained messages to new subscriptions. This is part of the `Reactor`, a broker thread
+//! that runs an event loop; a *turn* is one iteration of that loop.
 //!
-//! A *replay* scans the *view* (this node's copy of the cluster state) in small steps, limited by
-//! the client's output space and a budget for each *turn* of the event loop. Other nodes can
-//! forward a retained message before the view contains it, so a replay waits for such *pending*
-//! messages rather than send an older value after a newer one.
+//! Retained messages are stored in the *view*, this node's copy of the replicated cluster state,
+//! which `control.view` gives access to. A *replay* scans the view for one subscription in small
+//! steps, limited by the client's output space and a budget for each turn. Its position is a
+//! `RetainedCursor`.
+//!
+//! Other nodes can forward a retained message before the view contains it. Such *pending* messages
+//! are numbered in order of arrival, and a replay waits for them rather than send an older value
+//! after a newer one. It also skips messages that the client has meanwhile received *live*, that
+//! is, by normal routing.
 
 use std::sync::Arc;
 
@@ -91,6 +97,7 @@ impl Reactor {
             && let Some((session, session_number)) = self.scheduled_replays.pop_front()
         {
             let entry = self.sessions.get_mut(session);
+            // The session may have ended and its key been reused, which the session number reveals.
             let entry = entry.filter(|entry| entry.session.number() == session_number);
             if let Some(replays) = entry.and_then(|entry| entry.retained_cursors.as_mut()) {
                 replays.is_scheduled = false;
@@ -110,6 +117,8 @@ impl Reactor {
         {
             let shared = &self.shared;
             let control = &*shared.control;
+            // Look for a pending message that may match the filter, among those numbered up to
+            // `wait_for_seq`.
             let blocking_sequence = shared.pending_retained.find_blocking(
                 filter,
                 cursor.wait_for_seq,
@@ -161,13 +170,16 @@ impl Reactor {
         };
         control.view(&mut |view| {
             let after = after.as_ref();
+            // The closure returns whether to continue scanning.
             scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |topic, retained| {
                 let shared = &self.shared;
-                // A newer message on this topic is being committed. An earlier subscriber got it
-                // live, and a later one has a route that commits after it.
+                // This node is committing a newer retained message on the topic, so skip the old
+                // one. A client that subscribed before the new message was published got it live.
+                // Any later subscription is committed after it, and so finds it in the view.
                 if shared.proposals.is_retain_pending(topic) {
                     return self.can_send_now(session);
                 }
+                // A persistent session gets this message from the log of stored messages instead.
                 if cursor.is_delivered_by_log(retained) {
                     return self.can_send_now(session);
                 }
@@ -189,6 +201,8 @@ impl Reactor {
         if cursor.last_topic.is_some() {
             return false;
         }
+        // The deferred topics are sent once all messages that are pending now have reached the
+        // view.
         cursor.is_scan_done = true;
         cursor.wait_for_seq = self.shared.pending_retained.last_seq();
         cursor.deferred_topics.is_empty()

@@ -1,9 +1,14 @@
-//! Claims persistent sessions, which are stored in the cluster state, and restores them on this
-//! node.
+//! Claims persistent sessions for connecting clients and restores them on a reactor (a broker
+//! thread with its own connections and sessions).
 //!
-//! A *claim* makes this node the session's owner under a new, higher *epoch*; a *reclaim* repeats
-//! it for a session that the node already serves. If the client is still connected to another node,
-//! that node first gets `HANDOVER_TIMEOUT_MS` to checkpoint the session and hand it over.
+//! A persistent session is stored in the Raft-replicated cluster state. Its messages are kept in
+//! the *message log*, a separate replicated log that is split into shards. A *claim* is the command
+//! that makes this node the session's owner under a new, higher *epoch*, and the cluster's reply,
+//! the *grant*, carries the stored session. A *reclaim* repeats the claim for a session that the
+//! node already serves.
+//!
+//! If the client is still connected to another node, that node first gets `HANDOVER_TIMEOUT_MS` for
+//! a *handover*: it saves the session's progress as a checkpoint, from which this node resumes.
 
 use std::num::NonZeroU32;
 
@@ -35,18 +40,22 @@ impl Reactor {
     /// Whether this CONNECT may create, resume or replace a persistent session.
     pub(super) fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
+        // A session that belongs to an authenticated user must be claimed even by a client that
+        // wants none, so that the cluster can check the user. Nothing persists until the message
+        // log exists.
         let may_persist = params.session_expiry_s > 0 || !params.clean_start;
         (may_persist || pending.session_has_user)
             && self.shared.log.open(&*self.shared.control).is_some()
     }
 
-    /// Initialises the per-shard state once the message log, which holds the messages of persistent
-    /// sessions, exists.
+    /// Initialises this reactor's state for each shard, once the message log exists. Does nothing
+    /// on later calls.
     pub(super) fn open_log(&mut self) {
         let shards = self.shared.log.open(&*self.shared.control);
         let shard_count = shards.map_or(0, <[_]>::len);
         if self.log.dispatched.len() < shard_count {
             self.log.init_shards(shard_count);
+            // Also starts the periodic timer for these checkpoints.
             self.checkpoint_idle_sessions();
         }
     }
@@ -59,7 +68,9 @@ impl Reactor {
         pending: Box<PendingConnect>,
     ) -> Option<Box<PendingConnect>> {
         self.open_log();
+        // From now on, publishing checks for subscriptions that are served from the log.
         self.shared.log.mark_used();
+        // Follow the newest messages of each shard, which reveals its end offset.
         self.shared.start_tailing();
         if self.shared.log.end_cursors().is_some() {
             return Some(pending);
@@ -82,6 +93,7 @@ impl Reactor {
     }
 
     /// Builds the claim for a connecting client. The log's end offsets must be known.
+    /// `expected_epoch` is the epoch of the owner to replace, or `None` if no owner is expected.
     pub(super) fn claim_session_command(
         &self,
         pending: &PendingConnect,
@@ -136,6 +148,7 @@ impl Reactor {
         };
         waiting.swap_remove(index);
         if let Some(mut pending) = self.take_pending_connect(key) {
+            // Take the session even if its owner has not handed it over.
             pending.is_forced = true;
             let expected_epoch = pending.expected_epoch;
             self.propose_claim(key, pending, expected_epoch);
@@ -221,8 +234,9 @@ impl Reactor {
         }
     }
 
-    /// Removes the routes (forwarding of a filter's messages to this node) that a claim added,
-    /// unless local subscribers need them.
+    /// Undoes the routing for a grant that will not be used. A route makes other nodes forward a
+    /// filter's messages to this node; the claim added one for each subscription that is not served
+    /// from the message log. Routes that local subscribers need are kept.
     pub(super) fn drop_unused_routes(&self, grant: &SessionGrant) {
         let unlogged = grant
             .subscriptions
@@ -269,6 +283,8 @@ impl Reactor {
         }
     }
 
+    /// Registers a stored subscription with this node's router. If it is served from the message
+    /// log (`is_logged`), it covers the messages published after revision (Raft index) `since`.
     fn restore_subscription(&mut self, session: SessionKey, subscription: Subscription) {
         let is_logged = subscription.is_logged();
         let Subscription {
@@ -291,7 +307,8 @@ impl Reactor {
         let mut router = self.shared.router_mut();
         let outcome = router.subscribe(subscriber, session_number, &filter);
         if outcome.is_first {
-            // Nothing waits for this route, so pass a dummy completion guard.
+            // The continuation retries the command if it fails. Nothing waits for this route, so
+            // pass a dummy completion guard.
             let (dummy_guard, _) = mpsc::channel(1);
             let continuation = Continuation::ResyncRoute {
                 filter: filter.clone(),
@@ -353,6 +370,8 @@ impl Reactor {
     ) -> Command {
         let entry = &self.sessions[session];
         let options = subscriber.options;
+        // A subscription downgraded to QoS 0 stays on the message log, which may still hold
+        // messages for it.
         let was_logged = subscriber.is_logged() && options.qos == QoS::AtMostOnce;
         Command::Subscribe {
             client: entry.session.client_id().clone(),
@@ -360,6 +379,8 @@ impl Reactor {
                 epoch: entry.epoch,
                 subscription: Subscription {
                     filter,
+                    // A placeholder: the cluster sets the revision from which the subscription
+                    // applies.
                     since: Subscriber::LIVE,
                     params: SubscriptionParams {
                         qos: options.qos,

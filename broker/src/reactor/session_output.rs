@@ -1,5 +1,8 @@
-//! Carries out the actions that a session's state machine requests, such as routing a publish or
-//! closing the connection.
+//! Carries out the actions that a session's state machine requests of its *reactor* (the broker
+//! thread that owns it), such as routing a publish or closing the connection.
+//!
+//! A persistent session reads its messages from the replicated *message log*, and records its
+//! progress there by committing a *checkpoint* to the cluster state.
 
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DeliveryOutcome, DisconnectReason, DropReason, Input, Output};
@@ -23,9 +26,16 @@ impl Reactor {
                     self.close_connection(connection);
                 }
             }
+            // The client sent PUBREC for a message from the log; the PUBREL waits for a checkpoint.
             Output::CheckpointNeeded => self.schedule_urgent_checkpoint(session),
+            // A persistent session received a PUBREL; its packet ID must be released in the
+            // cluster.
             Output::Release(ack_token, reason) => self.on_pubrel(session, ack_token, reason),
+            // The session's queue has room again for messages from the log.
             Output::ResumeDelivery => self.continue_log_reads(session),
+            // The connection has closed, but the session remains. `undelivered` messages go to
+            // other members of their shared subscriptions; `deferred` ones will be read from the
+            // log again.
             Output::Detached {
                 redispatch: undelivered,
                 deferred,
@@ -49,6 +59,7 @@ impl Reactor {
         let metrics = &self.shared.metrics;
         match outcome {
             DeliveryOutcome::Sent | DeliveryOutcome::Queued => self.counters.delivered += 1,
+            // The session already has the message, or will read it from the log later.
             DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {}
             DeliveryOutcome::Dropped(reason) => metrics.count_dropped(reason, 1),
         }
@@ -58,11 +69,12 @@ impl Reactor {
     }
 
     /// Disconnects clients whose full queue lost a QoS 1 or 2 message, so that they notice the
-    /// loss. This is deferred because ending a session during delivery would invalidate the
-    /// targets.
+    /// loss. This runs after delivery, because ending a session during it would invalidate the list
+    /// of recipients.
     pub(super) fn disconnect_overflowed(&mut self) {
         for (session, session_number) in std::mem::take(&mut self.overflowed) {
             let entry = self.sessions.get(session);
+            // The key may since have been reused for another session, which has a different number.
             let is_connected = entry.is_some_and(|entry| {
                 entry.session.number() == session_number && entry.connection.is_some()
             });

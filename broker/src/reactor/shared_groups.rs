@@ -1,9 +1,11 @@
-//! Consumes the replicated message log for shared-subscription groups that have a persistent
-//! member.
+//! Delivers messages to the *groups* (subscribers of a shared subscription) that have a member with
+//! a persistent session. Their messages are stored in the *message log*, a replicated store that is
+//! split into shards, each a Raft group.
 //!
-//! For each group, one reactor (broker thread) per node fetches messages from the Raft leaders of
-//! the log's shards and delivers them to the node's members. Each message carries a
-//! `DeliveryLease`; dropping the lease without an ack returns the message to the group.
+//! For each group, one reactor (broker thread) per node fetches messages from the leader of every
+//! shard, which responds with an `Assignment`: messages that this node is to deliver to its
+//! members. Each message carries a `DeliveryLease`; dropping the lease without an ack returns the
+//! message to the group. Later fetches report the acked and returned messages to the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use crate::routing::{RedispatchReason, Target};
 
 /// How often to collect the members' acks and returned messages.
 const ACK_POLL_INTERVAL_MS: u64 = 64;
-/// How often to scan for local groups that have gained a route to the message log.
+/// How often to scan for local groups whose messages have started to go to the message log.
 const GROUP_SCAN_INTERVAL_MS: u64 = 1_000;
 
 /// The groups for which this reactor fetches messages.
@@ -72,6 +74,7 @@ impl Reactor {
             return;
         }
         self.open_log();
+        // `dispatched` has one element per shard.
         let consumers = (0..self.log.dispatched.len()).map(|_| GroupConsumer::default());
         self.groups
             .consumers
@@ -79,9 +82,10 @@ impl Reactor {
         self.fetch_for_group(group);
     }
 
-    /// Returns the cluster state revision if this node should fetch for the group: the node is not
-    /// fenced (cut off from the cluster), a local member is connected, and the group's messages are
-    /// routed to the log.
+    /// Returns `None` unless this node should fetch for the group: the node is not fenced (cut off
+    /// from the cluster), a local member is connected, and the group's messages are routed to the
+    /// log. Otherwise returns the revision (Raft index) of this node's copy of the cluster state,
+    /// which a shard's leader must reach before it serves the fetch.
     fn group_log_revision(&self, group: &TopicFilter) -> Option<Revision> {
         if self.is_fenced || self.shared.router().connected_group(group).is_none() {
             return None;
@@ -94,6 +98,8 @@ impl Reactor {
         revision
     }
 
+    /// Whether the local members can take messages. `log_revision` is the result of
+    /// `group_log_revision`.
     fn group_member_status(
         &self,
         group: &TopicFilter,
@@ -143,6 +149,7 @@ impl Reactor {
     fn fetch_for_group(&mut self, group: &TopicFilter) {
         let log_revision = self.group_log_revision(group);
         let member_status = self.group_member_status(group, log_revision);
+        // Set if the strategy ties messages to a member by publisher or topic.
         let affinity = self.shared.config.shared_strategy.affinity();
         let Some(consumers) = self.groups.consumers.get_mut(group) else {
             return;
@@ -211,6 +218,7 @@ impl Reactor {
                 continue;
             };
             let Some(logged) = self.decode_logged(shard, &fetched) else {
+                // The record is malformed and can never be delivered.
                 lease.ack();
                 continue;
             };
@@ -220,6 +228,7 @@ impl Reactor {
             router.route_to_group(group_number, message, self.number, &mut recipients);
             drop(router);
             recipients.attach_lease(&lease);
+            // From here on only the recipients hold the lease.
             drop(lease);
             self.deliver_all(&logged.message, &mut recipients);
             self.scratch.recipients = recipients;
@@ -257,6 +266,7 @@ impl Reactor {
                 return;
             }
         }
+        // Whether to ack now, because no acknowledgement will come from the client.
         let is_finished = match outcome {
             DeliveryOutcome::Sent => message.meta.qos.min(target.qos) == QoS::AtMostOnce,
             DeliveryOutcome::Dropped(DropReason::Expired) => true,

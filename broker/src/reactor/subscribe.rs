@@ -1,10 +1,14 @@
-//! Handles SUBSCRIBE, and keeps the router informed of each shared-subscription member's status.
+//! Handles SUBSCRIBE on a reactor (broker thread), and tells the router, this node's subscription
+//! table, the status of each member of a shared subscription (a *group*).
 //!
-//! A subscription enters the local router at once. Its SUBACK waits until the cluster has committed
-//! the *route*, which makes other nodes forward matching messages here, and, for a persistent
-//! session, the subscription itself. Retained messages follow the SUBACK.
+//! A subscription enters the router at once. Its SUBACK waits until the cluster has committed the
+//! *route*, which makes other nodes forward matching messages here, and, for a persistent session,
+//! the subscription itself. Retained messages follow the SUBACK. Each proposed command carries a
+//! `Continuation`, which says what to do with its result.
 //!
-//! A *logged* subscription gets its messages from the replicated message log instead of live.
+//! A persistent session's unshared QoS 1 and 2 subscriptions are *logged*: they get their messages
+//! from a replicated log of stored messages instead of *live*, as they are published. A revision is
+//! a Raft log index of the cluster state.
 
 use std::num::NonZeroU32;
 
@@ -30,8 +34,8 @@ use crate::session_table::SessionKey;
 /// forwarded for them.
 const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
 
-/// Minimum interval between reports to the router that a backlogged group member is making
-/// progress.
+/// Minimum interval between reports to the router that a backlogged group member (one with a queue
+/// of unsent messages) is making progress.
 const BACKLOG_REFRESH_INTERVAL_MS: u64 = 20;
 
 impl Reactor {
@@ -40,6 +44,8 @@ impl Reactor {
         let Some(connection) = entry.connection else {
             return;
         };
+        // Unlike the `SessionKey`, the number is never reused, so it shows later whether this is
+        // still the same session.
         let session_number = entry.session.number();
         self.begin_subscription_change(connection);
         let subscribe_slot = self.pending_subscribes.next_slot();
@@ -124,6 +130,8 @@ impl Reactor {
         };
         let session_number = self.sessions.session_number(session);
         let (subscribe_slot, filter_index) = position;
+        // A persistent session's live subscriptions are stored in the cluster state too. For a
+        // shared one above QoS 0, messages are logged for the group as a whole.
         if is_persistent && !is_logged {
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
             let is_for_group = filter.share_group().is_some() && options.qos != QoS::AtMostOnce;
@@ -139,6 +147,8 @@ impl Reactor {
         if self.sessions[session].backlogged_since.is_some() {
             router.set_backlogged(self.session_addr(session), &filter, true);
         }
+        // A logged subscription has replaced the filter's last live one, so the route is not
+        // needed.
         if outcome.is_last {
             let filter = filter.clone();
             self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
@@ -172,7 +182,8 @@ impl Reactor {
         let is_repeated = proposals.is_route_pending(&filter);
         let is_route_unconfirmed = outcome.is_first || is_repeated;
         // Also propose if a retain command is in flight, so that the SUBACK is ordered after it, or
-        // if the node is fenced: its lease may have expired and the cluster dropped its routes.
+        // if the node is fenced: it has been out of contact with the leader for so long that the
+        // cluster may have dropped its routes.
         let needs_route_command =
             is_route_unconfirmed || proposals.has_pending_retains() || self.is_fenced;
         if needs_route_command {
@@ -209,7 +220,7 @@ impl Reactor {
         }
     }
 
-    /// The revision of this node's copy of the cluster state.
+    /// The revision of the view, this node's copy of the cluster state.
     fn view_revision(&self) -> Revision {
         let mut revision = Revision::default();
         let control = &self.shared.control;
@@ -243,6 +254,7 @@ impl Reactor {
         (is_full && !filters.contains(filter)).then_some(ReasonCode::QuotaExceeded)
     }
 
+    /// Handles the result of the `AddRoute` command for one filter of a pending SUBSCRIBE.
     pub(super) fn on_add_route_result(
         &mut self,
         subscribe_slot: u32,
@@ -346,6 +358,8 @@ impl Reactor {
         self.send_packet(pending.session, &Packet::SubAck(suback));
         // The client may have unsubscribed from a filter while the SUBSCRIBE was pending.
         let subscribed = &self.sessions[pending.session].filters;
+        // The replay first waits for the retained messages that other nodes have forwarded so far
+        // to reach this node's view.
         let last_pending_retained = self.shared.pending_retained.last_seq();
         let replays = pending.filters.into_iter().filter_map(|filter| {
             let is_wanted = filter.wants_retained() && subscribed.contains(&filter.filter);

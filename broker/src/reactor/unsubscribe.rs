@@ -1,5 +1,8 @@
-//! Handles UNSUBSCRIBE. For a persistent session, the UNSUBACK waits until the subscriptions have
-//! been removed from the cluster state.
+//! Handles UNSUBSCRIBE on a reactor, a broker thread with its own connections and sessions.
+//!
+//! A subscription is removed from this node at once. A persistent session's subscriptions are also
+//! stored in the Raft-replicated cluster state, so its UNSUBACK waits until a command has removed
+//! each of them there.
 
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -18,9 +21,10 @@ use crate::session_table::SessionKey;
 #[derive(Debug)]
 pub(crate) struct Unsubscription {
     session: SessionKey,
+    /// Never reused, unlike the key, so it detects that `session` now refers to another session.
     session_number: SessionNumber,
     filter: TopicFilter,
-    /// Slot of the pending UNSUBSCRIBE that waits for the removal, if any.
+    /// Index in `pending_unsubscribes` of the UNSUBSCRIBE that waits for the removal, if any.
     pub(super) unsubscribe_slot: Option<u32>,
 }
 
@@ -30,10 +34,12 @@ impl Reactor {
         let Some(connection) = entry.connection else {
             return;
         };
-        // Deliver messages buffered since the reconnect now, or they would follow the UNSUBACK.
+        // A resumed session buffers its offline messages to sort them. Deliver those now, or they
+        // would follow the UNSUBACK.
         self.flush_resume_merge(session);
         let entry = &self.sessions[session];
         let (session_number, is_persistent) = (entry.session.number(), entry.persistent.is_some());
+        // Hold back the connection's later PUBLISH packets until the UNSUBACK has been sent.
         self.begin_subscription_change(connection);
         let unsubscribe_slot = self.pending_unsubscribes.next_index();
         let (mut codes, mut pending_commands) = (Vec::new(), 0);
@@ -72,6 +78,7 @@ impl Reactor {
         if !entry.filters.remove(filter) {
             return false;
         }
+        // Stop sending the retained messages that are still due for this filter.
         if let Some(replays) = &mut entry.retained_cursors {
             replays.remove(filter);
         }
@@ -98,6 +105,8 @@ impl Reactor {
         let Some(entry) = entry else {
             return self.on_unsubscribe_done(unsubscription.unsubscribe_slot);
         };
+        // The epoch proves to the cluster that this node still owns the session. The continuation
+        // says how to handle the reply.
         let command = Command::Unsubscribe {
             client: entry.session.client_id().clone(),
             epoch: entry.epoch,

@@ -1,8 +1,10 @@
-//! Publishes will messages. Wills are also stored in the cluster state, in case their node fails.
+//! Publishes will messages on behalf of a reactor (a broker thread with its own sessions). Wills
+//! are also stored in the replicated cluster state, in case their node fails.
 //!
 //! A will is stored with a *claim*, the command that makes a node the owner of a client ID under a
-//! new *epoch*. A node must remove a will with `TakeWill`, or receive it with a later claim, before
-//! publishing it. The cluster grants each will to one node, so it is not published twice.
+//! new *epoch* (a fencing token). Before publishing a will, a node must remove it with `TakeWill`
+//! or receive it with a later claim. The cluster grants each will to one node, so it is not
+//! published twice.
 
 use std::sync::Arc;
 
@@ -44,6 +46,8 @@ pub(super) struct DeferredRelease {
 impl Reactor {
     /// Handles a will that became due while its session continues to exist.
     pub(super) fn on_will_due(&mut self, session: SessionKey, message: Arc<Message>) {
+        // If the will is no longer stored under this session's claim, this session must not publish
+        // it.
         let entry = &mut self.sessions[session];
         if std::mem::take(&mut entry.has_stored_will) {
             let deferred = DeferredRelease {
@@ -52,6 +56,7 @@ impl Reactor {
                 will: Some(message),
                 release_cost: None,
             };
+            // `None` while a reclaim is in flight.
             let epoch = entry.stable_epoch();
             self.release_or_defer(deferred, epoch);
         }
@@ -85,8 +90,8 @@ impl Reactor {
     ) {
         let will = will.filter(|_| entry.has_stored_will);
         if self.is_draining && will.is_some() {
-            // This node may stop before it could publish the will. Leave it for another node to
-            // publish once this one is marked down.
+            // This node is shutting down and may stop before it could publish the will. Leave it
+            // for another node to publish once this one is marked down.
             return;
         }
         let deferred = DeferredRelease {
@@ -114,6 +119,7 @@ impl Reactor {
         }
         if let Some(cost) = deferred.release_cost {
             let release = Command::Release { client, epoch };
+            // As `propose` does, but with an explicit cost.
             self.has_proposed.set(true);
             let proposals = &self.shared.proposals;
             proposals.add_with_cost(release, cost, self.number, Continuation::Nothing);
@@ -148,6 +154,8 @@ impl Reactor {
         self.propose(take_will, Continuation::Will(Box::new(will)));
     }
 
+    /// Publishes the will if the cluster granted it. `reply` is `None` if the outcome is unknown,
+    /// and the request is then retried later.
     pub(super) fn on_take_will_result(&mut self, will: Box<DueWill>, reply: Option<Reply>) {
         match reply {
             Some(Reply::Rejected(rejection)) => {
@@ -181,6 +189,7 @@ impl Reactor {
         } else if self.shared.is_mutant(Mutant::WillTwice) {
             self.publish(&MessageRef::from_shared(message), None, None);
         }
+        // A will has no publishing session, and nobody waits for an acknowledgement.
         self.publish(&MessageRef::from_shared(message), None, None);
     }
 }

@@ -1,5 +1,8 @@
-//! Writes buffered output to client sockets. Output is normally flushed once, at the end of each
-//! turn of the event loop, to batch system calls.
+//! Writes buffered output to client sockets.
+//!
+//! A *reactor* is a broker thread with its own connections, and a *turn* is one iteration of its
+//! event loop. Connections with output to write are listed in `dirty`, and are normally flushed
+//! once, at the end of the turn, to batch system calls.
 
 use std::net::Shutdown;
 
@@ -47,6 +50,7 @@ impl Reactor {
         let pending_before = connection
             .may_have_unread
             .then(|| connection.pending_bytes());
+        // Layers are TLS, WebSocket, the PROXY protocol and rate limits.
         match connection.layers.is_some() {
             true => self.write_layered(key),
             false => self.write_plain(key),
@@ -101,8 +105,11 @@ impl Reactor {
                 if self.sessions[session].session.has_unsent_messages() {
                     let output = self.drive_session(session, Input::Writable);
                     self.on_session_output(session, output);
+                    // Tell its shared subscriptions if the queue is now empty (`false`: no ack was
+                    // received).
                     self.update_member_backlog(session, false);
                 }
+                // Continue sending retained messages for the session's new subscriptions.
                 self.continue_replays(session);
             }
             Phase::Closing {

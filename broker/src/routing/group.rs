@@ -1,7 +1,8 @@
-//! The local members of one shared subscription, and the choice of which member gets a message.
+//! This node's members (subscribed sessions) of one shared subscription, or *group*, and the choice
+//! of which member gets a message.
 //!
-//! All reactors (broker threads) choose concurrently under the router's read lock, so the state
-//! that a choice updates is atomic.
+//! All reactors (broker threads) choose concurrently, holding only a read lock on the subscription
+//! table, so the state that a choice updates is atomic.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
@@ -30,7 +31,8 @@ pub(super) struct Group {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) subscriber: Subscriber,
-    /// Distinguishes the session from a later one at the same address.
+    /// Distinguishes the session from a later one that reuses its `SessionAddr`, its slot in a
+    /// reactor's session table.
     pub(super) session_number: SessionNumber,
     pub(super) is_connected: AtomicBool,
     /// Zero if no messages are queued for the member. Otherwise it counts the messages assigned
@@ -170,6 +172,8 @@ impl Group {
             .clone()
             .filter(|index| self.members[*index].is_connected());
         let candidates = connected.clone().take(MAX_CANDIDATES);
+        // A strategy has affinity if it ties each message to a member by a hash of its publisher or
+        // topic.
         let index = match context.strategy.has_affinity() || context.was_refused() {
             true => connected.next(),
             false => candidates
@@ -177,6 +181,7 @@ impl Group {
                 .find(|index| backlog(index) == 0)
                 .or_else(|| candidates.min_by_key(backlog)),
         };
+        // Fall back to a disconnected member, and lastly to the one that failed.
         let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);
         if backlog(&index) > 0 {
             self.members[index].backlog.fetch_add(1, Ordering::Relaxed);

@@ -5,9 +5,10 @@
 //! message once and looks them up itself.
 //!
 //! A subscription is either *live*, served as messages are published, or *logged*, served from the
-//! message log of persistent sessions. The node needs a *route* in the cluster state for each
-//! filter with live subscribers, so that other nodes forward to it. A *group* is a shared
-//! subscription, and a *pattern* is a filter without its `$share/GROUP/` prefix.
+//! *message log*, the replicated store of messages for persistent sessions. The node needs a
+//! *route* in the cluster state for each filter with live subscribers, so that other nodes forward
+//! to it. A *group* is a shared subscription, and a *pattern* is a filter without its
+//! `$share/GROUP/` prefix.
 //!
 //! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` and `target` describe
 //! the result; `redispatch` covers messages that a group member could not take.
@@ -54,6 +55,7 @@ pub(crate) struct PatternKey(u32);
 
 pub(crate) struct Router {
     hash_seed: u64,
+    /// How a group chooses the member that gets a message.
     strategy: SharedStrategy,
     /// Whether QoS 0 messages are also delivered through the message log.
     keep_qos_0: bool,
@@ -82,7 +84,8 @@ pub(crate) enum GroupSelection<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogOrigin {
     pub(crate) publisher: Option<ClientHash>,
-    /// The cluster state revision that the publisher's node had applied.
+    /// The revision (version number) of the cluster state that the publisher's node had applied.
+    /// Subscriptions made at a later revision do not get the message.
     pub(crate) view_revision: Revision,
 }
 
@@ -280,6 +283,8 @@ impl Router {
     ) {
         let selection = self.selection_context(message, None);
         let matching = cache.matches(&self.index, message.topic);
+        // If several patterns match, a stamp unique to this message lets `Recipients::add` merge a
+        // session's overlapping subscriptions into one target.
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
         let is_logged = self.is_logged_qos(message.meta.qos);
         for key in matching {
@@ -287,6 +292,7 @@ impl Router {
             for (reactor, subscribers) in pattern.subscribers().by_reactor() {
                 if reactor == this_reactor {
                     recipients.add(subscribers, message, match_stamp, sessions);
+                // Skip a reactor whose subscribers will all read the message from the log.
                 } else if !is_logged || subscribers.iter().any(|subscriber| !subscriber.is_logged())
                 {
                     recipients.other_reactors.insert(reactor);
@@ -316,7 +322,7 @@ impl Router {
     }
 
     /// Finds the sessions of `this_reactor` that get a message read from the log: those whose
-    /// subscription the publisher's node already knew.
+    /// subscription was already known to the publisher's node.
     pub(crate) fn route_from_log(
         &self,
         message: &MessageRef<'_>,
@@ -454,6 +460,7 @@ impl Router {
         this_reactor: ReactorNumber,
         recipients: &mut Recipients,
     ) {
+        // A disconnected member is an acceptable fallback only for one whose queue was full.
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)
@@ -466,6 +473,7 @@ impl Router {
         {
             recipients.add_member(member, group.number, this_reactor);
         }
+        // Carry over how many members have failed to take the message.
         let remote_targets = recipients
             .remote_members
             .iter_mut()

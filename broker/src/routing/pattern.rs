@@ -1,5 +1,8 @@
 //! All local subscriptions to one topic pattern (a filter without its `$share/GROUP/` prefix):
 //! individual subscribers and shared subscription groups.
+//!
+//! A subscriber is either *live*, and gets messages as they are published, or *logged*, and reads
+//! them from the message log, the replicated store for persistent sessions.
 
 use quorate_mqtt::session::GroupNumber;
 
@@ -10,8 +13,7 @@ use crate::session_addr::SessionAddr;
 #[derive(Debug, Default)]
 pub(super) struct Pattern {
     subscribers: Subscribers,
-    /// How many subscribers get messages as they are published, rather than from the message log of
-    /// persistent sessions.
+    /// The number of live subscribers.
     live_count: u32,
     /// Boxed to save space, because most patterns have no groups.
     pub(super) groups: Option<Box<Groups>>,
@@ -32,8 +34,8 @@ impl Pattern {
         self.live_count > 0
     }
 
-    /// Adds or replaces a session's subscription and returns the previous one. Repeating a
-    /// subscription that is served from the log keeps its original starting point.
+    /// Adds or replaces a session's subscription and returns the previous one. Repeating a logged
+    /// subscription keeps `logged_since`, the point from which it reads the log.
     pub(super) fn insert(&mut self, mut subscriber: Subscriber) -> Option<Subscriber> {
         let previous = self.subscribers.get(subscriber.addr).copied();
         if let Some(previous) =
@@ -77,6 +79,7 @@ impl Pattern {
     pub(super) fn leave(&mut self, name: &str, addr: SessionAddr) -> Option<GroupNumber> {
         let groups = &mut self.groups.as_mut()?.list;
         let index = groups.iter().position(|group| &*group.name == name)?;
+        // `remove` returns whether the group is now empty.
         if !groups[index].remove(addr) {
             return None;
         }

@@ -61,6 +61,8 @@ impl Recipients {
             {
                 continue;
             }
+            // `SessionTable::stamp` returns the index of the session's target if it already has one
+            // for this message.
             let existing_index =
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
@@ -70,8 +72,9 @@ impl Recipients {
         }
     }
 
-    /// Attaches the lease on a shared subscription message from the message log. If the lease is
-    /// dropped without an ack, the message is redelivered.
+    /// Attaches `lease` to every target. The lease stands for one shared subscription message that
+    /// was fetched from the replicated message store. If it is dropped without an ack, the message
+    /// is redelivered.
     pub(crate) fn attach_lease(&mut self, lease: &Arc<DeliveryLease>) {
         let remote_targets = self
             .remote_members
@@ -82,6 +85,7 @@ impl Recipients {
         }
     }
 
+    /// Adds the member chosen to get the message for the shared subscription `group`.
     pub(super) fn add_member(
         &mut self,
         member: &Member,

@@ -1,4 +1,5 @@
-//! Reasons for passing a shared subscription's message on to another member.
+//! Reasons for passing a shared subscription's message on to another member, that is, another
+//! session that subscribes to the same `$share/GROUP/FILTER`.
 
 /// Why the chosen member did not take a message. `attempts` counts the members tried so far.
 #[derive(Clone, Copy, Debug)]
@@ -7,8 +8,10 @@ pub(crate) enum RedispatchReason {
     Disconnected { attempts: u8 },
     /// The member's queue is full. Any other member can replace it, even an offline one.
     QueueFull { attempts: u8 },
-    /// The member could not take a message that the message log still holds, because its queue is
-    /// full or the message is too large. Only a connected member can replace it.
+    /// The member could not take the message, because its queue is full or the message is too
+    /// large. The message is still in the message log, the replicated store for persistent
+    /// sessions, so it need not be queued for an offline member: only a connected one can take
+    /// over.
     Declined { attempts: u8 },
 }
 

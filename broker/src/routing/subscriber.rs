@@ -1,4 +1,7 @@
 //! A session's subscription, and a compact sorted set of the subscriptions to one topic filter.
+//!
+//! A subscription is either *live*, served as messages are published, or *logged*, served from the
+//! message log, the replicated store of messages for persistent sessions.
 
 use std::num::NonZeroU32;
 
@@ -10,12 +13,13 @@ use crate::session_addr::{ReactorNumber, SessionAddr};
 /// One session's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Subscriber {
+    /// The broker thread that owns the session, and the session's key there. Sorts by thread first.
     pub(crate) addr: SessionAddr,
     pub(crate) subscription_id: Option<NonZeroU32>,
     pub(crate) options: SubscriptionOptions,
-    /// The cluster state revision from which the subscription is served from the message log of
-    /// persistent sessions (QoS 0 messages bypass the log by default), or [`Self::LIVE`] if it is
-    /// not. May be slightly earlier than the revision that the cluster recorded.
+    /// The revision (version number) of the cluster state from which the subscription is logged, or
+    /// [`Self::LIVE`] if it is live. May be slightly earlier than the revision that the cluster
+    /// recorded. By default, QoS 0 messages bypass the log even for a logged subscription.
     pub(crate) logged_since: Revision,
 }
 

@@ -20,12 +20,13 @@ pub(crate) struct Target {
     pub(crate) extra_subscription_ids: Vec<NonZeroU32>,
     /// The shared subscription for which the session was chosen, if any.
     pub(crate) group: Option<GroupNumber>,
-    /// Whether the session gets the message from the message log of persistent sessions.
+    /// Whether the session is persistent and reads this message from the replicated message log,
+    /// instead of getting it as it is published.
     pub(crate) is_logged: bool,
-    /// How many members of `group` have already failed to take the message.
+    /// How many members of the shared subscription have already failed to take the message.
     pub(crate) attempts: u8,
-    /// Present if `group` got the message from the message log. If the lease is dropped without an
-    /// ack, the message is redelivered.
+    /// Present if the shared subscription got the message from the message log. The lease reserves
+    /// the message for this delivery; if it is dropped without an ack, the message is redelivered.
     pub(crate) lease: Option<Arc<DeliveryLease>>,
 }
 
@@ -41,6 +42,7 @@ impl Target {
             subscription_id: subscriber.subscription_id,
             extra_subscription_ids: Vec::new(),
             group,
+            // `LIVE` is the `logged_since` of a subscription that does not use the log.
             is_logged: subscriber.logged_since.get() != Subscriber::LIVE.get(),
             attempts: 0,
             lease: None,

@@ -1,5 +1,10 @@
-//! Tests of the router: overlapping subscriptions, No Local, the choice of shared subscription
-//! members, and routing across reactors (broker threads).
+//! Tests of the router, which finds the sessions on this node that should receive a message:
+//! overlapping subscriptions, No Local, and the choice of one member of a shared subscription
+//! group.
+//!
+//! Each session belongs to one reactor (broker thread). Routing yields `targets` for the sessions
+//! of the calling reactor, and names the other reactors that must be given the message. Messages
+//! whose publisher does not matter come from client 9, which has no session.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -30,6 +35,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(strategy: SharedStrategy) -> Self {
+        // 7 is an arbitrary hash seed. `false` means that QoS 0 messages are not stored for
+        // persistent sessions.
         Self {
             router: Router::new(7, strategy, false),
             cache: Router::new_cache(),
@@ -45,6 +52,7 @@ impl Fixture {
         let params = ConnectParams::negotiate(&connect, &Limits::default(), assign_id).unwrap();
         let now = MonotonicTime::from_millis(1);
         let session = Session::open(params, SessionNumber(number), now);
+        // The epoch identifies this node's ownership of the client ID; `None` is the user name.
         self.sessions
             .insert(session, Epoch::new(Revision::new(number)), None)
     }
@@ -65,6 +73,7 @@ impl Fixture {
             addr: local_addr(session),
             subscription_id,
             options,
+            // Receive messages as they are published, rather than from the durable message log.
             logged_since: Subscriber::LIVE,
         };
         self.router
@@ -189,6 +198,8 @@ fn first_and_last_subscriber_are_reported() {
         let mut subscribe = |session| {
             fixture.subscribe_with_id(session, filter_str, with_qos(QoS::AtMostOnce), None)
         };
+        // `is_first` and `is_last` tell the node to start or stop asking the cluster for the
+        // filter's messages.
         let first = SubscribeOutcome {
             existed: false,
             is_first: true,
@@ -207,6 +218,7 @@ fn first_and_last_subscriber_are_reported() {
         assert_eq!(subscribe(session_a), first, "{filter_str}");
         assert_eq!(subscribe(session_b), second, "{filter_str}");
         assert_eq!(subscribe(session_a), repeated, "{filter_str}");
+        // `unsubscribe` returns whether it removed the filter's last subscriber.
         assert!(
             !fixture.router.unsubscribe(local_addr(session_a), &filter),
             "{filter_str}"
@@ -256,6 +268,8 @@ fn groups_choose_by_their_strategy() {
             distinct_members(&same_topic),
             distinct_members(&same_client),
         );
+        // The number of members chosen for (one topic from many clients, many topics from one
+        // client).
         let expected = match strategy {
             S::Random | S::RoundRobin | S::Local => (3, 3),
             S::Sticky => (1, 1),
@@ -293,6 +307,7 @@ fn group_prefers_connected_members() {
     assert_eq!(chosen, [members[2]; 8]);
 }
 
+/// A member is backlogged while messages are queued for it.
 #[test]
 fn group_avoids_backlogged_members() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
@@ -320,7 +335,8 @@ fn group_avoids_backlogged_members() {
     assert!(!fixture.router.has_ready_member(&shared));
     let chosen = choose(&mut fixture);
     assert!(members.iter().all(|member| chosen.contains(member)));
-    // A member that consumes nothing is chosen after those that do.
+    // Consuming a message resets a member's backlog count, as `set_backlogged` does here. Member 0
+    // consumes nothing, so it is chosen after the others.
     for _ in 0..3 {
         set_backlogged(&fixture, 1, true);
         set_backlogged(&fixture, 2, true);
@@ -330,6 +346,8 @@ fn group_avoids_backlogged_members() {
 
 #[test]
 fn refused_message_is_offered_to_every_member() {
+    // These strategies always pick the same member first. Each case is (strategy, number of
+    // backlogged members).
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
     let with_affinity = with_affinity.map(|strategy| (strategy, 4));
     // The members without a backlog may be the ones that refuse the message.
@@ -448,6 +466,7 @@ fn other_reactor_gets_message_once_and_finds_its_subscribers() {
         [OTHER_REACTOR]
     );
 
+    // The other reactor then routes the message again, to its own sessions only.
     let mut on_other_reactor = Recipients::default();
     let (cache, sessions) = (&mut fixture.cache, &mut fixture.sessions);
     let message = message("a", Some(9));

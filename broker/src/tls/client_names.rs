@@ -16,6 +16,8 @@ const PRINTABLE_STRING: u8 = 0x13;
 const IA5_STRING: u8 = 0x16;
 /// DER encoding of the OID 2.5.4.3.
 const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
+/// A length byte with this bit set gives the number of length bytes that follow: 0x81 for one, 0x82
+/// for two.
 const LONG_FORM_LENGTH: u8 = 0x80;
 
 /// The names in a client certificate that was verified against a CA the operator trusts.
@@ -59,7 +61,7 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
     found.filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
 }
 
-/// Decodes the string types that are valid UTF-8 as they are. The other types are obsolete.
+/// Decodes the string types whose bytes are already UTF-8. The other types are obsolete.
 fn parse_string(value: &[u8]) -> Option<&str> {
     let (tag, content, rest) = split_element(value)?;
     let is_utf8 = matches!(tag, UTF8_STRING | PRINTABLE_STRING | IA5_STRING);

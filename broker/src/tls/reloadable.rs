@@ -11,6 +11,7 @@ use super::load::load;
 #[derive(Debug)]
 pub(crate) struct ReloadableTls {
     config: TlsConfig,
+    /// Whether the listener speaks WebSocket, and so also offers HTTP/1.1 in ALPN.
     has_websocket: bool,
     current: Mutex<Arc<ServerConfig>>,
 }

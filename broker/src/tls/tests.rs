@@ -44,6 +44,7 @@ impl TlsFiles {
 #[test]
 fn valid_files_set_alpn_and_session_tickets() {
     let mut files = TlsFiles::valid();
+    // The flag says whether the listener uses WebSocket, which adds HTTP/1.1 to the ALPN protocols.
     let tls = load(&files.config, false).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
@@ -52,6 +53,7 @@ fn valid_files_set_alpn_and_session_tickets() {
     };
     let tls = load(&files.config, true).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec(), b"http/1.1".to_vec()]);
+    // With client certificates, resumption is off: a resumed session would skip their verification.
     assert!(!tls.ticketer.enabled() && tls.send_tls13_tickets == 0);
 }
 

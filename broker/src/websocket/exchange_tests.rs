@@ -29,6 +29,7 @@ fn client_and_server_interoperate() {
     assert_eq!(data, b"CONNECT");
 
     let consumed = client::check_response(&to_client, NONCE).unwrap().unwrap();
+    // 100 is the maximum message size in bytes.
     let mut reader = Reader::new(Role::Client, 100);
     let frames = &mut to_client[consumed..];
     let (pong_len, event) = reader.read(frames).unwrap();

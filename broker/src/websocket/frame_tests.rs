@@ -1,4 +1,8 @@
 //! Tests of WebSocket frame header encoding, decoding and validation.
+//!
+//! In RFC 6455, a header's first byte holds FIN and the opcode, and its second the mask bit and the
+//! payload length. An extended length and the masking key may follow. `Header::decode` takes the
+//! role of the receiver: frames sent to a server are masked, and frames sent to a client are not.
 
 use proptest::prelude::*;
 
@@ -161,7 +165,9 @@ proptest! {
         length: u64,
         key: Option<[u8; 4]>,
     ) {
+        // Keep `bits` bits of the random length, so that short and long encodings both occur.
         let payload_bytes = length.checked_shr(64 - bits).unwrap_or(0);
+        // A control frame is never fragmented and has at most 125 bytes of payload.
         let header = if opcode.is_control() {
             header(true, opcode, payload_bytes % 126, key)
         } else {

@@ -154,6 +154,7 @@ impl Reader {
     /// Unmasks and consumes a chunk of the current frame. Returns `None` if a data frame ended
     /// without yielding any bytes.
     fn read_payload(&mut self, opcode: Opcode, remaining: u64, chunk: &mut [u8]) -> Option<Step> {
+        // Only frames from the client are masked.
         if self.role == Role::Server {
             self.mask.apply(chunk);
         }
@@ -170,6 +171,7 @@ impl Reader {
                 self.control_payload.len()
             );
         }
+        // A control frame is reported once it is complete, but data as soon as any arrives.
         match (opcode.is_control(), chunk.len(), remaining) {
             (true, _, 0) => Some(Step::Control(opcode)),
             (false, 0, 0) => None,
@@ -223,6 +225,7 @@ impl PartialHeader {
             self.length = length;
             return Ok(None);
         };
+        // Do not count the bytes that earlier calls buffered.
         let header_len = header_len - self.length;
         self.length = 0;
         Ok(Some((header, header_len)))

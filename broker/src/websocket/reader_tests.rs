@@ -262,6 +262,7 @@ fn size_limit_applies_across_fragments() {
 #[test]
 fn message_size_saturates_without_a_limit() {
     let mut reader = Reader::new(Role::Server, u64::MAX);
+    // Pretend that earlier fragments of the message add up to almost `u64::MAX` bytes.
     reader.message_bytes = Some(u64::MAX - 1);
     let mut input = client_frames(&[(false, Opcode::Continuation, b"abc")]);
     assert_eq!(reader.read(&mut input), Ok((9, Event::Data(b"abc"))));

@@ -1,5 +1,9 @@
 //! Tests of MQTT 5 enhanced authentication and re-authentication with SCRAM-SHA-256, over real
 //! sockets.
+//!
+//! The argument of `auth_config` says whether anonymous clients are allowed too. To accept a
+//! client, the broker must first commit a claim on its client ID to the cluster state, which
+//! `control_plane` fakes here. A client ID in use by one user cannot be taken over by another.
 
 use std::time::Duration;
 
@@ -360,6 +364,7 @@ fn reauthentication_does_not_survive_reconnect() {
         ..Connect::new(Version::V5, "alice")
     };
     let mut reauth_challenge = Vec::new();
+    // The first connection starts a re-authentication, and the second tries to finish it.
     for _ in 0..2 {
         let mut client = broker.open_socket(Version::V5);
         client.send(&Packet::Connect(connect.clone()));
@@ -412,6 +417,7 @@ fn client_id_claimed_by_another_user_during_authentication_is_refused() {
     let broker = TestBroker::with_authentication(users.auth_config(true));
     let mut scram = alice();
     let (mut authenticated, challenge) = start_auth(&broker, "id", &scram);
+    // Queue both claims on the client ID, the anonymous client's first.
     broker.control_plane.pause_commits();
     let mut anonymous = broker.open_socket(Version::V5);
     anonymous.send(&Packet::Connect(Connect::new(Version::V5, "id")));

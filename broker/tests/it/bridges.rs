@@ -8,6 +8,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker, message};
 
+/// Connects with the bridge bit set and expects a successful CONNACK (0x20, return code 0).
 fn connect_bridge(broker: &TestBroker, connect: Connect<'_>) -> Client {
     let version = connect.version;
     let mut bytes = Vec::new();
@@ -33,6 +34,8 @@ fn bridge_subscriptions_are_no_local_and_retain_as_published() {
     for version in [Version::V3_1, Version::V3_1_1] {
         for clean_start in [true, false] {
             let broker = TestBroker::start();
+            // Cover persistent sessions too, whose messages pass through a replicated log (faked
+            // here).
             broker.control_plane.enable_message_log();
             let connect = Connect {
                 clean_start,

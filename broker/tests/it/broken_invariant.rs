@@ -20,7 +20,7 @@ const NO_REPLIES: Committed = Committed {
 };
 
 /// A stand-in for the cluster that violates the `ControlPlane` contract: it returns fewer replies
-/// than there were commands.
+/// than there were commands. The methods that read the cluster state are stubs.
 struct FaultyControlPlane {
     /// Whether to run the callback on a detached thread, where a panic would go unnoticed.
     replies_on_other_thread: bool,
@@ -54,6 +54,7 @@ fn assert_broker_panics(control_plane: FaultyControlPlane) {
     let broker = Broker::start(TestBroker::default_config(), Arc::new(control_plane)).unwrap();
     assert!(broker.is_serving());
     let mut client = Client::open(broker.addresses()[0], Version::V5);
+    // A CONNECT makes the broker propose a command, to take ownership of the client ID.
     client.send(&Packet::Connect(Connect::new(Version::V5, "client")));
     let deadline = Instant::now() + Duration::from_secs(20);
     while broker.is_serving() {

@@ -1,5 +1,9 @@
-//! Tests of persistent sessions that resume far behind the tail (the newest messages) of the
-//! replicated message log, and must read older messages to catch up.
+//! Tests of persistent sessions that resume with a large backlog.
+//!
+//! Messages for such sessions are stored in the message log, a replicated store that is separate
+//! from the cluster's metadata; here `control_plane` fakes both. Sessions that are up to date share
+//! one read of the log's tail (its newest messages). Those that are far behind must read older
+//! messages to catch up, and should share those reads too.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
@@ -37,11 +41,13 @@ fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
         }
     }
 
+    // Leave reads unanswered, so that they can be counted once every session has resumed.
     broker.control_plane.log.stall_until_next_write();
     let mut devices: Vec<Client> = ids.iter().map(|id| resume(&broker, id)).collect();
     let reads = broker.control_plane.log.pending_read_count();
     assert!(reads < SESSIONS / 2, "{reads} reads are in flight");
 
+    // This write ends the stall.
     publisher.publish(&message("all", QoS::AtLeastOnce, b"last"));
     for (id, device) in ids.iter().zip(&mut devices) {
         for sequence in 0..MESSAGES_PER_SESSION {

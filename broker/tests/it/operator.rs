@@ -1,5 +1,8 @@
 //! Tests of broker-wide operator settings: the retained message quota, bans, and the server
 //! reference sent on shutdown.
+//!
+//! Retained messages and bans live in the replicated cluster state. Here a fake, `control_plane`,
+//! holds that state: `propose` changes it and `view` reads it.
 
 use std::sync::atomic::Ordering;
 
@@ -46,8 +49,8 @@ fn retained_count(broker: &TestBroker) -> usize {
 
 #[test]
 fn retained_quota_limits_count_and_bytes() {
-    // A message with a one-letter topic and a 35-byte payload counts as 100 bytes, so both quotas
-    // allow three.
+    // A retained message counts as its topic (1 byte), its payload (35) and a fixed overhead (64),
+    // so both quotas allow three.
     for (messages, bytes) in [(3, 10_000), (100, 300)] {
         let broker = broker_with_retained_quota(messages, bytes);
         let mut watcher = broker.client(Version::V5, "watcher");
@@ -77,6 +80,7 @@ fn retained_quota_limits_count_and_bytes() {
             v3_client.publish(&retained_message("d", QoS::AtLeastOnce, &payload));
             v3_client.publish(&retained_message("d", QoS::ExactlyOnce, &payload));
         }
+        // All seven messages on `d` are delivered, including the two whose ack reported the error.
         for topic in ["a", "b", "c"].into_iter().chain(["d"; 7]) {
             watcher.expect_and_ack(topic, &payload);
         }

@@ -30,7 +30,8 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 /// of any size overflow it.
 const BACKLOG_PACKETS: u16 = 1_024;
 
-/// Uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that nothing
+/// Starts a broker that supports persistent sessions, with `transport` as its second listener. It
+/// uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that nothing
 /// is in transit.
 fn broker_on(transport: ListenerTransport) -> TestBroker {
     let broker = TestBroker::with_config(|config| {
@@ -130,6 +131,7 @@ fn publish_waits_for_earlier_unsubscribe() {
     broker.control_plane.resume_commits();
     client.expect_unsuback();
     expect_puback(&mut client, 1);
+    // The second count is that of the messages stored for persistent sessions.
     assert_eq!(
         broker.control_plane.session_and_message_counts().1,
         0,
@@ -320,6 +322,7 @@ fn puback_waits_for_earlier_puback() {
     broker.control_plane.pause_commits();
     for number in [1, 2] {
         client.send(&Packet::Publish(Publish {
+            // Only the first message is retained, so only its PUBACK needs a commit.
             retain: number == 1,
             packet_id: Some(to_packet_id(number)),
             ..message("t", QoS::AtLeastOnce, b"x")
@@ -358,6 +361,7 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
         responder.expect_message("request", b"x");
     }
     broker.control_plane.resume_commits();
+    // A takeover would publish a will that is still pending.
     let _client = broker.connect(&requester_connect(false));
     responder.expect_nothing_pending();
 }

@@ -1,5 +1,8 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
+//!
+//! `UserFile` is a temporary file of users and password hashes. The argument of its `auth_config`
+//! says whether anonymous clients are allowed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,6 +259,7 @@ fn queued_password_check_times_out() {
             "wrong",
         )));
     }
+    // This round trip lets the broker queue the backlog before the `late` clients connect.
     broker
         .client(Version::V5, "barrier")
         .expect_nothing_pending();
@@ -298,6 +302,7 @@ fn reload_applies_valid_user_file_and_rejects_invalid_one() {
     assert_refused(&broker, &carol, ReasonCode::BadUserNameOrPassword);
     users.write(&user_line("carol", "brush", ITERATIONS).unwrap());
     assert_refused(&broker, &carol, ReasonCode::BadUserNameOrPassword);
+    // A reload returns the number of users in the file.
     assert_eq!(reload().unwrap(), 1);
     broker.connect(&carol).expect_nothing_pending();
     assert_refused(&broker, &alice, ReasonCode::BadUserNameOrPassword);

@@ -2,7 +2,10 @@
 //! handling of valid and invalid messages forwarded by other nodes (peers).
 //!
 //! The lease is the time for which a node may serve clients without contacting the leader. A node's
-//! incarnation increases whenever it restarts or rejoins.
+//! incarnation increases whenever it restarts or rejoins. Tests set the lease and the members
+//! through `Peers`, the broker's handle to the other nodes. `LocalControlPlane` is an in-process
+//! stand-in for Raft, which commits to the cluster state and holds the message log, where messages
+//! for persistent sessions are stored.
 
 #[path = "../../../transport/tests/it/support/mod.rs"]
 mod network;
@@ -87,6 +90,7 @@ fn opening_frame() -> Vec<u8> {
 fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
     let mut bytes = vec![1, 0];
     bytes.extend(sequence.to_le_bytes());
+    // The message: flags, topic, the length of the (empty) properties, and payload.
     bytes.push(0);
     bytes.extend((topic.len() as u16).to_le_bytes());
     bytes.extend(topic.as_bytes());
@@ -121,7 +125,8 @@ fn expired_lease_withholds_acks() {
     broker.drain().unwrap();
 }
 
-/// The client may have moved to another node by now and receive the messages there.
+/// The subscriber may have moved to another node by now, and receive its messages from the message
+/// log there.
 #[test]
 fn expired_lease_withholds_logged_messages() {
     let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
@@ -173,6 +178,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     publish.packet_id = Some(to_packet_id(2));
     second.send(&Packet::Publish(publish));
     second.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"at once")));
+    // A plain QoS 0 message overtakes the waiting QoS 2 one, but one with a topic alias does not.
     let mut with_alias = message("t", QoS::AtMostOnce, b"after it");
     with_alias.topic_alias = NonZeroU16::new(1);
     second.send(&Packet::Publish(with_alias));
@@ -192,8 +198,8 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     broker.drain().unwrap();
 }
 
-/// A node that has not seen the subscription would acknowledge matching messages without logging
-/// them for the session.
+/// The SUBACK waits until every other node has seen the subscription or lost its lease. A node that
+/// has not seen it would acknowledge matching messages without storing them in the message log.
 #[tokio::test(flavor = "multi_thread")]
 async fn persistent_subscription_waits_until_visible_on_all_nodes() {
     let cluster = TestCluster::start();
@@ -202,6 +208,8 @@ async fn persistent_subscription_waits_until_visible_on_all_nodes() {
     connect.session_expiry_s = Some(60);
     let mut client = Client::open(cluster.broker.addresses()[0], Version::V5);
     client.connect(&connect);
+    // Discard the waits recorded so far. Each is a cluster state revision and how long to wait for
+    // other nodes to see it.
     cluster.control_plane.take_visibility_waits();
     client.subscribe_to("t", QoS::AtLeastOnce);
     let waits = cluster.control_plane.take_visibility_waits();

@@ -1,5 +1,10 @@
-//! Tests of persistent sessions: what the broker commits to the cluster state and to the message
-//! log (the replicated store of their messages), and what clients see when they resume.
+//! Tests of persistent sessions: what the broker stores in the cluster, and what clients see when
+//! they resume.
+//!
+//! The replicated cluster state holds each session's subscriptions and progress. Its messages go to
+//! a separate replicated store, the message log, and its `lag` is the number of logged messages
+//! that it has not consumed. `control_plane` is a fake of both, which can pause or fail the changes
+//! that the broker proposes.
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
@@ -55,6 +60,7 @@ fn unsuback_waits_until_the_removal_is_committed() {
     subscriber.subscribe_to("t", QoS::AtLeastOnce);
     broker.control_plane.pause_commits();
     subscriber.send_unsubscribe(&["t", "u"]);
+    // Fail the removal twice. The broker retries it, and sends no UNSUBACK meanwhile.
     for _ in 0..2 {
         broker.control_plane.wait_for_pending_proposals(1);
         subscriber.expect_nothing_pending();
@@ -167,6 +173,7 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
     subscriber.subscribe_to("logged", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut publish = |topic, qos| publish_for_reason_code(&mut publisher, topic, qos);
+    // An alarm in the cluster state, which reports that node 1 is short of disk space.
     let disk = FullDisk::for_node(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -207,9 +214,9 @@ fn downgrading_a_subscription_loses_no_messages() {
     subscriber.expect_nothing_pending();
 }
 
-/// The client's previous node may have logged the first transmission, even though no session
-/// subscribes any more. Unless the packet ID is released, the log would discard the next message
-/// with that ID as a duplicate.
+/// The log remembers a QoS 2 packet ID until the broker releases it, and discards further messages
+/// with that ID as duplicates. The client's previous node may have logged the first transmission,
+/// so the ID must be released even though no session subscribes any more.
 #[test]
 fn retransmitted_qos_2_publish_releases_its_packet_id() {
     let broker = TestBroker::start();

@@ -1,8 +1,10 @@
 //! Checks that a broker with several reactors (event-loop threads, each with its own clients)
 //! behaves like a single one, including when cluster commits are delayed or fail.
 //!
-//! The broker proposes a *claim* to the cluster to become the owner of a client ID, and a *route*
-//! to receive the messages that match a topic filter.
+//! The broker proposes changes to the replicated cluster state: a *claim* to become the owner of a
+//! client ID, and a *route* to receive the messages that match a topic filter. `control_plane` is a
+//! fake of the cluster. After `pause_commits` it queues proposals, and the test commits or fails
+//! them one at a time, oldest first.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -195,6 +197,7 @@ fn route_exists_exactly_while_it_has_subscribers() {
             scope.spawn(move || {
                 for round in 0..40 {
                     client.subscribe_to("wanted", QoS::AtMostOnce);
+                    // Only client 0 keeps its subscription after the last round.
                     if round < 39 || number > 0 {
                         client.unsubscribe(&["wanted"]);
                     }
@@ -222,8 +225,8 @@ fn failed_route_proposal_is_not_shared_with_later_subscribers() {
         .collect();
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     control_plane.pause_commits();
-    // Queue two proposals. The reactor reads the cluster view after the first result and blocks on
-    // the state lock, so it cannot yet handle the second.
+    // Queue two proposals. After the first result, the reactor reads the cluster state and blocks
+    // on the lock that the test holds, so it cannot yet handle the second.
     for (id, filter) in [(1, "granted"), (2, "t")] {
         refused.send_subscribe(id, &[(filter, options)]);
         control_plane.wait_for_pending_proposals(id.into());
@@ -235,6 +238,7 @@ fn failed_route_proposal_is_not_shared_with_later_subscribers() {
     }
     control_plane.wait_for_pending_proposals(1);
     drop(state_guard);
+    // The first SUBACK grants QoS 0 and the second reports a failure.
     for reason_code in [0, 0x80] {
         assert_eq!(refused.receive().body.last(), Some(&reason_code));
     }
@@ -267,8 +271,9 @@ fn connect_times_out_while_commits_are_paused() {
     broker.client(Version::V5, "early").expect_nothing_pending();
 }
 
-/// The client may have moved to another node, which owns its session by now. A lost claim is
-/// retried only if the client is still connected or has left packets to process.
+/// A claim is lost if the cluster rejects it because the client ID has a newer owner. The client
+/// may have moved to another node, so the claim is retried only if the client is still connected or
+/// has left packets to process.
 #[test]
 fn lost_claim_is_not_retried_for_a_closed_connection() {
     enum AfterConnect {
@@ -300,6 +305,7 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
             }
         }
         let _open_connection = matches!(action, AfterConnect::StayConnected).then_some(client);
+        // Once `other` has its CONNACK, the broker has also handled the earlier rejection.
         let mut other = broker.open_socket(Version::V5);
         other.send(&Packet::Connect(persistent_connect("other")));
         control_plane.wait_for_pending_proposals(2);
@@ -335,6 +341,7 @@ fn backpressure_suspends_keep_alive() {
         let filters: Vec<_> = filters.map(|filter| (filter, options)).collect();
         subscriber.send_subscribe(packet_id, &filters);
     }
+    // More than twice the keep-alive timeout, which is 3 s.
     thread::sleep(Duration::from_millis(6_500));
     for other in &mut others {
         other.expect_nothing_pending();

@@ -1,5 +1,5 @@
-//! Tests of bulk deliveries that the broker spreads over time: retained messages after a SUBSCRIBE,
-//! and retransmissions after a reconnect.
+//! Tests of replays: bulk deliveries that the broker spreads over time. These are the retained
+//! messages after a SUBSCRIBE, and the retransmissions after a reconnect.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
@@ -52,6 +52,7 @@ fn incremental_scan_delivers_all_retained_messages() {
     let broker = TestBroker::start();
     publish_many_retained(&broker, RETAINED);
     let mut client = broker.client(Version::V5, "client");
+    // These three-level filters match none of the two-level topics.
     let filters: Vec<String> = (0..15).map(|number| format!("+/+/{number}")).collect();
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     let filters = filters.iter().map(String::as_str).chain(["many/+"]);
@@ -88,6 +89,7 @@ fn repeated_subscribe_queues_one_retained_replay() {
     for received in &unacknowledged {
         client.acknowledge(&received.as_publish());
     }
+    // The 33rd message, then the retained message only once.
     assert_eq!(receive_topics(&mut client, 2), ["t", "retained"]);
 }
 

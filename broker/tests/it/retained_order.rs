@@ -1,5 +1,8 @@
-//! Tests of races between publishing a retained message and subscribing to its topic, both of which
-//! take effect through cluster commits.
+//! Tests of races between publishing a retained message and subscribing to its topic.
+//!
+//! Both are proposed to the replicated cluster state and take effect when they commit, whereas live
+//! delivery to subscribers does not wait. A fake cluster, `control_plane`, lets a test hold
+//! proposals back and commit them one by one.
 
 use std::thread;
 
@@ -41,6 +44,7 @@ fn pending_payloads(client: &mut Client) -> Vec<Vec<u8>> {
 /// when its subscription commits.
 #[test]
 fn stale_retained_message_is_not_sent_after_newer_live_one() {
+    // The newer message either replaces the old one or, if it is empty, deletes it.
     for newer in [&b"new"[..], b""] {
         let broker = TestBroker::start();
         let mut publisher = broker.client(Version::V5, "publisher");
@@ -55,9 +59,11 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         publisher.publish(&retained_message("t", newer));
         broker.control_plane.wait_for_pending_proposals(2);
         assert_eq!(pending_payloads(&mut subscriber), [newer]);
+        // Commit the subscription.
         broker.control_plane.commit_next();
         while !matches!(subscriber.receive().packet(), Packet::SubAck(_)) {}
         assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
+        // Commit the newer retained message.
         broker.control_plane.commit_next();
         assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
         // A later subscriber gets the current retained message, if any.

@@ -275,6 +275,7 @@ fn max_subscription_bytes_is_enforced() {
     });
     let mut client = broker.client(Version::V5, "client");
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    // The limit is on the total length of a client's filters. Repeating a filter adds nothing.
     let codes = client.subscribe(&["12345", "67890", "1", "12345"].map(|filter| (filter, options)));
     let (granted, refused) = (ReasonCode::Success, ReasonCode::QuotaExceeded);
     assert_eq!(codes, [granted, granted, refused, granted]);
@@ -283,8 +284,9 @@ fn max_subscription_bytes_is_enforced() {
     assert_eq!(codes, [granted]);
 }
 
-/// Group names are included in messages forwarded between nodes, so shared subscriptions have a
-/// tighter size limit than plain ones.
+/// The names of shared subscription groups are included in messages forwarded between nodes, so a
+/// client's shared filters are limited to 64 KiB in total. That limit does not apply to plain
+/// filters.
 #[test]
 fn shared_subscriptions_have_their_own_size_limit() {
     let broker = TestBroker::start();
@@ -341,6 +343,7 @@ fn drain_waits_for_client_to_read_disconnect() {
         config.drain_timeout = Duration::from_secs(60);
     });
     let mut client = broker.client(Version::V5, "client");
+    // Dropping the broker drains it: it disconnects its clients and waits for them to close.
     let drain_thread = thread::spawn(move || drop(broker));
     match client.receive().packet() {
         Packet::Disconnect(disconnect) => {

@@ -7,6 +7,7 @@ use crate::setting::{Layer, parse_lenient};
 /// Defaults of all sections except listeners, whose names are not known yet. They are parsed like
 /// environment variable values.
 pub(crate) fn defaults() -> Layer {
+    // A named section is one with a user-chosen name in its path, that is, a listener.
     let fixed_sections = SECTIONS.iter().filter(|section| !section.is_named());
     defaults_for(fixed_sections.map(|section| section.path))
 }
@@ -21,6 +22,7 @@ pub(crate) fn defaults_for<'a>(sections: impl IntoIterator<Item = &'a str>) -> L
             if let Some(text) = key.default {
                 let path = [path.as_slice(), &[key.name]].concat();
                 let value = parse_lenient(key.value_type, text);
+                // A default has no position in a file, hence offset 0 and a constant origin.
                 layer.set(&path, key, &value, 0, &|_| Origin::DEFAULT);
             }
         }

@@ -16,8 +16,10 @@ pub(crate) fn environment(variables: &[(String, String)]) -> Layer {
         let path = unprefixed.to_lowercase().replace("__", ".");
         let parts: Vec<&str> = path.split('.').collect();
         match schema::lookup(&parts) {
+            // Accept a known key only under its exact, upper-case variable name.
             PathKind::Key(key) if schema::variable_name(&path) == *variable => {
                 let value = parse_lenient(key.value_type, text);
+                // A variable has no position in a file, hence offset 0 and a constant origin.
                 layer.set(&parts, key, &value, 0, &|_| Origin::variable(variable));
             }
             _ if CLI_VARIABLES.contains(&variable.as_str()) => {}

@@ -1,5 +1,6 @@
-//! The file layer of the configuration: parses the TOML file given with `-c` and records the line
-//! of each value.
+//! Parses the TOML configuration file given with `-c` and records the line of each value. The
+//! result is a `Layer`: the settings from one source, to be merged with those from environment
+//! variables and flags.
 
 use std::fs;
 use std::path::Path;
@@ -65,7 +66,8 @@ fn read_table(
     }
 }
 
-/// Whether the setting holds the cluster cookie itself rather than a `file://` reference.
+/// Whether the setting holds the cookie (the secret that admits nodes to the cluster) itself,
+/// rather than a `file://` reference. The file should then not be readable by other users.
 fn is_inline_cookie(setting: &Setting) -> bool {
     setting
         .string_for("node.cookie")

@@ -38,12 +38,15 @@ fn read_flag(layer: &mut Layer, argument: &str) -> Result<(), Problem> {
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     match schema::lookup(&path) {
         PathKind::Key(key) => {
+            // A flag has no position in a file, so the offset is 0 and every offset maps to the
+            // flag itself.
             layer.set(&path, key, &parse_lenient(key.value_type, text), 0, &|_| {
                 origin.clone()
             });
         }
         PathKind::Section => return Err(section_as_key(&path, &origin)),
         PathKind::Unknown => match path.split_last() {
+            // One entry of a table-valued key, whose entry names are not in the schema.
             Some((entry, table)) if is_table(table) => {
                 let value = parse_lenient(ValueType::String, text);
                 layer.set_entry(&table.join("."), entry, &value, origin);

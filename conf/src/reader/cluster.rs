@@ -1,5 +1,10 @@
-//! Reads the `[cluster]` section and its discovery subsections. The settings of every discovery
-//! strategy are validated, including those that are not selected.
+//! Reads the `[cluster]` section of the configuration and its subsections for discovery, which is
+//! how a node finds the cores (Raft members). The settings of every discovery strategy are
+//! validated, including those that are not selected.
+//!
+//! A `Reader` method returns `None` for an invalid value, after recording why in `problems`. Each
+//! section reads all its keys before it applies `?`, so that all problems are reported together.
+//! `required` reads a key that has a default; `optional` yields `Some(None)` for an unset key.
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
@@ -35,6 +40,7 @@ impl Reader<'_> {
         let discovery = self.discovery();
         let bootstrap_expect =
             self.optional("cluster.bootstrap_expect", integer_in(1..=MAX_CORES as u16));
+        // How long a member may be down before it is removed automatically, or `off`.
         let autoclean = self.required("cluster.autoclean", or_off(duration));
         let autoclean_cores = self.required("cluster.autoclean_cores", or_off(duration));
         let isolation = one_of(Isolation::ALL, Isolation::as_str);
@@ -173,6 +179,7 @@ impl Reader<'_> {
         label: &str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<Vec<T>> {
+        // `merged` holds the values of all configuration sources, each with its origin.
         let Some((values, origin)) = self.merged.get_list(key) else {
             return Some(Vec::new());
         };

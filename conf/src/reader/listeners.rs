@@ -1,4 +1,11 @@
-//! Reads the `[listeners.KIND.NAME]` sections, which configure the MQTT listeners.
+//! Reads the `[listeners.KIND.NAME]` sections of the configuration, which set up the MQTT
+//! listeners.
+//!
+//! `Reader` takes its values from `merged`, the combination of all configuration sources, which
+//! also knows the *origin* (source) of each value. So that all errors are reported together, a
+//! method that meets an invalid value records it in `problems` and returns `None`, and callers
+//! apply `?` only after reading every key. `required` reads a key that has a default; `optional`
+//! returns `Some(None)` for a key that is unset.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -34,9 +41,11 @@ impl SectionPath {
 }
 
 impl Reader<'_> {
-    /// Reads all listeners. A core-only node serves no clients, so there the built-in default
-    /// listener is skipped; listeners that the user configured are still read, so that validation
-    /// can reject them.
+    /// Reads all listeners. `roles` and `mqtt` are `None` if those settings were invalid.
+    ///
+    /// A node with only the core role (a Raft member) serves no clients, so there the built-in
+    /// default listener is skipped. Listeners that the user configured are still read, so that
+    /// validation can reject them.
     pub(super) fn listeners(
         &mut self,
         roles: Option<Roles>,
@@ -81,6 +90,7 @@ impl Reader<'_> {
         mqtt: Option<&MqttConfig>,
     ) -> Option<ListenerConfig> {
         let positive = NonZeroU32::MIN..=NonZeroU32::MAX;
+        // A parser for a positive rate, or `off` for no limit.
         let rate = || or_off(integer_in(positive.clone()));
         let bind = self.required(&section.key("bind"), socket_address);
         let max_connections = self.required(

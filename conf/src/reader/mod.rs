@@ -1,4 +1,4 @@
-//! Parses the merged, untyped values into a [`Config`].
+//! Parses untyped configuration values, already merged from all their sources, into a [`Config`].
 //!
 //! This file reads the smaller sections. `cluster`, `listeners` and `mqtt` read the sections of
 //! those names, and `parsers` holds the parsers for single values.
@@ -40,8 +40,8 @@ pub(crate) struct Reader<'a> {
     pub(crate) warnings: Vec<Problem>,
 }
 
-/// The log of messages for persistent sessions is split into shards. This size leaves room for a
-/// few maximum-size entries in each.
+/// Lower bound for `sessions.max_log_bytes`. The log of messages for persistent sessions is split
+/// into shards; this size leaves room for a few maximum-size entries in each.
 const MIN_LOG_BYTES: u64 = 64_000_000;
 
 const AUTO_THREADS: &str = "auto";
@@ -155,6 +155,7 @@ impl<'a> Reader<'a> {
         let bind = bind?;
         let advertise = match advertise? {
             Some(advertise) => advertise,
+            // By default, advertise the host part of the node's `NAME@HOST` name.
             None => HostPort::for_node(name?, bind.port()),
         };
         Some(TransportConfig {
@@ -294,6 +295,8 @@ fn parse_threads(text: &str) -> Result<Option<NonZeroU16>, Problem> {
     Ok(NonZeroU16::new(number))
 }
 
+/// Parses `node.roles`. A core is a Raft member, a replicant serves MQTT clients, and a node can be
+/// both.
 fn parse_roles(names: &[String]) -> Result<Roles, Problem> {
     let (mut core, mut replicant) = (false, false);
     for name in names {

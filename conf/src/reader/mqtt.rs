@@ -1,4 +1,7 @@
-//! Reads the `[mqtt]` section and enforces the valid range of each key.
+//! Reads the `[mqtt]` section of the configuration and enforces the valid range of each key.
+//!
+//! `required` and `optional` record a problem and return `None` if a value is invalid. Every key is
+//! read before the first `?`, so that all problems are reported together.
 
 use quorate_model::topic::name::TopicName;
 
@@ -19,7 +22,8 @@ const MIN_PACKET_SIZE: u64 = 20;
 const MAX_MEMORY_BYTES: u64 = 1 << 40;
 /// MQTT requires every server to accept client IDs of this length.
 const MIN_CLIENT_ID_BYTES: u16 = 23;
-/// Higher packet IDs are reserved for messages delivered from the persistent message log.
+/// Higher packet IDs are reserved for messages that persistent sessions read from replicated
+/// storage.
 const MAX_INFLIGHT: u16 = i16::MAX as u16;
 /// Maximum length of an MQTT UTF-8 string.
 const MAX_STRING_BYTES: usize = u16::MAX as usize;

@@ -1,5 +1,6 @@
 //! The schema of the configuration: every section and key, with lookups by path. The declarations
-//! are in `tables`; every layer rejects keys that are not declared there.
+//! (`SECTIONS`) are in `tables`. Every *layer* (source of settings, such as the TOML file or the
+//! environment) rejects keys that are not declared there.
 
 mod tables;
 
@@ -89,6 +90,7 @@ impl Section {
 }
 
 fn part_matches(pattern: &str, part: &str) -> bool {
+    // Listeners are the only sections with user-chosen names.
     if pattern == ANY_NAME {
         ListenerName::new(part).is_ok()
     } else {

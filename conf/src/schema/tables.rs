@@ -3,6 +3,8 @@
 
 use super::{Key, Section, ValueType};
 
+/// Each section's path and the groups of keys that it accepts. `*` stands for a listener's name. In
+/// the groups below, a key's last argument is its default, as text.
 pub(crate) const SECTIONS: [Section; 20] = [
     section("node", &[&NODE]),
     section("cluster", &[&CLUSTER]),

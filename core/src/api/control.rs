@@ -1,6 +1,7 @@
 //! The control RPC service of a core: status reports, leave requests, lease renewal, certificate
 //! renewal, and client and session listings for other cluster members. Cores are the Raft members;
-//! *replicants* only serve MQTT clients.
+//! *replicants* only serve MQTT clients. Besides the cluster state, cores replicate the *message
+//! log*, which stores messages for persistent sessions in *shards*, each a separate Raft group.
 //!
 //! A node may serve clients only while it holds a *lease*, granted to one *incarnation* (run) of
 //! that node. The *watermark* is the highest revision (Raft index) that all such nodes have
@@ -42,7 +43,8 @@ use crate::state::core::Core;
 /// Timeout for fetching a node's status report. A core that misses it counts as down in the quorum
 /// check for a leave, and has no report in the cluster status.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
-/// Maximum number of clients in one response.
+/// Maximum number of clients in one response: the admin API's largest page, plus one to tell
+/// whether another page follows.
 pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the leader may take to confirm its leadership with a majority.
@@ -69,6 +71,7 @@ pub(crate) struct ControlService {
     pub(crate) client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     /// This node's broker, which supplies the details of its clients.
     pub(crate) forward_handler: Arc<dyn ForwardHandler>,
+    /// While this core is the leader: each node's lease deadline and progress.
     pub(crate) leases: LeaseTable,
     /// This core's replicas of the message log shards.
     pub(crate) shards: Arc<Shards>,
@@ -372,12 +375,14 @@ impl ControlService {
         self.retire(member.id, from).await
     }
 
-    /// Marks `node` as retiring in the cluster state. The leader's reconciler then removes it.
+    /// Marks `node` as retiring in the cluster state. A background task on the leader then removes
+    /// it from the Raft groups.
     async fn retire(
         &self,
         node: NodeId,
         requested_by: NodeId,
     ) -> Result<ControlResponse, ControlRefusal> {
+        // A deliberate bug that tests can enable, to check that it is detected.
         if self.core.mutant().is(Mutant::IgnoreLeave) {
             return Ok(ControlResponse::Leaving);
         }
@@ -389,6 +394,7 @@ impl ControlService {
         match committed.map_err(unavailable)?.reply.into_result() {
             Err(rejection) => Err(not_allowed(rejection)),
             Ok(_) => {
+                // Tests may crash or pause the node here.
                 self.platform.fault_point(FaultPoint::LeaveMarked);
                 Ok(ControlResponse::Leaving)
             }

@@ -1,7 +1,13 @@
-//! The `CoreNode` methods behind the admin API: cluster status, membership history, message log
-//! statistics and join tokens (expiring credentials that admit a node to the cluster).
+//! The methods of `CoreNode`, a node that is a Raft member (a *core*), behind the admin API:
+//! cluster status, membership history, join tokens (expiring credentials that admit a node to the
+//! cluster) and statistics of the message log, which stores messages for persistent sessions in one
+//! Raft group per shard.
 //!
 //! Status works without a quorum. History and token operations need one.
+//!
+//! `active_member()` returns the components that run only while the node is in a cluster. Among
+//! them are `core`, the handle to the replicated cluster state, and `control`, which sends and
+//! serves management requests between nodes.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -153,8 +159,8 @@ impl CoreNode {
         usage.collect()
     }
 
-    /// Number of messages that this node has dropped from sessions that exceeded their backlog
-    /// quota.
+    /// Number of messages that this node has dropped from sessions that had more unconsumed
+    /// messages than their quota allows.
     pub fn dropped_messages(&self) -> u64 {
         let active = self.inner.active_member();
         active.map_or(0, |active| active.shards.dropped.load(Relaxed))
@@ -168,7 +174,8 @@ impl CoreNode {
         shards.iter().map(|shard| shard.replica.metrics()).collect()
     }
 
-    /// Returns the last `limit` membership events, oldest first.
+    /// Returns the last `limit` membership events, oldest first, each with the revision (Raft log
+    /// index) at which it was committed.
     pub async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
         let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
         let events = active

@@ -59,8 +59,12 @@ pub struct BootstrapStatus {
 }
 
 pub(crate) struct Bootstrapper {
+    /// The running core's shared state. Its `context` holds the settings, and its `identity()` is
+    /// the durable record of its membership.
     inner: Arc<NodeInner>,
     discovery: Arc<dyn BootstrapDiscovery>,
+    /// The decision logic. Created in the first round, and again if the node ID or the expected
+    /// number of cores changes.
     state: Option<BootstrapState>,
     started_at: Instant,
     /// Join attempts since this node was last in a cluster.
@@ -119,11 +123,15 @@ impl CoreNode {
             } = &identity.state
                 && identity.pending_join.is_none()
             {
+                // Keep the cluster ID chosen by an unfinished `quorate node init`, as a promise to
+                // this node itself.
                 let promise = claimed_cluster.map(|cluster| BootstrapPromise {
                     founder: node,
                     founder_name,
                     cluster,
                 });
+                // Join only: other nodes may rely on the promise that this node gave for its
+                // earlier cluster, so it must not help to form another.
                 identity.state = MembershipState::Bootstrapping(Candidacy {
                     node,
                     is_join_only: true,
@@ -140,6 +148,7 @@ impl Bootstrapper {
     /// Runs one round and returns the delay before the next.
     async fn run_round(&mut self) -> Duration {
         let identity = self.inner.identity();
+        // The candidacy is this node's durable bootstrap state: its ID and its promise.
         let candidacy = match identity.state {
             _ if identity.pending_join.is_some() => return IDLE_INTERVAL,
             MembershipState::Bootstrapping(candidacy) => candidacy,
@@ -164,6 +173,7 @@ impl Bootstrapper {
         };
         let probes = self.probe_all(addresses, None).await;
         let action = self.decide(candidacy, &probes);
+        // The node may have joined or formed a cluster while the probes were in flight.
         if !matches!(
             self.inner.identity().state,
             MembershipState::Bootstrapping(_)
@@ -236,6 +246,8 @@ impl Bootstrapper {
     /// Runs one round as a member. After a while without a leader, rediscovers the other members,
     /// because all their addresses may have changed.
     async fn run_member_round(&mut self, cluster: ClusterId) -> Duration {
+        // `active` holds the services that run while this node is a member, including Raft
+        // (`core`).
         let active = self.inner.active_member();
         let has_leader = |active: &Arc<ActiveMember>| active.core.metrics().leader.is_some();
         let Some(active) = active.filter(|active| !has_leader(active)) else {
@@ -285,6 +297,7 @@ impl Bootstrapper {
                 settings.name.clone(),
                 expected_cores,
                 &settings.timing,
+                // A deliberate bug that tests may enable.
                 settings.mutant,
             )
         };
@@ -292,6 +305,7 @@ impl Bootstrapper {
         let unreachable = probes
             .iter()
             .filter_map(|(address, result)| match result.as_ref().err()? {
+                // Ignorable: the address does not lead to a core of this cluster.
                 error if error.is_ignorable() => None,
                 ProbeError::Connection(JoinConnectionError::Unreachable { attempts: failures }) => Some(format!(
                     "{failures}; start that core, which may already be in a cluster, or correct the \
@@ -337,6 +351,7 @@ impl Bootstrapper {
         match action {
             BootstrapAction::Wait(_) => {}
             BootstrapAction::Join(cluster) => return self.join(cluster, probes).await,
+            // Become the founder.
             BootstrapAction::Propose => {
                 self.inner.promise_to_self().await?;
                 return Ok(Duration::ZERO);
@@ -388,6 +403,7 @@ impl Bootstrapper {
         let Some(promise) = stored_promise(&self.inner) else {
             return Ok(PROBE_INTERVAL);
         };
+        // At each fault point, a test may crash or pause the node.
         let fault_point = |point| self.inner.context.platform.fault_point(point);
         fault_point(FaultPoint::FormingAgreed);
         let claim_result = self
@@ -415,6 +431,7 @@ impl Bootstrapper {
         update.await?;
         if inner.identity().membership().is_some() && !*inner.is_stopping.borrow() {
             inner.context.platform.fault_point(FaultPoint::FormingBegun);
+            // Start running as a member of the new cluster.
             inner.start_incarnation().await?;
         }
         Ok(IDLE_INTERVAL)
@@ -443,6 +460,8 @@ impl Bootstrapper {
         };
         let options = JoinOptions {
             core: (*core).clone(),
+            // Without a token, the node authenticates with the cookie, the secret that all nodes
+            // share.
             token: None,
             may_wipe: false,
         };

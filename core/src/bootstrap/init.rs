@@ -1,8 +1,12 @@
-//! Forms a new cluster with this node as its only member.
+//! Forms a new cluster with this node as its only member and first *core* (Raft member).
 //!
 //! The node's identity file, with the new cluster's ID, is persisted first. Every later step is
-//! idempotent, so formation resumes safely after a crash. If discovery is configured, the ID is
-//! also *claimed*: registered with the discovery backend so that no other cluster forms.
+//! idempotent, so formation resumes safely after a crash.
+//!
+//! If discovery (the lookup of other cores in DNS, etcd and so on) is configured, two safeguards
+//! keep a second cluster from forming. The ID is *claimed*: registered with the discovery backend.
+//! And each new core gives a durable *promise* to only one *founder*, the node that forms the
+//! cluster, so this node must be able to give its promise to itself.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,7 +95,10 @@ impl CoreNode {
         let update = inner
             .update_identity(|identity| identity.state = MembershipState::InCluster(membership));
         update.await.map_err(NodeError::from)?;
+        // Starts Raft and the transport, and spawns `run` below to commit the initial state.
         let active = inner.start_incarnation().await?;
+        // The initial state includes the first certificate authority (CA), so wait for one to
+        // appear.
         while active
             .core
             .read_stale(|state| state.authorities().next().is_none())
@@ -103,7 +110,8 @@ impl CoreNode {
     }
 
     /// Chooses the new cluster's ID and persists it before it is claimed, so that a retry after a
-    /// lost response claims the same ID.
+    /// lost response claims the same ID. A node that has left a cluster keeps the ID in
+    /// `claimed_cluster`; a new node keeps it in its promise to itself.
     async fn persist_cluster_id(&self) -> Result<(), DiskError> {
         let cluster = ClusterId::new(self.inner.context.platform.random());
         let update = self.inner.update_identity(move |identity| {
@@ -139,6 +147,7 @@ impl NodeInner {
 }
 
 /// Initialises the Raft group and commits the cluster's first entry, retrying until it succeeds.
+/// `inner` is the node's long-lived state, and `active` its running Raft member and transport.
 pub(crate) async fn run(
     inner: Arc<NodeInner>,
     active: Arc<ActiveMember>,
@@ -164,6 +173,7 @@ pub(crate) async fn run(
                     ));
                 }
             },
+            // The cluster already has a CA, so an earlier attempt was committed after all.
             Err(_)
                 if active
                     .core
@@ -218,6 +228,8 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
+    // The message log, which stores messages for persistent sessions, is split into shards. Each is
+    // a Raft group that this node will initialise.
     let layout = LogLayout {
         shards: settings.shards,
         founder: membership.node,

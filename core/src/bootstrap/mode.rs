@@ -1,5 +1,6 @@
-//! How a node that has never been in a cluster gets into one, and what it needs from discovery to
-//! do so.
+//! How a core (a node that runs Raft) that has never been in a cluster gets into one. This is
+//! called *bootstrap*. It may use *discovery*, which looks up the addresses of other cores in a
+//! source such as DNS or etcd.
 
 use std::sync::Arc;
 
@@ -40,7 +41,8 @@ pub trait BootstrapDiscovery: Send + Sync + 'static {
     /// Whether the backend durably records the result of `claim`.
     fn stores_claims(&self) -> bool;
 
-    /// Registers `cluster` before it is formed. The first cluster to be claimed wins permanently.
-    /// If the backend does not store claims, every claim succeeds.
+    /// Claims the right to form `cluster`, so that two sets of cores cannot form separate clusters.
+    /// The first claim wins permanently. If the backend does not store claims, every claim
+    /// succeeds.
     fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>>;
 }

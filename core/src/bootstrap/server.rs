@@ -28,6 +28,8 @@ use crate::node::error::NodeError;
 use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
+/// Serves probes for a node. `NodeInner` is the node's mutable state, including its persisted
+/// identity, in which a `Candidacy` holds the promise. Its `context` holds the settings.
 struct BootstrapServer(Arc<NodeInner>);
 
 impl NodeInner {
@@ -120,6 +122,7 @@ impl NodeInner {
             }
         });
         update.await?;
+        // At a fault point, a test may crash or pause the node.
         self.context
             .platform
             .fault_point(FaultPoint::FormingProposed);
@@ -134,6 +137,7 @@ impl NodeInner {
         founder_expected_cores: Option<u16>,
     ) -> Result<(), DiskError> {
         let own_expected_cores = self.context.expected_cores();
+        // The deliberate bug, if any, that is enabled to verify that the tests detect it.
         let mutant = self.context.settings.mutant;
         let update = self.update_identity(move |identity| {
             let is_eligible =
@@ -151,6 +155,7 @@ impl NodeInner {
 }
 
 impl BootstrapServer {
+    /// Responds to a probe. `session` ties the proofs of the cookie to this TLS session.
     async fn handle(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
         let Ok(probe) = ProbeRequest::decode(request) else {
             return AdmissionResponse::Refused(refusal_for(request)).encode();
@@ -165,6 +170,7 @@ impl BootstrapServer {
                 .try_promise(requested_promise, probe.expected_cores)
                 .await
             {
+                // The promise could not be persisted, which is fatal. Never respond.
                 inner.fail(error.to_string());
                 return std::future::pending().await;
             }
@@ -191,7 +197,7 @@ impl BootstrapServer {
 }
 
 /// The refusal for a request that is not a probe. A joining core is told that there is no cluster,
-/// because its retries would keep the others from forming one. Any other node may retry.
+/// because its retries would keep the other cores from forming one. Any other node may retry.
 fn refusal_for(request: &[u8]) -> AdmissionRefusal {
     match AdmissionRequest::decode(request) {
         Ok(request) if request.application().candidate.roles.is_core() => {

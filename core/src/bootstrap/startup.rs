@@ -1,6 +1,6 @@
-//! Prepares a core's persistent identity at startup: validates it against the configuration,
-//! increments the incarnation (a counter of the node's runs), and creates the credentials of a
-//! cluster founder.
+//! Prepares the persistent identity of a core (a node that is a Raft member) at startup: validates
+//! it against the configuration and increments the incarnation, a counter of the node's runs. Also
+//! creates the credentials of a *founder*, the core that creates a new cluster.
 
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
@@ -23,6 +23,7 @@ pub(crate) fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, No
         pending_join: None,
         is_superseded: false,
     });
+    // The cluster has seen a later incarnation of this node, so this data is a stale copy.
     if identity.is_superseded {
         return Err(NodeError::Superseded);
     }
@@ -40,6 +41,8 @@ pub(crate) fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, No
             configured: settings.roles,
         });
     }
+    // The configured name may be the cluster's actual name, or the one that was configured when
+    // this node joined.
     if let Some(membership) = identity.membership()
         && ![&membership.cluster_name, &membership.configured_name]
             .contains(&&settings.cluster_name)
@@ -79,10 +82,12 @@ pub(crate) fn single_node_membership(
     state: &MembershipState,
 ) -> Result<Membership, NodeError> {
     let (node, cluster) = match state {
+        // The node had already committed itself to a founder and a cluster ID.
         MembershipState::Bootstrapping(Candidacy {
             promise: Some(promise),
             ..
         }) => (promise.founder, promise.cluster),
+        // The node has left a cluster, and an unfinished `quorate node init` chose this ID.
         MembershipState::Removed {
             claimed_cluster: Some(cluster),
             ..
@@ -114,7 +119,9 @@ pub(crate) fn founding_membership(
         configured_name: context.settings.cluster_name.clone(),
         node,
         roles: context.settings.roles,
+        // Slots stagger the cores' election timeouts; the founder takes the first.
         election_slot: 0,
+        // Keep the CA's key until it is committed to the cluster state.
         stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
         credentials: StoredCredentials {
             key: SecretKey::new(key.bytes().to_vec()),

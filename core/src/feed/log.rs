@@ -20,8 +20,8 @@ const RING_BYTES: usize = 64 << 20;
 /// Size limit of the changes in one response. Larger entries are paged.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// An apply observer that records each entry for the feed, then passes it on to the observer it
-/// wraps.
+/// Observes the Raft state machine: records each applied entry for the feed, then passes it on to
+/// the observer it wraps.
 pub(crate) struct FeedLog {
     /// `None` while the cluster has no replicants, which saves the ring's memory.
     ring: Mutex<Option<Ring>>,
@@ -58,12 +58,15 @@ impl FeedLog {
         }
     }
 
-    /// Reads the changes after the poll's position and moves the pin of `node` there.
+    /// Reads the changes after the poll's position and moves the pin of `node` there. Returns
+    /// `None` if there is nothing to send yet, or the reason why the replicant must start again
+    /// from a snapshot.
     pub(crate) fn read_after(
         &self,
         node: NodeId,
         poll: &FeedPoll,
     ) -> Result<Option<RingRange>, ResyncReason> {
+        // How many bytes of the next entry the replicant already has, if that entry is being paged.
         let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
         match &mut *self.lock_ring() {
             Some(ring) => {
@@ -90,6 +93,8 @@ impl FeedLog {
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Appends the entry that was just applied, creating or dropping the ring as replicants come
+    /// and go. `applied` is `None` for blank and Raft membership entries.
     fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
         let mut ring = self.lock_ring();
         if !state.view().has_replicants() {
@@ -103,6 +108,7 @@ impl FeedLog {
                     }
                     _ => Vec::new(),
                 },
+                // Instructions for individual nodes, such as to close a client's old connection.
                 notices: applied.map_or_else(Vec::new, |applied| applied.notices.clone()),
             });
         } else {
@@ -137,6 +143,8 @@ impl ApplyObserver for FeedLog {
     }
 }
 
+/// The state's revision (Raft log index), with the hashes of its history and of its view, by which
+/// a replicant detects that it has diverged.
 fn position_of(state: &ClusterState) -> FeedPosition {
     FeedPosition {
         revision: state.revision(),

@@ -1,5 +1,8 @@
-//! Pins keep entries in the feed, the buffer of recent state changes that replicants (broker nodes
-//! outside Raft) poll, from being evicted while an active replicant still needs them.
+//! Tracks which entries of the *feed* must not be evicted yet.
+//!
+//! The feed is a buffer of recent changes to the cluster state, with one entry per revision (Raft
+//! log index). Replicants, the broker nodes outside Raft, poll it to stay up to date. Each has a
+//! *pin* on the revision that it has reached, which keeps all later entries in the buffer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +43,8 @@ impl Pins {
         }
     }
 
-    /// Returns the lowest unexpired pin at or after `oldest_available`, and discards those below it.
+    /// Returns the revision of the lowest pin that is unexpired and not before `oldest_available`,
+    /// the oldest revision that the feed can still serve. Discards all lower pins.
     pub(super) fn lowest(&mut self, oldest_available: Revision, now: Instant) -> Option<Revision> {
         while let Some(&(revision, node)) = self.by_revision.first() {
             let pin = self.by_node.get(&node);

@@ -1,9 +1,10 @@
-//! A size-limited buffer of the most recent Raft entries, in the form that replicants (broker nodes
-//! outside Raft) poll as their *feed*.
+//! A size-limited buffer of the most recent Raft entries. A core (Raft member) keeps it for the
+//! replicants (broker nodes outside Raft), which poll the entries as their *feed*.
 //!
 //! An entry consists of encoded changes to the *view*, the part of the cluster state that
 //! replicants hold, and *notices* addressed to individual nodes, such as a client takeover.
-//! Revisions (Raft indexes) in the ring are contiguous.
+//! Revisions (Raft indexes) in the ring are contiguous. A replicant that cannot continue from the
+//! ring gets a `ResyncReason` and must reload its view from a snapshot.
 
 use std::collections::VecDeque;
 
@@ -59,6 +60,8 @@ pub(crate) struct Ring {
     entries: VecDeque<RingEntry>,
     bytes: usize,
     max_bytes: usize,
+    /// For each replicant, the revision after which it still needs all entries. A pin expires
+    /// unless it is renewed.
     pins: Pins,
 }
 
@@ -128,7 +131,8 @@ impl Ring {
     }
 
     /// Returns about `max_bytes` of the changes and notices for `node` that follow `revision`, or
-    /// `None` if there are no newer entries. Skips `offset` bytes of the first entry's changes.
+    /// `None` if there are no newer entries. Skips `offset` bytes of the first entry's changes,
+    /// which the replicant has already received as `partial` pages.
     pub(crate) fn read_after(
         &self,
         node: NodeId,

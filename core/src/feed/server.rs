@@ -1,5 +1,7 @@
-//! Serves the *feed* RPCs of replicants (broker nodes outside Raft): long polls for changes to
-//! their *view* of the cluster state, snapshot chunks, and proposals to relay to the leader.
+//! Serves the *feed* RPCs on a core (Raft member). They come from replicants (broker nodes outside
+//! Raft): long polls for changes to their *view* of the cluster state, requests for snapshot
+//! chunks, and proposals to relay to the leader. Positions in the feed are *revisions* (Raft log
+//! indexes).
 //!
 //! Each poll also counts as a heartbeat for the replicant's *lease*, its permission to serve
 //! clients. A lease belongs to one *incarnation* (run) of a node.
@@ -29,13 +31,17 @@ use crate::state::core::Core;
 /// which a replicant switches to another core.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// With this many routes, encoding a snapshot on the leader would delay commits.
+/// With this many routes (pairs of topic filter and node) in the view, encoding a snapshot on the
+/// leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
     core: Core,
+    /// A ring buffer with the changes made by recent Raft entries.
     log: Arc<FeedLog>,
+    /// The replicants that poll this core, with their progress and lease grants.
     subscribers: Arc<FeedSubscribers>,
+    /// The snapshots being sent to replicants.
     transfers: Transfers,
     /// The visibility watermark: the highest revision that every node with a lease has applied.
     watermark: watch::Receiver<Revision>,
@@ -77,6 +83,8 @@ impl FeedServer {
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
                 self.subscribers.record_poll(from.origin(), poll_seq, None);
+                // Keep the entries after the snapshot in the buffer until the replicant polls for
+                // them.
                 self.log.renew_pin(from.node);
                 let capture_snapshot = || {
                     self.core
@@ -137,17 +145,20 @@ impl FeedServer {
         let processed = Some(poll.applied);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
+        // A replicant that polls no longer needs its snapshot.
         self.transfers.finish(from.node);
         let deadline = Instant::now() + LONG_POLL_TIMEOUT;
         let (mut log_changed, mut watermark) = (self.log.watch(), self.watermark.clone());
         loop {
             log_changed.borrow_and_update();
             let visible = *watermark.borrow_and_update();
-            // Read before the log's last revision, so that the reported `core_revision` covers
-            // every entry that the lease depends on.
+            // The latest poll for which the leader renewed the lease. Read before the log's last
+            // revision, so that the reported `core_revision` covers every entry that the lease
+            // depends on.
             let granted_seq = self.subscribers.granted_seq(from.node);
             let range = match self.log.read_after(from.node, &poll) {
                 Ok(range) => range,
+                // The log cannot continue from the replicant's position, so it needs a snapshot.
                 Err(reason) => return FeedResponse::Resync(reason),
             };
             let range = self.apply_mutant(range);

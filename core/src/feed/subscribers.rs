@@ -1,9 +1,10 @@
-//! Tracks the replicants (broker nodes outside Raft) that poll this core for state changes: their
-//! latest poll, the revision they have processed, and how much of this the leader knows.
+//! Tracks the *subscribers* of this core (Raft node): the replicants, or broker nodes outside Raft,
+//! that poll it for changes to the cluster state. They are unrelated to MQTT subscribers.
 //!
-//! The lease agent reports polls and progress to the leader, which in return renews each
-//! replicant's *lease*, its permission to serve clients. An `Origin` identifies one incarnation
-//! (run) of a node.
+//! For each, it records the latest poll, the revision (Raft log index) that the replicant has
+//! processed, and how much of this the leader knows. A background task reports polls and progress
+//! to the leader, which in return renews each replicant's *lease*, its permission to serve clients.
+//! An `Origin` identifies one incarnation (run) of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -52,7 +53,8 @@ impl FeedSubscribers {
         if subscriber.incarnation != from.incarnation {
             *subscriber = Subscriber::new(from.incarnation);
         }
-        // Snapshot requests are frequent, and the replicant needs no lease until it has a view.
+        // Snapshot requests do not signal `arrived`: they are frequent, and the replicant needs no
+        // lease until it has loaded the snapshot.
         if subscriber.granted_seq.is_none() && processed.is_some() {
             self.arrived.notify_one();
         }

@@ -1,5 +1,8 @@
-//! Snapshots of the cluster state being sent to replicants (broker nodes outside Raft), one chunk
-//! per request and at most one transfer per replicant.
+//! Snapshots of the cluster state that this core (Raft member) is sending to replicants (broker
+//! nodes outside Raft), one chunk per request and at most one transfer per replicant.
+//!
+//! Once a replicant has the whole snapshot, it polls the core's *feed* for later changes. The
+//! leader may *redirect* a replicant to another core rather than serve a large snapshot itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,7 +14,8 @@ use quorate_model::state::StateSnapshot;
 use tokio::time::Instant;
 
 /// A transfer that is idle for this long is dropped, because it keeps an old copy of the state in
-/// memory. Feed pins and snapshot redirects expire after the same time.
+/// memory. The record of a redirect, and the retention of feed entries for a replicant, expire
+/// after the same time.
 pub(super) const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -75,7 +79,8 @@ impl Transfers {
         self.remove_abandoned();
     }
 
-    /// Also runs on every poll, because a further snapshot request may never come.
+    /// Drops idle transfers. Runs on every poll as well as on snapshot requests, because a further
+    /// snapshot request may never come.
     fn remove_abandoned(&self) {
         let mut by_node = lock(&self.by_node);
         by_node.retain(|_, transfer| transfer.last_used.elapsed() < ABANDON_TIMEOUT);

@@ -1,9 +1,11 @@
-//! The lease agent: background tasks with which a core renews leases and reports progress to the
-//! leader, for itself and for the replicants (broker nodes outside Raft) that poll it. On the
-//! leader, it also marks nodes down whose leases have expired.
+//! The lease agent: background tasks with which a core (Raft member) renews leases and reports
+//! progress to the leader, for itself and for the replicants (broker nodes outside Raft) that poll
+//! it for changes to the cluster state. On the leader, it also marks nodes down whose leases have
+//! expired.
 //!
-//! A node may serve MQTT clients only while it holds a lease. Progress is measured in revisions
-//! (Raft indexes).
+//! A node may serve MQTT clients only while it holds a lease, which is granted to an `Origin`: a
+//! node ID and the *incarnation* (run) of that node. Progress is measured in revisions (Raft
+//! indexes). A revision is *processed* once the node has applied it and its broker has acted on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +30,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared by the lease tasks of one core.
 pub(crate) struct LeaseAgent {
+    /// Gives access to the Raft state and the transport, and serves requests when this core leads.
     pub(crate) control: Arc<ControlService>,
+    /// The replicants that poll this core, with their progress and pending renewals.
     pub(crate) subscribers: Arc<FeedSubscribers>,
     /// This node's ID and incarnation, if it serves MQTT clients itself.
     pub(crate) local_origin: Option<Origin>,
+    /// Passes applied entries to this node's broker.
     pub(crate) observer: Arc<dyn ApplyObserver>,
     /// The visibility watermark: the highest revision that every node with a lease has processed.
     pub(crate) watermark: watch::Sender<Revision>,
@@ -51,6 +56,7 @@ pub(crate) struct LeaseGrant {
     requested_at: Instant,
     /// The replicant polls that the renewal was requested for.
     polls: SubscriberReport,
+    /// The nodes whose leases the leader renewed.
     renewed: Vec<Origin>,
     required_revision: Revision,
 }
@@ -64,6 +70,7 @@ impl LeaseGrant {
     ) -> Option<Arc<Self>> {
         grants.changed().await.ok()?;
         let grant = grants.borrow_and_update().clone()?;
+        // Revisions start at 0, so covering revision N takes N + 1 entries.
         let is_caught_up = |entries: &u64| *entries > grant.required_revision.get();
         entry_count.wait_for(is_caught_up).await.ok()?;
         Some(grant)
@@ -215,6 +222,8 @@ impl LeaseAgent {
                 leases.reset_deadlines(metrics.term);
                 continue;
             }
+            // The command is rejected if it is applied long after this time, because another leader
+            // may have renewed the lease by then.
             let decided_at = core.entry_time();
             let expired = core.read_stale(|state| leases.expired(metrics.term, state));
             if expired.value.is_empty() || !self.control.confirm_leadership(metrics.term).await {

@@ -1,9 +1,10 @@
 //! The leader's lease table: tracks which client-serving nodes are alive and which revision (Raft
 //! index) each has processed, that is, applied and acted on. The lowest of those revisions is the
-//! visibility watermark.
+//! *visibility watermark*: every such node knows of the changes up to it, so a SUBACK waits for it.
 //!
 //! A node may serve clients only while it holds a lease, which belongs to one *incarnation* (run)
-//! of that node. Replicants are not Raft members and renew theirs through a core:
+//! of that node; an `Origin` names both. Nodes that serve clients have the *replicant* role. Unless
+//! they are also *cores* (Raft members), they renew their lease through a core:
 //!
 //! ```text
 //! replicant ── poll ──> its core ── RenewLeases, Progress ──> leader ── no renewal ──> ExpireLease
@@ -11,8 +12,8 @@
 //!     `────────────────────┴───────── lease, watermark ─────────'
 //! ```
 //!
-//! Clocks are never compared across nodes. A node counts its lease from when it sent the request
-//! and the leader from when it received it, so the node's lease always ends first.
+//! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
+//! and the leader from when the request arrived, so the node's lease always ends first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -78,6 +79,8 @@ impl LeaseTable {
         self.lock_term(term).deadlines.clear();
     }
 
+    /// Records the revision that each reporting node has processed, and raises the watermark if
+    /// possible.
     pub(crate) fn record_progress(
         &self,
         term: u64,
@@ -114,9 +117,11 @@ impl LeaseTable {
         for (node, incarnation) in serving {
             let lease = term_state.deadlines.entry(node);
             let (leased_incarnation, deadline) = lease.or_insert((incarnation, now + self.expiry));
+            // A new incarnation starts a full lease.
             if *leased_incarnation < incarnation {
                 (*leased_incarnation, *deadline) = (incarnation, now + self.expiry);
             }
+            // A mutant is a deliberate bug that tests enable to prove that they detect it.
             let is_expired = *deadline <= now && !state.mutant().is(Mutant::NoLeaseExpiry);
             if is_expired {
                 expired.push(Origin { node, incarnation });
@@ -178,6 +183,7 @@ impl TermState {
             return;
         }
         self.processed.insert(node, (incarnation, revision));
+        // Only serving nodes are in `by_revision`; do not add any other.
         if self.by_revision.remove(&(previous, node)) {
             self.by_revision.insert((revision, node));
         }
@@ -266,6 +272,8 @@ mod tests {
     fn watermark_follows_the_slowest_serving_node() {
         let mut view = ClusterView::new(1);
         let mut term_state = TermState::default();
+        // Records `(node, revision)` reports and returns the lowest revision among the serving
+        // nodes.
         let mut lowest = |view: &ClusterView, reported: &[(u64, u64)]| {
             term_state.sync_members(view);
             for (node, revision) in reports(reported) {

@@ -1,6 +1,7 @@
-//! The admission service: verifies a joining node's credential, adds the node to the cluster state
-//! and issues its certificate. The credential is a *token* created by an operator, or the *cookie*,
-//! a secret shared by all nodes.
+//! The admission service of a core (Raft member): verifies a joining node's credential, adds the
+//! node to the cluster state and issues its certificate. The credential is a *token* created by an
+//! operator, or the *cookie*, a secret shared by all nodes. The service also answers *probes*, with
+//! which new cores look for a cluster to join before they form one.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
@@ -32,6 +33,7 @@ use crate::state::core::Core;
 pub(crate) struct AdmissionService {
     pub(crate) core: Core,
     pub(crate) cluster: ClusterId,
+    /// This node's settings, clock and other shared dependencies.
     pub(crate) context: Arc<NodeContext>,
 }
 
@@ -66,7 +68,9 @@ impl AdmissionService {
         AdmissionResponse::Refused(refusal).encode()
     }
 
-    /// Responds to a bootstrapping core that is looking for a cluster.
+    /// Responds to a new core that is looking for a cluster. This core reports its own cluster,
+    /// unless it is about to leave it for another. `expected_cores` and `promise` are empty because
+    /// they only concern cores that have yet to form a cluster.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
         let is_joining = self.context.is_joining.load(Relaxed);
@@ -188,6 +192,8 @@ impl AdmissionService {
         application: &JoinApplication,
     ) -> Result<KnownCores, AdmissionRefusal> {
         let node = application.candidate.id;
+        // Prove in return that this core knows the cookie, so that the candidate can trust the
+        // list.
         let cookie_proof = match (&application.proof, &self.context.settings.cookie) {
             (Proof::Cookie { .. }, Some(cookie)) => Some(cookie.prove(Prover::Member, session)),
             _ => None,
@@ -211,6 +217,7 @@ impl AdmissionService {
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
+        // Tests may crash or pause the node at a fault point.
         self.context
             .platform
             .fault_point(FaultPoint::AdmitProposing);

@@ -1,4 +1,5 @@
-//! Autoclean: the leader removes members that have been down for longer than the configured limit.
+//! Autoclean: the Raft leader removes members that have been down for longer than the configured
+//! limit. Cores (the nodes that run Raft) have a separate limit from the other nodes.
 //!
 //! Removal takes the same path as `quorate cluster force-leave`, so it never breaks a quorum.
 
@@ -21,13 +22,17 @@ use crate::state::cluster_time::ClusterTime;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Cleaner {
+    /// Queries other nodes and removes members. Its `core` is this node's handle to Raft and the
+    /// replicated cluster state.
     control: Arc<ControlService>,
+    /// The wall clock agreed among the voters.
     time: Arc<ClusterTime>,
     policy: AutocleanPolicy,
     /// When this core became the leader; `None` while it is not.
     leader_since: Option<Instant>,
     /// When each unreachable core was first found unreachable. Tracked here because the cluster
-    /// state marks a core down only if it also serves clients and therefore holds a lease.
+    /// state marks a node down only when its lease (its permission to serve clients) expires, and a
+    /// core that serves no clients has none.
     unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
@@ -92,6 +97,7 @@ impl Cleaner {
         }
         let metrics = self.control.core.metrics();
         for core in &metrics.voters {
+            // A core counts as reachable if it answers a request for its status report.
             if *core == metrics.node || self.control.fetch_report(*core).await.is_some() {
                 self.unreachable_since.remove(core);
             } else {
@@ -107,6 +113,7 @@ impl Cleaner {
     /// The names of the members that have been down long enough to be removed.
     fn overdue_members(&self, voter_health: &VoterHealth) -> Vec<NodeName> {
         let now = self.time.now();
+        // A local read of the member table. Members that are `retiring` are already leaving.
         let members = self.control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
             members.cloned().collect::<Vec<_>>()
@@ -125,6 +132,7 @@ impl Cleaner {
 
     /// Adjusts `member.liveness` to what this leader has observed itself.
     fn with_observed_liveness(&self, mut member: Member, now: Timestamp) -> Member {
+        // Converts a local instant to cluster time; `None` gives `now`.
         let to_timestamp = |instant: Option<&Instant>| {
             let elapsed_ms = instant.map_or(0, |instant| instant.elapsed().as_millis() as u64);
             Timestamp::new(now.get().saturating_sub(elapsed_ms))

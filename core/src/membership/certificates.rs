@@ -1,13 +1,15 @@
-//! Automatic renewal of node certificates, and rotation of the cluster's CA.
+//! Automatic renewal of node certificates, and rotation of the cluster's certificate authority
+//! (CA).
+//!
+//! *Cores* (the Raft members) hold the CA keys in the replicated cluster state and issue their own
+//! certificates. *Replicants* (the other nodes) get theirs from a core. CAs are numbered by an
+//! increasing *serial*, and are passed around here as `(serial, certificate)` pairs.
 //!
 //! ```text
 //! rotate: CA n+1 is added       ── every core trusts both CAs
 //!         all report that trust ── every core gets a certificate from n+1
 //! finish: CA n is removed
 //! ```
-//!
-//! Cores (the Raft members) hold the CA keys and issue their own certificates. Replicants (the
-//! other nodes) get theirs from a core.
 //!
 //! A core that is down when the new CA is added can still connect later: no node presents a
 //! certificate from the new CA until every core trusts it.
@@ -61,6 +63,8 @@ fn next_action(
     let mut trusted = stored.authorities.clone();
     trusted.sort_unstable();
     let signer = stored.issuer_serial();
+    // Stored credentials must include their signing CA. If the cluster state lacks it, only a
+    // switch to the newest CA can update them.
     let signer_is_known = cluster_cas.iter().any(|(serial, _)| *serial == signer);
     if trusted != cluster_cas && signer_is_known {
         CredentialAction::UpdateTrust
@@ -75,6 +79,9 @@ fn next_action(
 }
 
 /// Periodically renews this core's certificate and updates its trusted CAs.
+///
+/// `inner` is the node's long-lived state, including its identity on disk. `active` holds the
+/// services that run under its current cluster membership; the task ends with that membership.
 pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     if inner.context.settings.pki.is_some() {
         // Certificates from an external CA are renewed by the operator.
@@ -90,6 +97,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
             return;
         };
         let now = inner.context.clock.now();
+        // `read_stale` reads this core's copy of the cluster state, which may miss recent commits.
         let cluster_cas = active.core.read_stale(trusted_authorities).value;
         let result = match next_action(&membership.credentials, &cluster_cas, now) {
             CredentialAction::UpToDate => continue,
@@ -174,6 +182,7 @@ async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]
     });
     for node in peers.value {
         let report = active.control.fetch_report(node).await;
+        // `trusted` is the serial of the newest CA that the node trusts.
         if report.is_none_or(|report| report.trusted < newest) {
             return false;
         }
@@ -242,6 +251,7 @@ async fn install_credentials(
         })
         .await?;
     let platform = &inner.context.platform;
+    // Tests can crash the node at a fault point.
     platform.fault_point(FaultPoint::CredentialsPersisted);
     active.transport.set_credentials(&loaded)?;
     active.control.signing_ca_serial.store(signer, Relaxed);
@@ -287,6 +297,7 @@ impl CoreNode {
         let newest = status.newest_ca_serial;
         let not_renewed = status.members.iter().filter(|member| {
             let report = status.reports.get(&member.id);
+            // `authority` is the serial of the CA that signed the member's certificate.
             report.is_none_or(|report| report.authority != newest)
         });
         let not_renewed: Vec<String> = not_renewed.map(|member| member.name.to_string()).collect();

@@ -5,9 +5,17 @@
 //!    after a crash: retries          after a crash: continues as the new node
 //! ```
 //!
+//! The node's *identity* is its durable record of its node ID, its cluster and any pending join.
+//! *Admission* is the request in which a core of the target cluster verifies a join token or shared
+//! secret and adds this node as a member, under a new node ID.
+//!
 //! The new identity is written atomically. Until then the node keeps its old identity and data;
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
+//!
+//! `CoreNode` is the public handle and `NodeInner` the state behind it, whose `operation` channel
+//! publishes progress to the operator. Each `fault_point` marks a step at which tests can crash the
+//! node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,6 +92,7 @@ impl CoreNode {
         if identity.pending_join.is_some() {
             return inner.update_pending_join(options).await;
         }
+        // An earlier join has been admitted, but this node is not a voter yet.
         let awaits_promotion = identity
             .membership()
             .is_some_and(|membership| membership.stage == MemberStage::Joining);
@@ -98,6 +107,7 @@ impl CoreNode {
         let node = new_node_id(&inner.context);
         let pending = PendingJoin {
             seed_addresses: vec![options.core],
+            // `cluster` and `cores` are learnt from the first core that responds.
             cluster: None,
             cores: Vec::new(),
             token: options.token.as_ref().map(token_to_secret),
@@ -288,6 +298,7 @@ impl NodeInner {
         self.operation.send_replace(Some(MembershipOperation::new(
             OperationStep::SwitchingCluster,
         )));
+        // Stop running as a member of the old cluster.
         self.stop_incarnation().await;
         if *self.is_stopping.borrow() {
             return Err(JoinError::Stopping);
@@ -334,6 +345,7 @@ impl NodeInner {
             token: token.as_ref(),
             candidate: &candidate,
             key: &pending.key,
+            // Detects an address that leads back to this node.
             own_id: self
                 .identity()
                 .membership()
@@ -348,6 +360,8 @@ impl NodeInner {
         })?;
         let client = AdmissionClient::connect(applicant, target, socket).await?;
         let known_cores = client.list_cores().await?;
+        // Check again before the first admission request: failing later would leave a member behind
+        // in the target cluster.
         if !pending.may_be_admitted() {
             self.check_can_abandon_cluster(pending.may_wipe)?;
         }
@@ -376,6 +390,7 @@ impl NodeInner {
         grant: AdmissionGrant,
         node: NodeId,
     ) -> Result<Membership, JoinError> {
+        // The slot staggers the cores' election timeouts; every core needs one.
         let Some(election_slot) = grant.election_slot else {
             return Err(JoinError::Node(String::from(
                 "the cluster assigned no election slot",
@@ -463,6 +478,7 @@ impl NodeInner {
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
+        // A node that is in no cluster has nothing to abandon.
         let Some(active) = self.active_member() else {
             return Ok(());
         };
@@ -491,6 +507,7 @@ impl NodeInner {
 /// Summarises the user data that a join would discard, or returns `None` if there is none.
 fn describe_user_data(state: &ClusterState) -> Option<String> {
     let view = state.view();
+    // The message log's shard layout is stored as a setting, but is not user data.
     let internal_settings = usize::from(LogLayout::from_view(view).is_some());
     let counts = [
         (view.route_count(), "subscriptions"),

@@ -1,13 +1,17 @@
-//! The errors of a core's attempt to join a cluster, and the retry policy for each.
+//! The errors that a core (a node that runs Raft) can meet when it tries to join a cluster, and the
+//! retry policy for each.
 //!
-//! Once the node may have been admitted, only a definite refusal from that cluster ends the join;
-//! otherwise the cluster could be left with a member that never starts.
+//! To join, the node asks a core of that cluster for *admission*: the core verifies the node's
+//! token, cookie (shared secret) or certificate and adds it as a member. Once the node may have
+//! been admitted, only a definite refusal from that cluster ends the join; otherwise the cluster
+//! could be left with a member that never starts.
 
 use quorate_transport::admission::AdmissionError;
 
 /// Why a node failed to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
+    /// This node is a replicant, which serves clients without running Raft.
     #[error(
         "this node is a replicant; replicants find their cores through discovery and cannot be \
          joined manually"
@@ -71,6 +75,7 @@ impl JoinError {
         };
         match error {
             _ if error.is_transient() => RetryDecision::Retry,
+            // A definite refusal.
             AdmissionError::Refused { refusal, .. } if !refusal.is_inconclusive() => {
                 RetryDecision::GiveUp
             }

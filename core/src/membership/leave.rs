@@ -3,6 +3,11 @@
 //!
 //! A leaving core keeps taking part in Raft until the others have removed it: a group of two cannot
 //! shrink to one without its vote.
+//!
+//! `CoreNode` is the public handle and `NodeInner` the state behind it, whose `operation` channel
+//! publishes progress to the operator. `ActiveMember` holds the parts that run only while the node
+//! is in a cluster; its `core` field is the handle to Raft and the replicated state. Each
+//! `fault_point` marks a step at which tests can crash the node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -82,6 +87,7 @@ impl CoreNode {
         let awaits_promotion = match stage {
             Some(MemberStage::Member) => false,
             Some(MemberStage::Joining) => true,
+            // `Forming`: this node is still creating the cluster.
             Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
         if !awaits_promotion {
@@ -206,6 +212,7 @@ impl NodeInner {
                 }
                 ControlResponse::MustTransferLeader => transfer_leadership(active).await,
                 ControlResponse::Removed => break,
+                // `Leaving`: the leader has committed the removal and is carrying it out.
                 _ => {
                     is_accepted = true;
                     self.operation
@@ -223,6 +230,7 @@ impl NodeInner {
                 .fault_point(FaultPoint::LeaveHandedOver);
         }
         self.context.platform.fault_point(FaultPoint::LeaveRemoved);
+        // Record the removal durably, stop Raft and delete the local stores.
         self.handle_removal(active).await;
         Ok(String::from("left the cluster"))
     }
@@ -317,6 +325,7 @@ impl NodeInner {
 
 /// Transfers leadership to another voter, trying those with the shortest election timeout first.
 async fn transfer_leadership(active: &Arc<ActiveMember>) {
+    // Keeps this node from reclaiming the leadership in the meantime.
     let _yield_guard = active.core.yield_leadership();
     let metrics = active.core.metrics();
     // Election slots and node IDs. A lower slot means a shorter election timeout.

@@ -1,4 +1,5 @@
-//! The progress of a core's join or leave, as the admin API reports it to operators.
+//! The progress of a core (a node that runs Raft) in joining or leaving a cluster, as the admin API
+//! reports it to operators.
 
 use std::fmt;
 

@@ -1,5 +1,6 @@
-//! Keeps the transport's peer directory in sync with the replicated member table: records member
-//! addresses, and blocks and disconnects removed nodes.
+//! Keeps the *peer directory*, the network transport's list of other nodes, in sync with the member
+//! table in the replicated state. Records member addresses, and blocks and disconnects removed
+//! nodes.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,8 +16,10 @@ use tokio::sync::watch;
 
 use crate::state::observer::ApplyObserver;
 
-/// An `ApplyObserver` that updates the peer directory and then passes each event on to `next`.
+/// Observes each applied Raft entry and restored snapshot, updates the peer directory, and then
+/// passes the event on to `next`.
 pub(crate) struct PeerSync {
+    /// This node's own ID.
     node: NodeId,
     directory: Arc<PeerDirectory>,
     transport: OnceLock<Transport>,
@@ -82,11 +85,13 @@ impl PeerSync {
 
 impl ApplyObserver for PeerSync {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
+        // `None` is a blank or Raft membership entry, which may have changed the voters.
         let mut should_notify = applied.is_none();
         for change in applied.iter().flat_map(|applied| &applied.changes) {
             match change {
                 Change::MemberSet(member) => self.update_peer(member),
                 Change::MemberRemoved { node } => self.remove_peer(*node),
+                // The cluster was created: no peer to update, but subscribers are notified.
                 Change::Formed(_) => {}
                 _ => continue,
             }
@@ -103,6 +108,7 @@ impl ApplyObserver for PeerSync {
             .view()
             .members()
             .for_each(|member| self.update_peer(member));
+        // Tombstones are the IDs of removed nodes.
         state.tombstones().for_each(|node| self.remove_peer(node));
         self.snapshot_count.fetch_add(1, Relaxed);
         self.notify_subscribers();

@@ -1,6 +1,9 @@
-//! The last stage of a join: an admitted core waits to catch up and be promoted to voter.
+//! The last stage of a join: a *core* (a node that takes part in Raft) that has been admitted to
+//! the cluster waits to catch up and be promoted to voter.
 //!
-//! The leader does the promotion. This task only reports progress and records completion.
+//! It must become a voter both in the Raft group of the cluster state and in each *shard* of the
+//! *message log*, which stores messages for persistent sessions. The leaders do the promotion. This
+//! task only reports progress to the operator and records completion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +24,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until this node is up, is a voter and has joined the message log's shards, then persists
 /// that the join is complete. Runs again after each restart until then.
+///
+/// `inner` is the node's long-lived state, and `active` holds the Raft groups and transport of its
+/// current incarnation (run).
 pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     publish_progress(&inner, MembershipOperation::new(OperationStep::CatchingUp));
     let incarnation = inner.identity().incarnation;
     let mut was_registered = false;
+    // Zero until the leader has reported it.
     let mut leader_last_index = 0;
     let mut last_fetched_at = Instant::now();
     loop {
@@ -35,6 +42,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         });
         if is_up.value && !was_registered {
             was_registered = true;
+            // At a fault point, a test may crash or pause the node.
             inner
                 .context
                 .platform

@@ -2,8 +2,14 @@
 //! replicated member table, one step at a time. A member that has asked to leave is marked
 //! *retiring* in that table.
 //!
-//! The reconciler keeps no state, so any leader can finish a change that another one started. A
-//! core joins the metadata group first and leaves it last, after leaving all message log shards.
+//! A *core* is a node that takes part in Raft. It belongs to several Raft groups: the *metadata
+//! group*, which replicates the cluster state, and one for each *shard* of the message log, which
+//! stores MQTT messages for persistent sessions. A core joins the metadata group first and leaves
+//! it last.
+//!
+//! The reconciler keeps no state, so any leader can finish a change that another one started. It
+//! reaches other nodes through `ControlService`, whose `core` field is the handle to the cluster
+//! state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -119,6 +125,8 @@ async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> R
         deferred_demotions: BTreeSet::new(),
     };
     loop {
+        // `next_step` chooses a change. If that is unsafe now, note it in `raft` and ask for
+        // another.
         let Some(step) = next_step(members.iter(), &raft) else {
             if metrics.is_joint {
                 // A previous leader left the group in a joint configuration; complete that change.
@@ -201,6 +209,7 @@ pub(crate) async fn is_majority_reachable(
     reachable > voters.len() / 2
 }
 
+/// Whether `node` is this node or answers a request for its status report.
 async fn is_reachable(control: &ControlService, node: NodeId) -> bool {
     node == control.core.node() || control.fetch_report(node).await.is_some()
 }
@@ -259,6 +268,7 @@ async fn execute_step(
     };
     match result {
         Ok(()) => {
+            // Tests can crash the node at this step.
             control
                 .platform
                 .fault_point(FaultPoint::RaftMembershipChanged);

@@ -1,5 +1,9 @@
-//! Matches messages in the message log against a set of topic filters, each of which applies from a
-//! given revision of the cluster state or from a given log offset.
+//! Matches messages in the message log, which stores them for persistent sessions, against a set of
+//! topic filters.
+//!
+//! Each filter applies from a given offset in the log, or from a given revision (Raft log index) of
+//! the cluster state. A message's `view_revision` is the revision that its publisher's node had
+//! applied.
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;
@@ -13,7 +17,8 @@ const CACHED_TOPICS: usize = 64;
 
 /// The topic filters that a search of the log matches messages against.
 pub(crate) struct FilterSet {
-    /// Search terms for the shard's topic index, one set per distinct filter.
+    /// Search terms for the topic index of a shard (partition) of the log, one set per distinct
+    /// filter.
     pub(super) terms: Vec<FilterTerms>,
     index: FilterIndex<Start>,
     cache: MatchCache<Start>,
@@ -56,6 +61,7 @@ impl FilterSet {
 
     /// If a filter is repeated, its first start applies.
     fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
+        // The argument is the hash seed.
         let mut index = FilterIndex::new(0);
         let mut terms = Vec::new();
         for (filter, start) in filters {

@@ -1,5 +1,9 @@
-//! Moves the leadership of each message log shard to its preferred core, to spread the load.
-//! Otherwise the core that founded the cluster would lead every shard, and a restarted core none.
+//! Spreads the leadership of the message log's shards over the cores (the nodes that run Raft).
+//!
+//! The message log stores messages for persistent sessions, and each shard is a Raft group of its
+//! own. Every shard has a preferred core, to which the current leader transfers leadership once the
+//! shard is idle. Otherwise the core that founded the cluster would lead every shard, and a
+//! restarted core none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,8 +23,9 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before another attempt if a transfer had no effect.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// Transfers leadership once the target and the log have been unchanged for the `rebalance_quiet`
-/// period. Runs until this core stops or rejoins the cluster.
+/// Transfers leadership once the preferred core and the shard's Raft log have been unchanged for
+/// the `rebalance_quiet` period. `control` gives access to the cluster state and the other nodes.
+/// Runs until this core stops or rejoins the cluster.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
@@ -44,6 +49,8 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;
     }
+    // The cores that are not leaving, sorted by election slot: a number, unique to each core, that
+    // determines its election timeout.
     let cores = control.core.read_stale(|state| {
         let staying = state
             .view()
@@ -52,22 +59,26 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
         let cores = staying.map(|core| (core.election_slot, core.id));
         cores.collect::<BTreeSet<_>>()
     });
-    let voters: Vec<NodeId> = cores.value.into_iter().map(|(_, core)| core).collect();
-    if voters.is_empty() || voters.len() != metrics.voters.len() {
+    let staying_cores: Vec<NodeId> = cores.value.into_iter().map(|(_, core)| core).collect();
+    // The shard's voters have not caught up with the cluster's membership yet.
+    if staying_cores.is_empty() || staying_cores.len() != metrics.voters.len() {
         return None;
     }
-    // With three cores, this selects the one to which `Shard::start` gives the first election slot,
-    // and so the shortest election timeout.
-    let index = (voters.len() - usize::from(shard.number) % voters.len()) % voters.len();
-    let (preferred, last_log) = (voters[index], metrics.last_log?);
+    // `Shard::start` rotates the election slots by the shard number. With three cores, this selects
+    // the core that ends up in slot 0, and so has the shortest election timeout.
+    let index = (staying_cores.len() - usize::from(shard.number) % staying_cores.len())
+        % staying_cores.len();
+    let (preferred, last_log) = (staying_cores[index], metrics.last_log?);
     let is_caught_up = metrics.matched.get(&preferred).copied().flatten() == Some(last_log);
     (preferred != metrics.node && is_caught_up).then_some((preferred, last_log))
 }
 
+/// Asks `target` to take over, and waits up to `TRANSFER_TIMEOUT` for it to become leader.
 async fn transfer_leadership(control: &ControlService, shard: &Shard, target: NodeId) {
     let Some(transport) = control.transport.get() else {
         return;
     };
+    // Until the guard is dropped, this core does not try to win the leadership back.
     let _yielding = shard.replica.yield_leadership();
     let link = ShardLink {
         number: shard.number,

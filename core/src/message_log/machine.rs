@@ -1,7 +1,9 @@
-//! The Raft state machine of a message log shard: assigns offsets to messages and indexes them.
+//! The Raft state machine of one shard of the message log, which stores MQTT messages for
+//! persistent sessions. Each shard is a Raft group of its own. The machine assigns consecutive
+//! offsets to the messages and indexes them.
 //!
-//! The messages themselves stay in the Raft log, so a snapshot must not cover entries that are
-//! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
+//! The messages themselves stay in the shard's Raft log, so a snapshot must not cover entries that
+//! are still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
 //! snapshots the oldest of them. Messages that are no longer needed are first *trimmed* (made
 //! unreadable); the Raft log is *purged* later. A `Revision` is a Raft index.
 
@@ -28,14 +30,17 @@ const SNAPSHOT_POINT_BYTES: u64 = 4 << 20;
 
 /// Adapts [`ShardState`] to the Raft store's state machine interface.
 pub(crate) struct ShardMachine {
+    /// The shard's replicated metadata, such as its next offset and how far it has been trimmed.
     state: ShardState,
+    /// Maps message offsets to the Raft entries that contain them.
     offsets: OffsetIndex,
+    /// Finds the offset ranges that may contain messages for a topic filter.
     topics: TopicIndex,
     /// Oldest first. All messages before the first point have been trimmed.
     snapshot_points: VecDeque<SnapshotPoint>,
     /// Cumulative size of the applied entries.
     total_bytes: u64,
-    /// Batches that this core proposed, which need not be decoded again.
+    /// The decoded form of entries that this node proposed, which need not be decoded again.
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -100,9 +105,12 @@ impl ShardMachine {
         first.map_or(self.state.next_offset(), |point| point.state.next_offset())
     }
 
+    /// Adds the messages of `batch`, the first of which has `offset`, to the topic index.
     fn index_topics(&mut self, mut offset: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         for command in commands {
+            // `view_revision` is a revision of the cluster state, not of this shard: the one that
+            // the sending node had applied.
             if let Command::Append {
                 view_revision,
                 messages,
@@ -172,6 +180,7 @@ impl Machine for ShardMachine {
         Ok(Outcomes(outcomes))
     }
 
+    /// Advances past an entry that carries no commands, such as a blank or membership entry.
     fn skip(&mut self, index: u64) -> Outcomes {
         // Revision 0 denotes the initial state, so there is nothing to advance.
         if index > 0 {

@@ -1,5 +1,6 @@
-//! The core's side of the message log, which stores messages for persistent sessions. Each shard of
-//! the log is its own Raft group.
+//! Stores and serves the message log, which holds MQTT messages for persistent sessions. The log is
+//! split into *shards*, each its own Raft group on the *cores* (the nodes that run Raft). An
+//! *offset* is a message's position in its shard.
 //!
 //! ```text
 //! Append ──> Shard ──> Replica ──> openraft ──> segment files
@@ -7,10 +8,11 @@
 //!   reads ─────'          `──> ShardMachine: assigns offsets, maintains the indexes
 //! ```
 //!
-//! Messages are stored only in the Raft log. A snapshot is therefore taken at the oldest entry that
-//! is still needed, not at the newest, and the log is purged up to there.
+//! Messages are stored only in the shard's Raft log. A snapshot is therefore taken at the oldest
+//! entry that is still needed, not at the newest, and the Raft log is purged up to there.
 //!
-//! - `shards`, `shard`, `machine`, `link`: the Raft groups and their state machine.
+//! - `shards`, `shard`, `machine`: the Raft groups and their state machine.
+//! - `link`: carries the Raft traffic of all shards over one RPC service.
 //! - `server`: serves appends and reads.
 //! - `offset_index`, `topic_index`, `filter_set`: find messages by offset and topic.
 //! - `shared`: assigns the messages of shared subscriptions to nodes.

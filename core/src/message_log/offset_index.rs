@@ -1,4 +1,8 @@
-//! Maps the message offsets of a shard to the Raft log entries that contain them.
+//! Maps message offsets to the Raft entries that contain them, for one shard of the message log.
+//!
+//! The message log stores MQTT messages for persistent sessions, and each shard is a Raft group.
+//! One Raft entry holds any number of messages. An *offset* numbers the messages of a shard
+//! consecutively, whereas a *revision* is the Raft index of an entry.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -9,7 +13,8 @@ use quorate_model::message_log::ShardApplied;
 pub(super) struct OffsetIndex {
     /// The Raft entries that contain messages, oldest first.
     entries: VecDeque<IndexEntry>,
-    /// Offsets of messages that are stored in those entries but must not be delivered.
+    /// Offsets of messages that are stored in those entries but must not be delivered, because they
+    /// are duplicates or were rejected.
     discarded: BTreeSet<Offset>,
 }
 
@@ -22,7 +27,8 @@ pub(super) struct IndexEntry {
 }
 
 impl OffsetIndex {
-    /// Indexes an applied entry. `next_offset` is the offset after its last message.
+    /// Indexes an applied entry, unless it has no messages. `next_offset` is the offset after its
+    /// last message.
     pub(super) fn add(&mut self, revision: Revision, applied: ShardApplied, next_offset: Offset) {
         let first_offset = applied.first_offset;
         if first_offset < next_offset {

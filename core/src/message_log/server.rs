@@ -1,9 +1,13 @@
 //! Serves requests to the message log, which stores messages for persistent sessions: appends,
-//! reads and shared-subscription fetches. Replicants (broker nodes outside Raft) reach it by RPC,
-//! and a core's own broker through the methods on `CoreNode`.
+//! reads and fetches for shared subscriptions (*groups*).
+//!
+//! The log is split into *shards*, each a Raft group on the *cores* (the nodes that run Raft).
+//! Other broker nodes reach it by RPC, and a core's own broker through the methods on `CoreNode`.
 //!
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
-//! backlog of specific sessions.
+//! older messages of specific sessions. Both select messages by the subscriptions in the cluster
+//! state, a separate Raft group that is accessed through `Core`. There, a *route* maps a topic
+//! filter to a node, and a *revision* is a Raft index.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +51,7 @@ const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 const CACHED_TOPICS: usize = 64;
 
 pub(crate) struct LogServer {
+    /// Gives access to this node's shards and to the cluster state.
     control: Arc<ControlService>,
 }
 
@@ -153,6 +158,7 @@ async fn serve_read(
     node: NodeId,
     read: &LogRead,
 ) -> Result<MessageBatch, FeedRefusal> {
+    // A read from `END` asks only for the shard's end offset.
     if read.from == LogRead::END {
         return Ok(MessageBatch::empty(shard.end_offset()));
     }
@@ -169,8 +175,8 @@ async fn serve_read(
         return catch_up(shard, core, node, &read.sessions, deadline).await;
     }
     let mut cache = MatchCache::new(CACHED_TOPICS);
-    // The cluster state has no routes for the local node, so it gets every message and its broker
-    // filters them.
+    // Route lookups omit the local node, so that node gets every message and its broker filters
+    // them.
     let is_local = node == core.node();
     let mut select = |entries: &EntryRange| {
         let selected = core.read_stale(|state| {
@@ -211,8 +217,11 @@ async fn catch_up(
         (shard.replica.watch_applied(), core.watch_applied());
     shard_applied.borrow_and_update();
     state_applied.borrow_and_update();
+    // `skipped` lists the sessions that this read does not cover, because the node does not own
+    // them or the filter limit was reached.
     let (mut from, mut filters, mut skipped) = (None, Vec::new(), Vec::new());
-    // The filters are valid as of this revision, so the scan stops at messages routed later.
+    // The filters are valid as of this revision, so the scan stops at the first message that was
+    // published under a later one.
     let revision = core.read_stale(|state| {
         let mut bytes = 0;
         for (index, (client, offset)) in (0..).zip(sessions) {
@@ -320,6 +329,7 @@ impl CoreNode {
         let (active, shard) = self.active_shard(fetch.shard).await?;
         let origin = shard.replica.group().origin();
         let request = GroupFetchRequest { origin, fetch };
+        // `false`: the request was not forwarded by another core.
         match fetch::serve(&active.control, &shard, request, false).await? {
             LogResponse::Assigned(assignment) => Ok(assignment),
             LogResponse::Refused(refusal) => Err(refusal),
@@ -350,6 +360,8 @@ impl CoreNode {
         .await
     }
 
+    /// Waits for the shard to open. Also returns the state that this node holds while it is a
+    /// cluster member.
     async fn active_shard(&self, shard: u8) -> Result<(Arc<ActiveMember>, Shard), FeedRefusal> {
         let unavailable = || FeedRefusal::Unavailable {
             detail: String::from("this node is not in a cluster, or the shard does not exist"),

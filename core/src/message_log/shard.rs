@@ -1,10 +1,15 @@
-//! One shard of the message log on this core: its Raft replica, and the reads and scans over its
-//! entries.
+//! One shard of the message log on this core (a node that runs Raft): its Raft replica, and the
+//! reads and scans over its entries.
 //!
-//! Each message carries the revision of the cluster state at which it was *routed*: the one that
-//! its publisher's node had applied. Scans take the `revision` at which their filters were read and
-//! stop at the first message with a later one, since that may match a subscription they do not know
-//! of.
+//! The message log stores messages for persistent sessions, and each *shard* of it is a Raft group.
+//! One Raft entry holds many messages, which are numbered by *offset*. Old messages are *trimmed*
+//! once no session needs them or they exceed a limit.
+//!
+//! Subscriptions live in the cluster state, a separate Raft group whose log index is called a
+//! *revision*. Each message carries, as `view_revision`, the revision at which it was *routed*: the
+//! one that its publisher's node had applied. Scans take the `revision` at which their filters were
+//! read and stop at the first message with a later one, since that may match a subscription they do
+//! not know of.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -52,8 +57,9 @@ pub(crate) struct Shard {
     pub(crate) replica: Replica,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
+    /// The shard's Raft state machine, which indexes the messages by offset and by topic.
     machine: Arc<RwLock<ShardMachine>>,
-    /// `None` after shutdown.
+    /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
     log: Arc<Mutex<Option<LogReader<TypeConfig>>>>,
 }
 
@@ -74,7 +80,8 @@ pub(crate) struct ShardStats {
     pub(crate) publishers: BTreeSet<SessionId>,
 }
 
-/// A message in a session's backlog, without its content. Ordered by time.
+/// A message in a session's backlog (those it has yet to consume), without its content. Ordered by
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BacklogMessage {
     /// When the message was appended.
@@ -90,7 +97,7 @@ pub(crate) struct EntryRange {
     first_offset: Offset,
     /// Messages before this offset are skipped.
     from: Offset,
-    /// Offsets of messages that must not be delivered, in ascending order.
+    /// Offsets of duplicate or rejected messages, which must not be delivered, in ascending order.
     discarded: Vec<Offset>,
     /// The Raft index and encoded payload of each entry.
     entries: Vec<(u64, Bytes)>,
@@ -147,7 +154,7 @@ impl Shard {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The chain hash and state digest, which are equal on all cores at the same revision.
+    /// Hashes of all applied entries and of the state, equal on all cores at the same log index.
     #[cfg(test)]
     pub(crate) fn digests(&self) -> (Digest, Digest) {
         let machine = machine::read(&self.machine);
@@ -212,6 +219,7 @@ impl Shard {
             let Some(first_entry) = first_entry else {
                 return Ok(None);
             };
+            // In the shard's own state and index, a revision is an index into the shard's Raft log.
             let end = offsets.first_entry_from(range.end);
             let end = end.unwrap_or_else(|| state.revision().next());
             (
@@ -267,6 +275,8 @@ impl Shard {
                 }
                 has_capacity
             })?;
+            // `end <= next` means no progress: the next message was routed after `revision`, or the
+            // batch is full.
             if end <= next || batch.len() >= min_bytes || Instant::now() >= deadline {
                 return Ok(batch.finish(next.max(end)));
             }

@@ -1,5 +1,8 @@
-//! Opens and runs all message log shards of a core, once the cluster state specifies their number.
-//! Each shard is a Raft group whose membership follows the cluster's member table.
+//! Opens and runs all shards of the message log on one core (a node that runs Raft), once the
+//! cluster state specifies their number.
+//!
+//! The message log stores messages for persistent sessions. It is split into *shards*, each a Raft
+//! group of its own whose membership follows the cluster's member table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -172,8 +175,8 @@ async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeader
     reports
 }
 
-/// Opens the shards, starts their background tasks, and stops the node if one fails. Runs until
-/// `active` shuts down.
+/// Opens the shards, starts their background tasks, and stops the node (`inner`) if one fails. Runs
+/// until `active`, the node's current run as a cluster member, shuts down.
 pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     let mut applied = active.core.watch_applied();
     let layout = loop {
@@ -196,6 +199,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         Err(error) => return inner.fail(format!("failed to open the message log: {error}")),
     }
     let shards = active.shards.all();
+    // The node that founded the cluster initialises each Raft group, as its only voter.
     for shard in &shards {
         if layout.founder == active.node {
             let voters = BTreeSet::from([active.node]);
@@ -205,6 +209,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
                 Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
             }
         }
+        // Adds and removes the shard's replicas whenever the cluster's members change.
         let group = ReconciledGroup::Shard(shard.clone());
         let reconcile_task = reconciler::run(
             Arc::clone(&active.control),
@@ -212,10 +217,13 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
             active.peer_sync.subscribe(),
         );
         active.spawn(reconcile_task).await;
+        // Discards messages that are no longer needed or exceed the retention limits.
         let trim_task = trim::run(Arc::clone(&active.control), shard.clone());
         active.spawn(trim_task).await;
+        // Saves how far each shared subscription has consumed the shard.
         let checkpoint_task = fetch::run(Arc::clone(&active.control), shard.clone());
         active.spawn(checkpoint_task).await;
+        // Spreads the leadership of the shards over the cores.
         let balance_task = leader_balance::run(Arc::clone(&active.control), shard.clone());
         active.spawn(balance_task).await;
     }

@@ -1,8 +1,12 @@
-//! An index of which ranges of a shard may contain messages for a topic filter, so that a lagging
-//! session with few matches need not read the whole log.
+//! An index of which offset ranges may contain messages for a topic filter, so that a lagging
+//! session with few matches need not read them all. It covers one shard (partition) of the message
+//! log, which stores messages for persistent sessions.
 //!
 //! Messages are grouped into blocks. Each block has a Bloom filter of *terms*: hashes of its topics
 //! and of their individual levels. Lookups can yield false positives, never false negatives.
+//!
+//! A *revision* is a version of the cluster state, which holds the subscriptions. A message's
+//! `view_revision` is the one that its publisher's node had applied when it routed the message.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -63,6 +67,7 @@ impl TopicIndex {
         }
     }
 
+    /// Drops the blocks that lie entirely before `offset`.
     pub(super) fn trim_before(&mut self, offset: Offset) {
         while let Some(second) = self.blocks.get(1)
             && second.first_offset <= offset
@@ -91,6 +96,8 @@ impl TopicIndex {
             .find(|block| may_match(block))?
             .first_offset
             .max(from);
+        // The range ends at the next block that cannot match, or after `MAX_BLOCKS_PER_RANGE`
+        // blocks.
         let end = (1..)
             .zip(blocks)
             .find(|(count, block)| *count == MAX_BLOCKS_PER_RANGE || !may_match(block));

@@ -1,5 +1,7 @@
-//! The running parts of a core while it is a cluster member: its Raft groups, transport, RPC
-//! services and background tasks.
+//! The running parts of a core (a node that runs Raft) while it is a cluster member: its Raft
+//! groups, transport, RPC services and background tasks. One Raft group, the metadata group,
+//! replicates the cluster state. The others are the *shards* of the message log, which stores MQTT
+//! messages for persistent sessions.
 //!
 //! An `ActiveMember` lasts for one *incarnation*: until the node shuts down, is removed, or loses
 //! its lease (the leader's permission to serve clients).
@@ -49,15 +51,21 @@ pub(crate) struct ActiveMember {
     /// Handle to the replicated cluster state.
     pub(crate) core: Core,
     pub(crate) transport: Transport,
+    /// Serves control RPCs, and gives background tasks access to the state and to other nodes.
     pub(crate) control: Arc<ControlService>,
+    /// Keeps `directory` in step with the replicated member table.
     pub(crate) peer_sync: Arc<PeerSync>,
+    /// The addresses of the other nodes.
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) shards: Arc<Shards>,
+    /// The wall clock for Raft entries, which follows the majority of the voters' clocks.
     pub(crate) time: Arc<ClusterTime>,
-    /// The highest revision that every node that serves clients has applied.
+    /// The highest revision (Raft index of the cluster state) that every node that serves clients
+    /// has applied.
     pub(crate) watermark: watch::Receiver<Revision>,
     /// When this node's lease to serve clients expires, unless the leader renews it.
     pub(crate) lease_deadline: watch::Receiver<Option<Instant>>,
+    /// Whether the cluster has registered this incarnation and still accepts it.
     pub(crate) status: watch::Receiver<IncarnationStatus>,
     stop: watch::Sender<bool>,
     tasks: tokio::sync::Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -73,7 +81,9 @@ pub struct SyncGeneration {
 }
 
 impl ActiveMember {
-    /// Opens the Raft store, then starts the transport and the background tasks.
+    /// Opens the Raft store, then starts the transport and the background tasks. `context` holds
+    /// the settings and dependencies that outlive an incarnation, and `membership` the node's ID,
+    /// roles and credentials in this cluster.
     pub(crate) async fn start(
         context: &Arc<NodeContext>,
         membership: &Membership,
@@ -82,6 +92,7 @@ impl ActiveMember {
     ) -> Result<Arc<Self>, NodeError> {
         let node = membership.node;
         // Refuse to start without the store: a node that has lost its Raft vote could vote twice.
+        // Only a node that is still founding the cluster cannot have voted.
         let may_have_voted = !matches!(membership.stage, MemberStage::Forming(_));
         if may_have_voted && !context.platform.has_store(node) {
             return Err(NodeError::StoreMissing { node });
@@ -96,6 +107,8 @@ impl ActiveMember {
             } = peer.clone();
             directory.set_member(node, name, addresses, incarnation);
         }
+        // Each applied entry passes through `peer_sync`, then `feed_log`, which records it for
+        // replicants (the broker nodes outside Raft), and then the node's own observer.
         let feed_log = Arc::new(FeedLog::new(Arc::clone(&context.observer)));
         let peer_sync = PeerSync::new(node, Arc::clone(&directory), Arc::clone(&feed_log) as _);
         let peer_sync = Arc::new(peer_sync);
@@ -105,6 +118,7 @@ impl ActiveMember {
             mutant: context.settings.mutant,
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
+        // The founder starts from its own clock. Other nodes learn the time from the voters.
         let time = (!may_have_voted).then(|| context.clock.now());
         let time = Arc::new(ClusterTime::new(time));
         let link = Arc::<DeferredLink>::default();
@@ -189,6 +203,7 @@ impl ActiveMember {
             stop: watch::Sender::new(false),
             tasks: tokio::sync::Mutex::default(),
         });
+        // Moves the Raft voters and learners towards the member table.
         let reconcile_task = reconciler::run(
             Arc::clone(&active.control),
             ReconciledGroup::Metadata,
@@ -229,6 +244,7 @@ impl ActiveMember {
         active
             .spawn(backlog_quota::run(Arc::clone(&active.control)))
             .await;
+        // Removes members that have been down for a long time.
         let autoclean_task = autoclean::run(Arc::clone(&active.control), Arc::clone(&active.time));
         active.spawn(autoclean_task).await;
         let registration_task = register_and_monitor(
@@ -322,6 +338,7 @@ struct Services {
     control: Arc<ControlService>,
     /// Streams state changes to replicants, the broker nodes outside Raft.
     feed: Arc<FeedServer>,
+    /// Receives the MQTT messages that other nodes forward to this one.
     forward_handler: Arc<dyn ForwardHandler>,
 }
 
@@ -362,6 +379,7 @@ impl Serve for Services {
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         match (service, self.control.transport.get()) {
+            // Pass the stream on between two nodes that cannot reach each other.
             (Service::Relay, Some(transport)) => transport.clone().relay(peer, stream).boxed(),
             _ => {
                 dispatch_forwarded(Arc::clone(&self.forward_handler), peer, service, stream).boxed()

@@ -6,8 +6,13 @@
 //!                    └── leave or removal ──> Removed ── join or init ──> InCluster ...
 //! ```
 //!
+//! With discovery, fresh cores first *bootstrap*: they find each other, and each promises one
+//! *founder* to form a cluster with it.
+//!
 //! In a cluster, the node runs one `ActiveMember` per *incarnation*. A new incarnation begins at
-//! each restart and after the node's lease to serve clients has expired.
+//! each restart and after the node's lease to serve clients has expired. Besides the Raft group of
+//! the cluster state, an incarnation runs one group for each *shard* of the *message log*, which
+//! stores messages for persistent sessions.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -84,12 +89,16 @@ pub struct NodeSettings {
     pub adjust_config: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
 }
 
-/// Settings and dependencies shared by all parts of a node.
+/// Settings and dependencies that outlive an incarnation. Unlike `NodeInner`, this gives no access
+/// to the node's identity or its current incarnation.
 pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
+    /// The disk, sockets and randomness, which the simulator replaces.
     pub(crate) platform: Arc<dyn Platform>,
     pub(crate) clock: Arc<dyn WallClock>,
+    /// Notified of each Raft entry that is applied to the cluster state.
     pub(crate) observer: Arc<dyn ApplyObserver>,
+    /// Counts and logs the connections and requests that this node has refused.
     pub(crate) refusals: Arc<RefusalLog>,
     /// Set while a join is pending. The node is about to abandon its own cluster, so it admits no
     /// other nodes.
@@ -106,6 +115,7 @@ pub struct CoreNode {
 /// The state shared by all clones of a `CoreNode` and by its tasks.
 pub(crate) struct NodeInner {
     pub(crate) context: Arc<NodeContext>,
+    /// A copy of what the node has persisted about itself, including its membership state.
     identity: Mutex<NodeIdentity>,
     /// The current incarnation; `None` while the node is not in a cluster.
     active_member: watch::Sender<Option<Arc<ActiveMember>>>,
@@ -190,6 +200,7 @@ impl CoreNode {
     /// join.
     async fn resume(&self) -> Result<(), NodeError> {
         let identity = self.inner.identity();
+        // Delete any stores left over from the node's earlier IDs.
         self.inner.context.discard_stores(&identity).await?;
         let next = self.initial_state(&identity.state)?;
         if let Some(next) = next {
@@ -298,6 +309,7 @@ impl CoreNode {
             let layout = active
                 .core
                 .read_stale(|state| LogLayout::from_view(state.view()));
+            // A cluster without a layout has no message log, so there is nothing to open.
             layout.value.is_none() || active.shards.are_open()
         };
         self.inner.active_member().is_some_and(is_open)
@@ -315,12 +327,13 @@ impl CoreNode {
             .map(|active| active.sync_generation())
     }
 
-    /// Waits until every node that serves clients has applied `revision`, or this incarnation
-    /// stops.
+    /// Waits until every node that serves clients has applied `revision` (a Raft log index), or
+    /// this incarnation stops.
     pub async fn wait_applied_by_all(&self, revision: Revision) {
         let Some(active) = self.inner.active_member() else {
             return;
         };
+        // The highest revision that all of those nodes have applied.
         let mut watermark = active.watermark.clone();
         // A closed channel means that the incarnation has stopped.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
@@ -385,8 +398,9 @@ impl NodeInner {
 
     /// Starts the Raft groups, transport and background tasks of the current incarnation.
     ///
-    /// An unboxed future is compiled in the crate that polls it, together with every task that it
-    /// spawns. That would put openraft in the `node` crate, which `release` does not optimize.
+    /// The future is boxed because an unboxed one is compiled in the crate that polls it, together
+    /// with every task that it spawns. That would put openraft in the `node` crate, which the
+    /// `release` profile does not optimise.
     #[inline(never)]
     pub(crate) fn start_incarnation(
         self: &Arc<Self>,
@@ -427,6 +441,7 @@ impl NodeInner {
         active.spawn(leader_logging::run(Arc::clone(&active))).await;
         let renewal_task = certificates::run(Arc::clone(self), Arc::clone(&active));
         active.spawn(renewal_task).await;
+        // Keep the other cores' addresses on disk for the next start.
         let (inner, active_clone) = (Arc::clone(self), Arc::clone(&active));
         active
             .spawn(async move { inner.persist_peer_hints(active_clone).await })

@@ -1,4 +1,5 @@
-//! Fatal errors of a core node. The messages are shown to operators, mostly at startup.
+//! Fatal errors of a core node (a Raft member). The messages are shown to operators, mostly at
+//! startup.
 
 use std::io;
 
@@ -27,6 +28,7 @@ pub enum NodeError {
     Transport(#[from] TransportError),
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    /// An error of the cluster's certificate authority.
     #[error(transparent)]
     Authority(#[from] CaError),
     #[error(
@@ -56,6 +58,8 @@ pub enum NodeError {
         name: NodeName,
         roles: Roles,
     },
+    /// While new nodes were agreeing on which of them creates the cluster (bootstrap), this node
+    /// durably committed itself to `founder`.
     #[error(
         "this node promised during bootstrap to form a cluster with {founder}, but is now \
          configured to form one on its own"
@@ -63,6 +67,8 @@ pub enum NodeError {
     AlreadyPromised { founder: NodeName },
     #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
     StoreMissing { node: NodeId },
+    /// The incarnation, a counter that increases with each restart, is behind the one that the
+    /// cluster has recorded for this node.
     #[error(
         "the cluster knows a later incarnation of this node: its data directory was copied or \
          restored from an older backup"

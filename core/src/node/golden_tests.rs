@@ -1,5 +1,9 @@
-//! Golden-file tests for the node identity and the admission and control messages: later builds
-//! must be able to read what earlier ones wrote to disk or sent over the network.
+//! Golden-file tests: later builds must be able to read what earlier ones wrote to disk or sent
+//! over the network.
+//!
+//! They cover the node identity (a node's persisted name, membership and credentials), the
+//! admission messages with which a node joins a cluster, and the control messages between members.
+//! The sample values are arbitrary, but must not change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -175,6 +179,7 @@ fn decoding_round_trips_and_rejects_corrupt_input() {
 #[test]
 fn debug_output_hides_secrets() {
     let debug_output = format!("{:?} {:?}", sample_identity(), admit_request());
+    // These are the join token and the private key of `sample_identity`.
     assert!(
         !debug_output.contains("qrt1-x") && !debug_output.contains("[4, 5]"),
         "{debug_output}"

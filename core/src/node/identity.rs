@@ -1,5 +1,10 @@
-//! A core's persistent identity: its name, incarnation, cluster membership, credentials and any
-//! pending join. These types define an on-disk format.
+//! The persistent identity of a core (a Raft member): its name, incarnation, cluster membership,
+//! credentials and any pending join. These types define an on-disk format.
+//!
+//! A core enters a cluster either by joining an existing one or through *bootstrap*, in which new
+//! cores agree on a *founder* to create the cluster. Each core gives one durable *promise* to a
+//! founder, so that two clusters cannot form. Every cluster has a certificate authority (CA), which
+//! signs its nodes' certificates.
 
 use std::fmt;
 
@@ -23,7 +28,7 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
 pub struct NodeIdentity {
     pub name: NodeName,
     /// Numbers the runs of this node. Increases on every restart, and when the node rejoins after
-    /// its lease expired.
+    /// the leader marked it down.
     pub incarnation: Incarnation,
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
@@ -43,7 +48,8 @@ pub enum MembershipState {
     /// Has left a cluster or was removed from it. Does not form a new one automatically.
     Removed {
         cluster: ClusterName,
-        /// The ID chosen by an unfinished `quorate node init`, which a retry reuses.
+        /// The ID of the new cluster that an unfinished `quorate node init` began to create. A
+        /// retry reuses it.
         claimed_cluster: Option<ClusterId>,
     },
     /// Looking for other cores, to join their cluster or form one with them.
@@ -71,8 +77,8 @@ pub struct Candidacy {
     pub is_join_only: bool,
     /// The one cluster that this node has agreed to form.
     pub promise: Option<BootstrapPromise>,
-    /// Set once the discovery backend may have recorded this node's cluster as the only one. The
-    /// node must then keep its promise, because no other cluster could be formed.
+    /// Set once the discovery backend (such as etcd) may have recorded the promised cluster as the
+    /// only one. The node must then keep its promise, because no other cluster could be formed.
     pub has_claimed: bool,
 }
 
@@ -86,6 +92,7 @@ pub struct Membership {
     /// first formed.
     pub configured_name: ClusterName,
     pub node: NodeId,
+    /// Whether the node is a core only, or also serves MQTT clients.
     pub roles: Roles,
     /// Staggers this core's election timeout: a lower slot starts an election sooner.
     pub election_slot: u32,

@@ -1,7 +1,10 @@
-//! Registers a core's current incarnation with the cluster and detects when the cluster ends it.
+//! Registers the current incarnation of a core (Raft member) with the cluster and detects when the
+//! cluster ends it.
 //!
-//! An incarnation is one run of a node, from a start or rejoin until it stops, its lease expires or
-//! it is removed. The cluster rejects requests from older incarnations.
+//! An incarnation is one run of a node, from a start or rejoin until it stops, is removed, or fails
+//! to renew its *lease* (its time-limited permission to serve clients) with the leader. The cluster
+//! rejects requests from older incarnations. `ActiveMember` holds the Raft member, transport and
+//! tasks of the current one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +98,8 @@ async fn register_and_watch_state(
     incarnation: Incarnation,
     status: &watch::Sender<IncarnationStatus>,
 ) -> IncarnationStatus {
-    let mut changed = active.peer_sync.subscribe();
+    // Notified whenever an applied entry or a snapshot changes the cluster's members.
+    let mut members_changed = active.peer_sync.subscribe();
     let mut backoff = Backoff::default();
     loop {
         match propose_up(context, active, incarnation).await {
@@ -107,6 +111,7 @@ async fn register_and_watch_state(
     status.send_replace(IncarnationStatus::Up);
     loop {
         let node = active.node;
+        // A removed node leaves a tombstone in the cluster state.
         let (is_removed, is_down) = active
             .core
             .read_stale(|state| {
@@ -124,7 +129,7 @@ async fn register_and_watch_state(
         }
         tokio::select! {
             biased;
-            result = changed.changed() => if result.is_err() {
+            result = members_changed.changed() => if result.is_err() {
                 // No more entries will be applied: the incarnation is stopping.
                 std::future::pending::<()>().await;
             },
@@ -145,6 +150,7 @@ async fn probe_for_removal(active: &ActiveMember) {
     let peers = active
         .core
         .read_stale(|state| admission::core_peers(state, node));
+    // Only the connection attempt matters, not the report.
     for peer in peers.value {
         active.control.fetch_report(peer.node).await;
     }

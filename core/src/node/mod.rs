@@ -1,7 +1,9 @@
-//! The lifecycle of a core node: its persistent identity and the tasks that run on top of it.
+//! The lifecycle of a core node (one that takes part in Raft): its persistent identity and the
+//! tasks that run on top of it.
 //!
 //! A node runs as a series of *incarnations*. A new one begins at each restart, and whenever the
-//! node rejoins after its lease expired.
+//! node rejoins after its *lease*, the time for which it may serve clients without contacting the
+//! leader, has expired.
 //!
 //! - `core_node`: the public `CoreNode` handle, with startup and shutdown.
 //! - `active_member`: the Raft groups, transport and tasks of one incarnation.

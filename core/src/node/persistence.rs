@@ -1,5 +1,8 @@
-//! Persists a core node's identity (its cluster membership and credentials), and creates, opens and
-//! deletes its Raft stores.
+//! Persists the identity of a core (a Raft member), which holds its cluster membership and
+//! credentials, and creates, opens and deletes its Raft stores.
+//!
+//! `NodeContext` holds the node's settings and its `Platform`, the real or simulated machine that
+//! does the disk I/O. `NodeInner` adds the node's running state, including the identity in memory.
 //!
 //! An identity write runs to completion even if its caller is cancelled. Otherwise two writes could
 //! overlap and leave the older identity on disk.
@@ -27,6 +30,7 @@ impl NodeContext {
     ) -> Result<T, E> {
         let platform = Arc::clone(&self.platform);
         match platform.io_mode() {
+            // The simulator has no threads. Awaiting `pace` lets it decide when the operation runs.
             IoMode::Paced(mut pace) => {
                 pace().await;
                 operation(&*platform)
@@ -46,7 +50,7 @@ impl NodeContext {
     }
 
     /// Creates an empty store for a new node ID before the node switches to it, so that a missing
-    /// store later always means data loss.
+    /// store later always means data loss. A node gets a new ID each time it joins a cluster.
     pub(crate) async fn create_store(self: &Arc<Self>, node: NodeId) -> Result<(), NodeError> {
         let context = Arc::clone(self);
         self.run_blocking(move |platform| {
@@ -66,7 +70,8 @@ impl NodeContext {
         }
     }
 
-    /// Opens the stores of the message log, one per shard.
+    /// Opens one store per shard of the message log, which holds the messages of persistent
+    /// sessions. Each shard is a Raft group of its own.
     pub(crate) async fn open_shards(
         &self,
         node: NodeId,
@@ -135,6 +140,7 @@ impl NodeInner {
                 let cluster = membership.cluster_name.clone();
                 identity.state = MembershipState::Removed {
                     cluster,
+                    // Set only later, if `quorate node init` begins to create a new cluster.
                     claimed_cluster: None,
                 };
             }
@@ -143,11 +149,14 @@ impl NodeInner {
     }
 
     /// Persists the other cores' addresses on each membership change, for use at the next start.
+    /// `active` holds the services that run while this node is a cluster member.
     pub(crate) async fn persist_peer_hints(self: Arc<Self>, active: Arc<ActiveMember>) {
+        // `peer_sync` follows the replicated member table and signals each change.
         let mut changed = active.peer_sync.subscribe();
         loop {
             let node = active.node;
             // Skip states that do not contain this node: they are old ones, seen during log replay.
+            // Reads the local replica without contacting the leader.
             let other_cores = active.core.read_stale(|state| {
                 let is_member = state.view().member(node).is_some();
                 is_member.then(|| core_peers(state, node))

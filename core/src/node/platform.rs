@@ -22,8 +22,9 @@ pub trait Platform: Send + Sync + 'static {
     /// Opens the Raft store of `node`, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 
-    /// Opens the message log stores of `node`, one per shard. Creates all of them if none exists;
-    /// never creates only some.
+    /// Opens the stores of `node` for the message log, which holds messages for persistent MQTT
+    /// sessions and is split into `shards` Raft groups with one store each. Creates all of the
+    /// stores if none exists; never creates only some.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
 
     /// Whether the Raft store of `node` exists.
@@ -35,10 +36,11 @@ pub trait Platform: Send + Sync + 'static {
     /// Binds the socket on which other nodes reach this one.
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// Binds a temporary socket for an outgoing join request or bootstrap probe.
+    /// Binds a temporary socket for an outgoing join request, or for asking other cores whether a
+    /// cluster exists yet.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>>;
 
-    /// How blocking disk I/O is run.
+    /// Whether blocking disk I/O runs on a dedicated thread or, in the simulator, in a task.
     fn io_mode(&self) -> IoMode;
 
     /// Returns unpredictable random bits for IDs.
@@ -87,7 +89,7 @@ pub enum FaultPoint {
     RaftMembershipChanged,
     /// A leaving core has transferred leadership, or is about to repeat its leave request.
     LeaveHandedOver,
-    /// The leader has marked the leaving node as retiring.
+    /// The leader has marked the node as leaving in the member table.
     LeaveMarked,
     /// The leaving node has been removed but has not persisted that.
     LeaveRemoved,
@@ -102,7 +104,8 @@ pub enum FaultPoint {
     FormingPromised,
     /// The founder has collected enough promises.
     FormingAgreed,
-    /// The discovery backend has recorded the new cluster, but the founder has not persisted it.
+    /// The discovery backend (such as etcd) has recorded the new cluster's ID, but the founder has
+    /// not persisted it.
     FormingClaimed,
     /// The founder has persisted its membership, but the cluster state is still empty.
     FormingBegun,

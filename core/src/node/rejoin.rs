@@ -1,9 +1,12 @@
-//! Handles the cluster ending a running core node's incarnation: one run of the node, numbered by a
-//! counter that increases with every restart or rejoin.
+//! Reacts when the cluster ends the current incarnation of a core (a Raft member). An *incarnation*
+//! is one run of the node, numbered by a counter that increases with every restart or rejoin. The
+//! counter is part of the node's identity, which is stored on disk.
 //!
-//! If its lease with the leader expired, the node rejoins with the next incarnation. If the cluster
-//! already knows a later incarnation, the node's data is a stale copy and the node stops
-//! permanently.
+//! A node stays up only while it renews its *lease* with the leader. If the lease expired, the node
+//! rejoins with the next incarnation. If the cluster already knows a later incarnation, the node's
+//! data is a stale copy and the node stops permanently.
+//!
+//! `NodeInner` is the state shared by all of the node's tasks.
 
 use std::sync::Arc;
 
@@ -42,6 +45,8 @@ impl NodeInner {
     /// node down and discarded its client registrations.
     async fn rejoin(self: &Arc<Self>) {
         let _membership_guard = self.membership_lock.lock().await;
+        // The running incarnation, if any. It may have been stopped or replaced while this task
+        // waited for the lock.
         let active = self.active_member();
         let is_expired =
             active.is_some_and(|active| *active.status.borrow() == IncarnationStatus::LeaseExpired);

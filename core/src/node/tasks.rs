@@ -1,5 +1,8 @@
-//! Tasks that belong to the core node as a whole and keep running when it rejoins or changes
-//! cluster. `CoreNode::shutdown` waits for all of them.
+//! Tasks that belong to a *core* (a node that takes part in Raft) as a whole, and keep running when
+//! it rejoins or changes cluster.
+//!
+//! They are tracked in `NodeInner`, the state behind the public `CoreNode` handle.
+//! `CoreNode::shutdown` waits for all of them.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 

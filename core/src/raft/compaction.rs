@@ -9,11 +9,15 @@ use tokio::sync::watch;
 use crate::CompactionConfig;
 use crate::raft::group::Group;
 
-/// Takes a snapshot when the log has outgrown the previous one, then purges the entries that it
-/// covers, except for a short tail.
+/// Takes a snapshot when the log has outgrown the previous snapshot, then purges the entries that
+/// the new one covers. A short *tail* of them is kept, so that a follower that was briefly offline
+/// can catch up without a snapshot.
 pub(crate) struct Compactor {
+    /// The Raft group whose log is compacted.
     group: Arc<Group>,
+    /// Reports the size of the newest snapshot and of the log written since.
     meter: StoreMeter,
+    /// Changes whenever an entry is applied, which wakes the compactor.
     applied: watch::Receiver<u64>,
     /// Average entry size, as last measured over the log since a snapshot.
     average_entry_bytes: u64,

@@ -20,7 +20,10 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
+    /// The leadership, if any, that this node held before it restarted. Linearizable reads must
+    /// allow for it.
     pub(crate) restored_leadership: RestoredLeadership,
+    /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
     stop: watch::Sender<bool>,
 }

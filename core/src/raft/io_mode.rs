@@ -29,12 +29,15 @@ pub(crate) enum IoHandle {
 }
 
 impl IoMode {
+    /// Returns the store's configuration for this mode. `offload` selects where other blocking work
+    /// runs; a second thread would make the simulator non-deterministic.
     pub(crate) fn store_config(&self, config: &CoreConfig) -> StoreConfig {
         StoreConfig {
             offload: match self {
                 Self::Thread => Offload::Blocking,
                 Self::Paced(_) => Offload::Inline,
             },
+            // The deliberate bug, if any, that is enabled to verify that the tests detect it.
             mutant: config.mutant,
             ..config.store.clone()
         }

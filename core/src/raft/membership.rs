@@ -167,6 +167,7 @@ async fn propose_change(
     group: &Arc<Group>,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
+    // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
     let result: WriteResult = group.raft.change_membership(change, true).await;
     match result {
         // Check again: a change counts as done only once the metrics show it.

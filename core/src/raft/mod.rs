@@ -1,9 +1,10 @@
-//! Runs one Raft group on top of openraft 0.9. The cluster state and every shard of the message log
-//! each use their own instance.
+//! Runs one Raft group on top of openraft 0.9. One group replicates the cluster state (members,
+//! routes, sessions). Each shard of the message log, which stores MQTT messages for persistent
+//! sessions, is a further group.
 //!
 //! - `replica`: assembles the group and its tasks; start here.
 //! - `group`: state shared by those tasks, and leader lookup.
-//! - `propose`: batches commands into log entries and applies each exactly once.
+//! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
 //! - `election`: leader transfer, and workarounds for openraft's election behaviour.
 //! - `membership`: changes to voters and learners.

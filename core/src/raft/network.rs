@@ -33,10 +33,14 @@ const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Creates a [`PeerNetwork`] for each node that openraft contacts.
 pub(crate) struct PeerNetworkFactory {
+    /// Carries encoded requests to other nodes.
     pub(crate) link: Arc<dyn Link>,
     pub(crate) max_message_bytes: usize,
     pub(crate) max_append_bytes: usize,
+    /// Delay before openraft contacts an unreachable peer again.
     pub(crate) backoff: Duration,
+    /// Delivers higher votes found in responses to openraft by a safe route; see
+    /// `report_higher_vote`.
     pub(crate) higher_votes: HigherVotes,
     /// Blocks appends while this leader has no quorum, so that the followers can elect another.
     pub(crate) quorum_gate: QuorumGate,
@@ -157,6 +161,8 @@ impl PeerNetwork {
             let heartbeat_call = std::pin::pin!(peer.call_encoded(request, timeout));
             match select(&mut pending.call, heartbeat_call).await {
                 Either::Left((response, _)) => response,
+                // Of the heartbeat's results, only a higher vote matters. Otherwise keep waiting
+                // for the append.
                 Either::Right((Ok(PeerResponse::HigherVote(vote)), _)) => {
                     Ok(PeerResponse::HigherVote(vote))
                 }

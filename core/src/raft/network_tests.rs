@@ -1,5 +1,9 @@
 //! Tests of the Raft RPC client against peers that respond with a higher vote or keep requesting
 //! the same snapshot chunk.
+//!
+//! `PeerNetwork` implements openraft's network traits on top of a `Link`, which sends one encoded
+//! request to a peer. A vote is openraft's pair of term and leader. A `Core` is a complete Raft
+//! member with its store.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -69,8 +73,9 @@ async fn peer_network(link: Arc<FixedResponseLink>) -> PeerNetwork {
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }
 
-/// If openraft saw the higher vote, its replication task would exit before its main task had learnt
-/// why, which can crash it.
+/// If openraft saw the higher vote in the response, its replication task would exit before its main
+/// task had learnt why, which can crash the main task. The vote is passed on separately, through
+/// `HigherVotes`.
 #[tokio::test]
 async fn higher_vote_is_reported_as_unreachable() {
     let append = AppendEntriesRequest::<TypeConfig> {
@@ -89,6 +94,7 @@ async fn higher_vote_is_reported_as_unreachable() {
 
 #[tokio::test]
 async fn leader_adopts_higher_vote_without_failing() {
+    // The node's first start (incarnation 1), with the shortest election timeout (slot 0).
     let config = CoreConfig::new(LEADER, Incarnation::new(1), 0);
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));

@@ -55,6 +55,7 @@ pub(crate) struct Replica {
 
 struct Inner {
     group: Arc<Group>,
+    /// Serves the requests of other nodes.
     server: PeerServer,
     /// Read-index requests that wait for this node to confirm its leadership.
     leader_reads: ReadRounds,
@@ -66,7 +67,9 @@ struct Inner {
     leader_queue: Arc<LeaderQueue>,
     proposer_counters: Arc<ProposerCounters>,
     entry_counters: Arc<EntryCounters>,
+    /// Supplies the timestamps of new entries.
     entry_time: Arc<EntryTime>,
+    /// The sizes of the stored log and snapshot.
     meter: StoreMeter,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
@@ -86,7 +89,8 @@ struct JoinHandles {
 /// The state machine that the log is applied to, and the hooks that the replica needs into it.
 pub(crate) struct ReplicaState<M> {
     pub(crate) machine: Arc<RwLock<M>>,
-    /// Batches written by this node, which the machine can apply without decoding them.
+    /// Entries that this node has written, kept in decoded form so that `machine` need not decode
+    /// them again.
     pub(crate) batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
@@ -123,7 +127,9 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
+        // Passes the higher votes found in peers' responses to openraft by a safe route.
         let higher_votes = HigherVotes::default();
+        // Stops a leader that has lost its quorum from sending appends, like Raft's CheckQuorum.
         let quorum_gate = QuorumGate::default();
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
@@ -134,6 +140,7 @@ impl ReplicaBuilder {
             quorum_gate: quorum_gate.clone(),
         };
         let id = config.node.get();
+        // Whether this node was leader before it restarted; needed to keep its reads linearizable.
         let restored_leadership = RestoredLeadership::load(id, &mut log).await;
         let restored_leadership =
             restored_leadership.map_err(|error| StartError::Raft(error.to_string()))?;
@@ -204,7 +211,9 @@ impl ReplicaBuilder {
     }
 }
 
+/// The cache of decoded entries, and the factory of snapshot validators.
 type MachineHooks = (Arc<BatchCache>, ValidatorFactory);
+/// The source of entry timestamps, the store's sizes and the number of applied entries.
 type StoreHandles = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
 
 /// Spawns the proposal, election and read tasks that every replica needs.
@@ -224,6 +233,7 @@ fn start_tasks(
     ));
     let (proposer_counters, entry_counters) =
         <(Arc<ProposerCounters>, Arc<EntryCounters>)>::default();
+    // Reads are served in rounds, each of which confirms leadership once for all waiting reads.
     let (leader_reads, round_runner) = ReadRounds::new(limits.waiting_reads);
     let writer = EntryWriter::new(
         Arc::clone(&group),
@@ -363,6 +373,8 @@ impl Replica {
     /// Confirms leadership with a quorum, then waits until this node has applied every entry that
     /// an earlier leader may have exposed.
     pub(crate) async fn confirm_leadership(&self) -> Result<(), Refusal> {
+        // Joins the next round of confirmation. The read index is a count of entries, like
+        // `applied`.
         let read_index = self.inner.leader_reads.join().await?;
         let mut applied = self.inner.applied.clone();
         let is_applied = applied.wait_for(|applied| *applied >= read_index).await;

@@ -1,5 +1,9 @@
 //! Serves the RPCs that other members send to this Raft replica. Requests are validated before they
 //! reach openraft.
+//!
+//! Besides appends and votes, peers forward proposals and read-index requests to the leader. A
+//! snapshot arrives in several calls: a beginning, numbered chunks and a finish. Each
+//! `SnapshotNext` response names the chunk to send next.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,6 +26,7 @@ use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, Sna
 use crate::raft::wire::raft::{WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
+    /// This node's handle to the Raft group: its openraft instance and configuration.
     group: Arc<Group>,
     /// Proposals that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
@@ -35,6 +40,7 @@ pub(crate) struct PeerServer {
 }
 
 impl PeerServer {
+    /// `new_validator` creates the validator that checks the chunks of an incoming snapshot.
     pub(crate) fn new(
         group: Arc<Group>,
         leader_queue: Arc<LeaderQueue>,
@@ -101,6 +107,7 @@ impl PeerServer {
             leader_commit: append.leader_commit.map(LogId::from),
         };
         let result = self.group.raft.append_entries(request).await;
+        // Even a log conflict shows that the sender is the current leader.
         if let Ok(AppendEntriesResponse::Success | AppendEntriesResponse::Conflict) = result {
             self.campaign_trigger.record_leader_contact();
         }
@@ -130,6 +137,7 @@ impl PeerServer {
             .vote(request)
             .await
             .map_err(|_| Refusal::Stopped)?;
+        // The candidate's log is behind this node's, so this node is better placed to win.
         if !response.vote_granted && last_log_id < response.last_log_id {
             self.campaign_trigger.record_rejected_candidate(candidate);
         }
@@ -151,6 +159,7 @@ impl PeerServer {
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
+        // If this is a retry of a transfer that has already been installed, repeat the response.
         let mut snapshot_receiver = self.snapshot_receiver.lock().await;
         match snapshot_receiver.installed_vote(from, begin.transfer_id) {
             Some(vote) => Ok(PeerResponse::SnapshotInstalled { vote }),

@@ -1,4 +1,8 @@
 //! Tests of the Raft RPC server: a single follower receives hand-built snapshot and vote requests.
+//!
+//! The follower is a `Core`, one node's Raft replica. A snapshot is sent as `SnapshotBegin`, its
+//! chunks and `SnapshotFinish`. As in openraft, a request carries its sender's vote: a term and a
+//! node, which is the leader if the vote is committed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -19,6 +23,7 @@ use crate::{CoreConfig, MemoryNetwork, NoObserver, SystemClock};
 const SENDER: NodeId = NodeId::new(2);
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
+/// The vote of `SENDER` as the established leader of `term`.
 fn vote(term: u64) -> WireVote {
     WireVote {
         term,
@@ -27,8 +32,10 @@ fn vote(term: u64) -> WireVote {
     }
 }
 
+/// Starts node 1 with an empty in-memory store and no reachable peers.
 async fn start_follower() -> Core {
     let node = NodeId::new(1);
+    // The node's first start (incarnation 1), in the first of the slots that stagger elections.
     let config = CoreConfig::new(node, Incarnation::new(1), 0);
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
@@ -110,6 +117,8 @@ async fn rejected_snapshot_is_not_reported_as_installed() {
     };
     let response = call(&core, PeerRequest::Append(heartbeat)).await;
     assert_eq!(response, PeerResponse::Appended);
+    // Despite its name, this response means "not installed" if its vote is higher than the
+    // sender's.
     let higher_vote_response = PeerResponse::SnapshotInstalled { vote: vote(6) };
     assert_eq!(call(&core, FINISH).await, higher_vote_response);
     let retry_response = call(&core, FINISH).await;
@@ -140,7 +149,8 @@ async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
         last_log_id: None,
     };
     let campaign_started = async {
-        // Repeat the request: at first the snapshot sender's leader lease is still valid.
+        // Repeat the request: at first the follower ignores candidates, because it has only just
+        // heard from a leader (the snapshot's sender).
         while core.metrics().term <= TERM {
             let PeerResponse::Voted { granted, .. } = call(&core, vote_request.clone()).await
             else {

@@ -26,7 +26,9 @@ pub enum CoreFailure {
 
 /// Owns a replica's tasks: detects when one exits early and joins them all at shutdown.
 pub(crate) struct Supervisor {
+    /// This node's handle to the Raft group.
     group: Arc<Group>,
+    /// Reports the first error of the replica's storage.
     health: StoreHealth,
     failure: Arc<watch::Sender<Option<CoreFailure>>>,
     tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,
@@ -42,6 +44,7 @@ impl Supervisor {
         }
     }
 
+    /// The channel on which `run` publishes the first failure.
     pub(crate) fn failure(&self) -> Arc<watch::Sender<Option<CoreFailure>>> {
         Arc::clone(&self.failure)
     }
@@ -75,6 +78,7 @@ impl Supervisor {
             biased;
             () = stop.stopped() => None,
             error = health.failed() => Some(CoreFailure::Store(error.to_string())),
+            // A storage error also stops Raft, so prefer it as the root cause.
             fatal = wait_for_raft_failure(&group) => Some(match health.error() {
                 Some(error) => CoreFailure::Store(error.to_string()),
                 None => CoreFailure::Raft(fatal),

@@ -1,8 +1,10 @@
 //! Lists persistent sessions for the admin API, counting each session's backlog as far as time
-//! allows.
+//! allows. Runs on a core (Raft member), whose replicated cluster state is reached through
+//! `control.core`.
 //!
-//! Messages for persistent sessions are stored in a sharded log, and a session has one cursor per
-//! shard. Its *backlog* is the messages after those cursors that match its subscriptions.
+//! Messages for persistent sessions are stored in a sharded log, and a session has one cursor (read
+//! position) per shard. Its *backlog* is the messages after those cursors that match its
+//! subscriptions.
 
 use std::time::Duration;
 
@@ -44,7 +46,8 @@ pub(crate) async fn list(
 ) -> Result<SessionReports, ControlRefusal> {
     let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     let shards = control.shards.all();
-    let retained_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
+    // For each shard, the range of offsets that it still stores.
+    let untrimmed_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
     let _ = control.core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
@@ -57,9 +60,10 @@ pub(crate) async fn list(
                 sessions.clients_from(ClientId::new(from).ok(), limit)
             }
             SessionOrder::ByBacklog => {
-                sessions.most_lagging(&retained_offsets, limit.max(BACKLOG_CANDIDATES))
+                sessions.most_lagging(&untrimmed_offsets, limit.max(BACKLOG_CANDIDATES))
             }
         };
+        // Topic filters are reported only when a single session is looked up by its ID.
         let max_filters = if limit == 1 && !is_by_backlog {
             MAX_FILTERS
         } else {
@@ -67,7 +71,7 @@ pub(crate) async fn list(
         };
         let reports = clients.iter();
         let reports =
-            reports.filter_map(|client| sessions.report(client, &retained_offsets, max_filters));
+            reports.filter_map(|client| sessions.report(client, &untrimmed_offsets, max_filters));
         let reports = SessionReports {
             sessions: reports.collect(),
             total: sessions.count() as u64,
@@ -106,7 +110,7 @@ pub(crate) async fn list(
 }
 
 /// Counts the messages that the log holds for a session. Returns `None` if that cannot be
-/// determined.
+/// determined. `revision` is the Raft index at which `sessions` was copied.
 async fn count_backlog(
     shards: &[Shard],
     sessions: &SessionsSnapshot,
@@ -118,6 +122,8 @@ async fn count_backlog(
         bytes: 0,
         complete: true,
     };
+    // The session's cursors (`next`) and the filters of its subscriptions that are served from the
+    // log.
     let Some(retention_need) = sessions.retention_need(client, shards.len()) else {
         // The session has no subscriptions served from the log. For a client that means an empty
         // backlog; for a shared subscription group the backlog is unknown.
@@ -125,9 +131,9 @@ async fn count_backlog(
     };
     let mut filters = FilterSet::from_revisions(&retention_need.filters);
     for (shard, cursor) in shards.iter().zip(retention_need.next) {
-        let (retained_offsets, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
+        let (untrimmed_offsets, limits) = (shard.retained(), (MAX_COUNTED_MESSAGES, deadline));
         let counted = shard.scan_backlog(
-            cursor.max(retained_offsets.start),
+            cursor.max(untrimmed_offsets.start),
             revision,
             &mut filters,
             limits,
@@ -135,7 +141,7 @@ async fn count_backlog(
         let (backlog, scanned_to) = counted.await.ok()?;
         total.messages += backlog.len() as u64;
         total.bytes += backlog.iter().map(|message| message.bytes).sum::<u64>();
-        total.complete &= scanned_to >= retained_offsets.end;
+        total.complete &= scanned_to >= untrimmed_offsets.end;
     }
     Some(total)
 }

@@ -1,6 +1,10 @@
-//! The leader's task that expires persistent sessions and has due will messages published, such as
-//! those of a failed node's clients. It commits *offers*, each of which assigns due wills to one
+//! A background task on every core (Raft member) that acts only while the core is the leader. It
+//! expires persistent sessions and gets due will messages published, such as those of a failed
+//! node's clients. For the wills it commits *offers*, each of which assigns some of them to one
 //! live node for publishing.
+//!
+//! `control.core` is the handle to the replicated cluster state. Its `entry_time` is the timestamp
+//! that a Raft entry would get now, which is the time by which the state judges expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,6 +81,7 @@ fn next_publisher(control: &ControlService, round: usize) -> Option<NodeId> {
             return None;
         }
         let members = state.view().members();
+        // Replicants are the nodes that serve MQTT clients.
         let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
         let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
         serving.get(round % serving.len().max(1)).copied()

@@ -39,6 +39,8 @@ impl ClusterTime {
     }
 
     /// Polls the other voters' clocks periodically and updates the agreed time. Never returns.
+    /// `control` provides this node's Raft metrics, its own clock and the transport to the other
+    /// nodes.
     pub(crate) async fn run(self: Arc<Self>, control: Arc<ControlService>) {
         let mut backoff = Backoff::default();
         loop {
@@ -105,6 +107,7 @@ fn majority_time(mut times: Vec<Timestamp>, voters: usize) -> Option<Timestamp> 
     if voters == 0 || times.len() * 2 <= voters {
         return None;
     }
+    // Up to `max_faulty` clocks may be ahead, so skip at least that many of the latest times.
     let (last_index, max_faulty) = (times.len() - 1, (voters - 1) / 2);
     Some(times[(last_index / 2).min(last_index - max_faulty)])
 }

@@ -1,5 +1,8 @@
 //! `Core`, this node's handle to the Raft group that replicates the cluster state. It offers
 //! proposals, reads and membership changes.
+//!
+//! A *core* is a node that is a Raft member, and a *revision* is the index of an entry in the Raft
+//! log.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -38,7 +41,9 @@ use crate::state::observer::ApplyObserver;
 
 /// A cloneable handle to a running core (Raft member). Stop it with [`Core::shutdown`].
 pub struct Core {
+    /// This node's instance of the Raft group, with its store and background tasks.
     replica: Replica,
+    /// Serves reads from the state machine.
     reader: Arc<Reader>,
 }
 
@@ -57,7 +62,8 @@ pub enum StartError {
 
 impl Core {
     /// Opens the store in `engine`, restores the state and rejoins the Raft group recorded in the
-    /// store, if any.
+    /// store, if any. `io` selects where disk I/O runs, `link` carries RPCs to the other cores, and
+    /// `observer` is told of each applied entry.
     pub async fn start(
         config: CoreConfig,
         engine: Arc<dyn Engine>,
@@ -82,6 +88,8 @@ impl Core {
         let group = Arc::clone(builder.group());
         let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied);
         builder.spawn("compaction", compactor.run());
+        // Linearizable reads are batched into rounds, each of which fetches one read index from the
+        // leader.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
         let (read_group, leader_reads) = (Arc::clone(&group), builder.leader_reads());
         let fetch_read_index =

@@ -1,5 +1,9 @@
 //! The Raft state machine for the cluster state (members, routes, sessions and so on): applies
 //! committed entries, and captures and restores snapshots.
+//!
+//! Each normal entry is a *batch* of requests from the cluster's nodes. A *route* maps a topic
+//! filter to a node that has subscribers for it, or to the message log, which stores messages for
+//! persistent sessions.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -37,7 +41,11 @@ impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
         // A mutant is a deliberate bug that tests can enable in debug builds.
         let mut state = ClusterState::new(config.hash_seed).with_mutant(config.mutant);
+        // Topic lookups find the other nodes to forward a message to, so they omit this node's
+        // routes.
         state.set_local_node(config.node);
+        // Only a node that serves clients looks up routes to the message log. Others save the
+        // memory.
         if !config.serves_clients {
             state.exclude_log_routes();
         }
@@ -88,6 +96,7 @@ impl Machine for ClusterMachine {
         Ok(Outcomes(applied.outcomes))
     }
 
+    /// Advances past a blank entry or a joint membership entry.
     fn skip(&mut self, index: u64) -> Outcomes {
         // The initial state is already at revision 0.
         if index > 0 {
@@ -107,6 +116,7 @@ impl Machine for ClusterMachine {
     fn capture(&self) -> Capture {
         Capture {
             encoder: Box::new(ClusterSnapshotEncoder(self.state.snapshot())),
+            // `None`: the snapshot reflects the newest applied entry.
             last_index: None,
         }
     }
@@ -128,6 +138,7 @@ impl Machine for ClusterMachine {
     }
 
     fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
+        // A snapshot holds only replicated data, so carry over the local settings made in `new`.
         if let Some(local_node) = self.state.view().local_node() {
             restored.set_local_node(local_node);
         }

@@ -1,5 +1,5 @@
-//! The metadata Raft group, which replicates the cluster state (members, routes, sessions and so
-//! on).
+//! The Raft group that replicates the cluster state (members, subscription routes, sessions and so
+//! on), known as the metadata group. It runs on the *cores*, the nodes that are Raft members.
 //!
 //! - `core`: `Core`, the handle for proposals, reads and membership changes.
 //! - `machine`: the state machine that applies committed entries.

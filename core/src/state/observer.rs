@@ -7,10 +7,12 @@ use futures::future::BoxFuture;
 use quorate_model::state::ClusterState;
 use quorate_model::state::reply::Applied;
 
-/// Observes the state machine. `applied` and `restored` are called in log order under the state's
-/// write lock, so they must be quick and must not call back into the `Core`.
+/// Observes the Raft state machine. `applied` and `restored` are called in log order under the
+/// state's write lock, so they must be quick and must not call back into `Core`, the handle through
+/// which the state is read and changed.
 pub trait ApplyObserver: Send + Sync + 'static {
-    /// Called after each entry. `applied` is `None` for blank and membership entries.
+    /// Called after each entry. `applied` is the result of its commands, or `None` for blank and
+    /// membership entries.
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>);
 
     /// Called after the state has been replaced by a snapshot.

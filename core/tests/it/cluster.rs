@@ -1,5 +1,9 @@
 //! Tests of a three-node Raft group: replication, batching, deduplication of retries, leader
 //! failure and restart from disk.
+//!
+//! The members, called cores, run in one process on an in-memory network. `config` takes a core's
+//! ID and its incarnation (restart counter). A `claim` is the command that takes ownership of an
+//! MQTT client ID; it serves here because applying it twice would be rejected.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
@@ -113,6 +117,7 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
     }
     for core in &cores {
         assert_eq!(read_setting(core, "after").await, Some(last_value.clone()));
+        // Announce the new incarnation to the cluster.
         core.propose(member_up(2)).await.unwrap();
         core.propose(set_setting("again", "yes")).await.unwrap();
     }
@@ -145,6 +150,7 @@ async fn concurrent_proposals_are_batched() {
         let Reply::Claimed { epoch } = committed.reply else {
             panic!("{committed:?}");
         };
+        // A claim's epoch is the revision (Raft log index) of the entry that carried it.
         assert_eq!(epoch.revision(), committed.revision);
     }
     let count = cores[1].read(|state| state.owner_count()).await.unwrap();
@@ -153,6 +159,7 @@ async fn concurrent_proposals_are_batched() {
         .iter()
         .map(|core| core.metrics().proposals.entries)
         .sum();
+    // The 300 claims, plus the command that formed the cluster.
     assert!(entries < 150, "{entries} entries for 301 commands");
     let committed_many = cores[2]
         .propose_many(vec![set_setting("a", "1"), set_setting("b", "2")])
@@ -227,6 +234,7 @@ async fn large_entries_replicate_across_several_appends() {
     for id in 1..=3 {
         let mut config = config(id, 1);
         config.limits.append_bytes = 1024 * 1024;
+        // Never compact the log, so that the follower cannot catch up from a snapshot.
         config.compaction.min_log_bytes = u64::MAX;
         config.compaction.min_log_entries = u64::MAX;
         cores.push(start(config, Arc::new(MemoryEngine::new()), &network).await);

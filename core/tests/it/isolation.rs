@@ -1,5 +1,9 @@
 //! Tests of how a core (Raft member) responds when it is partitioned from its quorum, overloaded or
 //! sent malformed requests.
+//!
+//! The cores run in one process on an in-memory network; `config(id, 1)` configures the first start
+//! of node `id`. The tests write a key-value setting as their sample command. `read` needs a
+//! quorum, whereas `read_stale` returns the local state at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -106,6 +110,8 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let old_leader = find_leader(&cores).unwrap();
     let is_old_leader = |core: &TestCore| core.node() == old_leader.node();
     let other = cores.iter().find(|core| !is_old_leader(core)).unwrap();
+    // Block everything that is sent to the old leader: first requests, then responses to its own
+    // calls.
     network.detach(old_leader.node());
     drop_flags[cores.iter().position(is_old_leader).unwrap()].store(true, Ordering::SeqCst);
 
@@ -134,6 +140,8 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn proposal_limits_are_enforced() {
     let network = MemoryNetwork::default();
+    // At most four commands may be queued, and a request to the leader holds at most two commands
+    // or 4 KiB.
     let mut limited_config = config(1, 1);
     limited_config.limits.proposal_commands = 4;
     limited_config.limits.request_commands = 2;
@@ -216,12 +224,15 @@ proptest! {
         garbage in proptest::collection::vec(any::<u8>(), 0..512),
     ) {
         let (runtime, core) = shared_core();
+        // A valid frame gets the garbage past the checksum. `QPRQ` tags a request and `QPRS` a
+        // response.
         let request = if is_framed {
             let format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 1);
             quorate_model::protocol::frame::encode_raw(format, &garbage)
         } else {
             garbage
         };
+        // The revision is the index of the last applied Raft entry.
         let revision_before = core.read_stale(|state| state.revision()).value;
         let response = runtime.block_on(core.handle(NodeId::new(from), Bytes::from(request)));
         prop_assert_eq!(&response[..4], b"QPRS");

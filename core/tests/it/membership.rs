@@ -1,5 +1,8 @@
 //! Tests of Raft membership changes: adding, promoting and removing nodes, and catching up by
 //! snapshot.
+//!
+//! Each core is one Raft member, on in-memory storage and an in-memory network. Some calls are made
+//! twice, to check that they are idempotent.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use crate::support::*;
 
 /// A configuration that takes snapshots after very little log and purges almost all of it.
 fn frequent_snapshot_config(id: u64) -> quorate_core::CoreConfig {
+    // The second argument says that this is the node's first start.
     let mut config = config(id, 1);
     config.compaction.min_log_bytes = 16 * 1024;
     config.compaction.tail_entries = 2;

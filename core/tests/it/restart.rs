@@ -1,4 +1,7 @@
 //! Tests that a restarted Raft leader never serves a read older than a write that it acknowledged.
+//!
+//! A core is one Raft member, and an engine is the key-value storage that survives its restart.
+//! `config` takes a node ID and the number of times that the node has been started.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -56,6 +59,7 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
         .await
         .unwrap();
     stop(leader_core, &network).await;
+    // Roll the stored commit index back to before the last write.
     engine.write(vec![old_commit_index]).unwrap();
 
     let drop_responses = Arc::new(AtomicBool::new(true));

@@ -1,4 +1,7 @@
 //! Helpers for running a cluster of cores (Raft members) in one process.
+//!
+//! Each core stores its data in an `Engine` and sends requests through a `Link` to a
+//! `MemoryNetwork`, on which it must be attached to receive any.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -34,6 +37,7 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 /// The configuration of node `id`, counted from 1. `incarnation` is 1 at its first start and
 /// increases with each restart.
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
+    // The slot staggers election timeouts: a lower one starts an election sooner.
     let election_slot = u32::try_from(id - 1).unwrap();
     let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), election_slot);
     config.hash_seed = id;
@@ -99,6 +103,7 @@ pub(crate) async fn form_cluster(first: &TestCore, ids: &[u64]) {
     first.propose(command).await.unwrap();
 }
 
+/// A command that stores a key-value pair in the cluster state. Tests use it as a generic write.
 pub(crate) fn set_setting(key: &str, value: &str) -> Command {
     Command::SetSetting {
         key: key.to_owned(),

@@ -1,6 +1,7 @@
-//! The `etcd` discovery strategy: each core (Raft member) registers its address under an etcd
-//! lease, which it renews while it runs. The `formed` key prevents a second cluster from being
-//! formed. The `api` submodule is the etcd client.
+//! The `etcd` discovery strategy, through which nodes find the cluster's cores (Raft members). Each
+//! core registers its address under an etcd lease, which it renews while it runs. A core that is
+//! about to form a cluster first *claims* it by writing the `formed` key, which prevents a second
+//! cluster from being formed. The `api` submodule is the etcd client.
 //!
 //! ```text
 //! PREFIX/CLUSTER/cores/NAME@HOST = HOST:PORT     expires with the lease
@@ -65,6 +66,8 @@ impl Etcd {
         format!("{prefix}/{cluster_name}/{suffix}")
     }
 
+    /// Renews the registration forever, three times per TTL so that one failure does not let it
+    /// expire.
     async fn keep_registered(&self, local_core: &LocalCore) {
         let ttl = self.client.config.node_ttl;
         let mut retry_delay = INITIAL_RETRY_DELAY;
@@ -136,6 +139,7 @@ impl Etcd {
         })
     }
 
+    /// Records `cluster` as the ID of the formed cluster. Fails if another ID was recorded first.
     async fn create_formed_key(&self, cluster: &str) -> Result<(), DiscoveryError> {
         let key = self.key("formed");
         let stored_cluster = self.client.put_if_absent(&key, cluster).await;

@@ -383,6 +383,7 @@ impl Strategy for K8s {
         self.list_cores().boxed()
     }
 
+    /// The Lease durably records which cluster was formed; see `claim_cluster`.
     fn stores_claims(&self) -> bool {
         true
     }

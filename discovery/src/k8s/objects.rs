@@ -1,4 +1,5 @@
-//! The fields of Kubernetes API objects that core discovery reads. Every field may be absent.
+//! The fields of Kubernetes API objects that are read to discover the cluster's cores (its Raft
+//! members) among the pods of a Service. Every field may be absent.
 
 use serde::Deserialize;
 

@@ -1,11 +1,13 @@
-//! Wire format of multicast discovery queries and responses.
+//! Wire format of multicast discovery, with which a node finds the addresses of the cluster's cores
+//! (Raft members).
 //!
 //! ```text
 //! 0x00 'Q' 'M' version | kind | nonce | address length | address | zero padding | HMAC-SHA256
 //! ```
 //!
-//! No QUIC packet starts with a zero byte, which matters because the group's port may also be a
-//! node's transport port. All messages have the same length, to prevent traffic amplification.
+//! No QUIC packet starts with a zero byte, which matters because the multicast group's port may
+//! also be the port on which a node receives QUIC traffic from other nodes. All messages have the
+//! same length, to prevent traffic amplification.
 
 use ring::hmac;
 
@@ -15,6 +17,7 @@ const KIND_RESPONSE: u8 = 2;
 const NONCE_OFFSET: usize = HEADER.len() + 1;
 const LENGTH_OFFSET: usize = NONCE_OFFSET + NONCE_BYTES;
 const ADDRESS_OFFSET: usize = LENGTH_OFFSET + 2;
+/// Start of the 32-byte HMAC, which covers everything before it.
 const TAG_OFFSET: usize = MESSAGE_BYTES - 32;
 const MAX_ADDRESS_BYTES: usize = TAG_OFFSET - ADDRESS_OFFSET;
 

@@ -41,6 +41,7 @@ pub struct McastConfig {
     pub ports: Vec<u16>,
     /// Address of the local interface; with 0.0.0.0 the system chooses.
     pub interface: Ipv4Addr,
+    /// The IP time to live of queries, which limits how many routers they cross.
     pub ttl: u32,
     /// Whether queries also reach nodes on the same machine.
     pub loopback: bool,
@@ -140,6 +141,7 @@ impl Mcast {
         }
     }
 
+    /// Responds to queries for `REJOIN_INTERVAL`, after which the caller opens a new socket.
     async fn respond_until_rejoin(
         &self,
         socket: &UdpSocket,

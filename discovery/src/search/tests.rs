@@ -1,4 +1,6 @@
-//! Tests for the background discovery task, using a scripted strategy and paused time.
+//! Tests for `Search`, the background task that discovers the addresses of cluster nodes. It polls
+//! a `Strategy` (such as DNS or etcd) and registers this node with it. The tests use a scripted
+//! strategy and paused time.
 
 use std::collections::VecDeque;
 
@@ -59,6 +61,7 @@ fn lookup_ok(addresses: &[&str]) -> Result<LookupResult, DiscoveryError> {
     Ok(LookupResult::new(addresses.collect()))
 }
 
+/// Starts a search whose random source is always 0, so that its jitter is fixed.
 fn start_search(strategy: &Arc<ScriptedStrategy>, is_enabled: bool) -> Search {
     Search::start(Arc::clone(strategy) as _, is_enabled, || 0)
 }
@@ -125,6 +128,8 @@ async fn joined_node_polls_less_often_and_hung_lookup_times_out() {
     let strategy = ScriptedStrategy::new([lookup_ok(&["a"])]);
     let search = start_search(&strategy, true);
     tokio::time::sleep(Duration::from_secs(60)).await;
+    // Lookups are about 1 s apart until the node has joined a cluster and 30 s afterwards. Jitter
+    // shortens the interval by up to a quarter.
     let lookups_before_join = *strategy.lookup_count.borrow();
     assert!(
         (60..=81).contains(&lookups_before_join),

@@ -54,6 +54,7 @@ async fn find_error(strategy: &K8s) -> (String, String) {
 async fn lists_all_pages_and_skips_terminating_pods() {
     let server = ApiServer::start();
     server.state().page_size = 1;
+    // Each pod is (IP address, host name, is terminating).
     server.state().slices = vec![
         endpoint_slice(
             5000,
@@ -64,6 +65,7 @@ async fn lists_all_pages_and_skips_terminating_pods() {
     ];
     let expected = ["10.0.0.1:5000", "10.0.0.3:5000"];
     assert_eq!(find_addresses(&strategy(&server)).await, expected);
+    // The listing also survives a pagination token that is rejected with 410 Gone.
     server.state().expire_continue_token = true;
     assert_eq!(find_addresses(&strategy(&server)).await, expected);
     let with_address_type = |address_type, suffix: &str| {
@@ -194,6 +196,8 @@ async fn slow_server_succeeds_and_hung_server_times_out() {
     assert!(message.ends_with("did not respond within 6 s"), "{message}");
 }
 
+/// Before forming a cluster, a core calls `claim_cluster` to record the cluster's ID in a
+/// Kubernetes Lease object. Only the first ID is accepted.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_allows_only_one_cluster_to_form() {
     let server = ApiServer::start();

@@ -23,7 +23,8 @@ fn config(ports: &[u16]) -> McastConfig {
 /// Runs one lookup on `searcher` while `core` responds to queries.
 async fn lookup(core: &Mcast, searcher: &Mcast) -> LookupResult {
     tokio::select! {
-        // The first poll of `register` binds its socket.
+        // Poll `register`, which answers queries, first: that binds its socket before the query is
+        // sent.
         biased;
         () = core.register() => panic!("the responder stopped"),
         result = searcher.find() => result.unwrap(),

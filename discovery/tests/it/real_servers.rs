@@ -191,6 +191,7 @@ async fn etcd_lists_cores_while_they_renew_their_leases() {
     tokio::time::sleep(TTL + TTL / 2).await;
     assert_eq!(find_addresses(&searcher).await, both);
     let leases = server.etcdctl(&["lease", "list"]);
+    // Skip the heading, which gives the number of leases.
     let leases: Vec<&str> = leases.lines().skip(1).collect();
     let ttl_output = server.etcdctl(&["lease", "timetolive", leases[0]]);
     assert!(
@@ -206,6 +207,8 @@ async fn etcd_lists_cores_while_they_renew_their_leases() {
     // They also register again after their keys are deleted.
     server.etcdctl(&["del", "--prefix", "iot/quorate/main/"]);
     wait_for_addresses(&searcher, &both).await;
+    // A core that stops renewing disappears when its lease expires; one that deregisters disappears
+    // at once.
     second_task.abort();
     wait_for_addresses(&searcher, &both[..1]).await;
     first_task.abort();
@@ -343,6 +346,8 @@ async fn etcd_with_client_certificate_authentication() {
     assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
 }
 
+/// Before forming a cluster, a core claims its ID in etcd. Only the first ID is accepted, although
+/// that claim may be repeated.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_allows_only_one_cluster_to_form() {

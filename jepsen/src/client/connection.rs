@@ -1,5 +1,9 @@
-//! One MQTT connection of a test client. Records each request in the history, then passes it to a
-//! driver task: rumqttc for clean sessions, or the hand-written `raw` driver for persistent ones.
+//! One MQTT connection of a test client. Records each request in the *history*, the log of
+//! operations that is checked after the run, then passes it to a driver task: rumqttc for clean
+//! sessions, or the hand-written `raw` driver for persistent ones.
+//!
+//! An operation is recorded with `invoke` when it starts. As in Jepsen, it completes as `ok` if it
+//! succeeded, or as `info` if its outcome is unknown.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -41,6 +45,7 @@ pub(super) struct ConnectOptions {
 }
 
 pub(super) struct Connection {
+    /// The requests that await an acknowledgement. Shared with the driver, which completes them.
     tracker: Arc<Mutex<RequestTracker>>,
     pub(super) state: watch::Receiver<ConnectionState>,
     sender: RequestSender,
@@ -144,7 +149,7 @@ impl Connection {
             && (!include_publishes || is_session_idle != Some(false))
     }
 
-    /// Whether all retained reads have completed.
+    /// Whether all reads started by `read_retained` have completed.
     pub(super) fn reads_complete(&self) -> bool {
         lock(&self.tracker).reads_complete()
     }

@@ -1,8 +1,9 @@
-//! Scripted MQTT clients that generate the load and record every operation in the history.
+//! Scripted MQTT clients that generate the load of a fault-injection test. They record every
+//! operation in the *history*, which checkers verify after the run.
 //!
 //! After a session takeover, a client keeps its old, *superseded* connection open and publishes
-//! *probes* on it, to detect a node that still serves it. Replicants are the nodes that serve MQTT
-//! clients.
+//! *probes* on it, to detect a node that still serves that connection. Replicants are the nodes
+//! that serve MQTT clients.
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
 //! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
@@ -49,13 +50,16 @@ pub(crate) struct MqttEndpoint {
 
 /// A client that executes its script and reconnects whenever its connection ends.
 pub(crate) struct Client {
+    /// The client's settings and timed steps. `script.replicant` selects the endpoint to connect to
+    /// next.
     script: Script,
     endpoints: Arc<Vec<MqttEndpoint>>,
     recorder: Recorder,
     messages: MessageGenerator,
+    /// The stage that the run has reached. Steps are executed only during `Phase::Load`.
     phase: watch::Receiver<Phase>,
-    /// Whether the client is connected and has no outstanding requests. Publishes count only after
-    /// the final publishes have been sent.
+    /// Whether the client is connected and has no outstanding requests. Unacknowledged publishes
+    /// count as outstanding only once `send_final_publishes` has run.
     is_ready: watch::Sender<bool>,
     start: Instant,
     connection: Option<Connection>,
@@ -162,6 +166,7 @@ impl Client {
         let endpoint = &self.endpoints[self.script.replicant as usize % self.endpoints.len()];
         let will = self.script.has_will.then(|| {
             let topic = format!("will/{}", self.script.client_id);
+            // QoS 1, not retained.
             self.messages.next_message(topic, 1, false)
         });
         let options = ConnectOptions {
@@ -175,7 +180,7 @@ impl Client {
         self.connection = Connection::open(&self.recorder, options).await;
         let Some(connection) = &self.connection else {
             // The node may have accepted the CONNECT and started a new session without
-            // subscriptions.
+            // subscriptions. Subscribe again, and try the next node.
             self.is_subscribed = false;
             self.script.replicant += 1;
             return sleep(RETRY_INTERVAL).await;
@@ -193,8 +198,8 @@ impl Client {
         self.probe_superseded();
     }
 
-    /// Publishes on each superseded connection, so that the checkers can detect a node that still
-    /// serves it.
+    /// Publishes at QoS 1 on each superseded connection, so that the checkers can detect a node
+    /// that still serves one.
     fn probe_superseded(&mut self) {
         self.last_probe = Instant::now();
         self.superseded.retain(|connection| !connection.is_closed());
@@ -262,8 +267,10 @@ impl Client {
         }
     }
 
+    /// Removes the current connection, noting whether its subscriptions were all acknowledged.
     fn take_connection(&mut self) -> Option<Connection> {
         let connection = self.connection.take()?;
+        // `false`: ignore unacknowledged publishes.
         self.is_subscribed = connection.is_idle(false);
         Some(connection)
     }

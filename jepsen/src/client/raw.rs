@@ -1,8 +1,11 @@
-//! Hand-written MQTT 5 connection driver for persistent sessions, using only rumqttc's codec.
+//! Hand-written MQTT 5 connection driver for the fault-injection harness's clients with persistent
+//! sessions. It uses only rumqttc's codec.
 //!
-//! Unlike rumqttc's event loop, it carries session state from one node to another, retransmits
-//! unacknowledged publishes, and can keep a connection open after a takeover. Outcomes are recorded
-//! in the history as `ok` or, if unknown, as `info`.
+//! Unlike rumqttc's event loop, it carries session state from one broker node to another,
+//! retransmits unacknowledged publishes, and can keep a connection open after a takeover.
+//!
+//! Each operation's outcome is recorded in the *history*, the event log that is checked after the
+//! run. As in Jepsen, `ok` means success and `info` means that the outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -55,6 +58,8 @@ pub(super) enum Request {
 pub(super) struct StateReporter {
     /// The ID of the connect operation in the history.
     pub(super) connect_operation: u64,
+    /// Matches the connection's requests to their acknowledgements, and holds the history's
+    /// recorder.
     pub(super) tracker: Arc<Mutex<RequestTracker>>,
     pub(super) state: watch::Sender<ConnectionState>,
 }
@@ -70,6 +75,7 @@ impl StateReporter {
 
     pub(super) fn closed(&self, reason: &str) {
         let mut tracker = lock(&self.tracker);
+        // Closed before the CONNACK, so the outcome of the connect is unknown.
         if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
             tracker.is_closed = true;
             tracker.recorder.info(self.connect_operation, reason);
@@ -107,6 +113,7 @@ impl SessionState {
         publishes.filter(|pending| !pending.has_pubrec).count()
     }
 
+    /// Returns the next unused packet ID, cycling through `1..=60_000`.
     fn next_packet_id(&mut self) -> u16 {
         loop {
             self.last_packet_id = self.last_packet_id % 60_000 + 1;
@@ -390,6 +397,8 @@ impl Driver {
             _ => {}
         }
         drop(session);
+        // A retained message is read by subscribing to its topic. Once the message has arrived,
+        // unsubscribe again.
         let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
         if let Some(filter) = finished_read {
             lock(&self.reporter.tracker).enqueue_front(PendingRequest::ReadCleanup);

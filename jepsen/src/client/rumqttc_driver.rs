@@ -38,6 +38,8 @@ pub(super) fn start(
     (client, driver)
 }
 
+/// Polls the connection until it closes. Connects and closes go to `reporter`; other packets go to
+/// its `tracker`, which matches requests with their responses for the test's history.
 async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: StateReporter) {
     loop {
         match event_loop.poll().await {
@@ -46,6 +48,8 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
             }
             Ok(Event::Incoming(packet)) => {
                 let mut tracker = lock(&reporter.tracker);
+                // A filter is returned when a read of retained messages, which subscribes
+                // temporarily, has finished. `ReadCleanup` tracks the UNSUBSCRIBE that ends it.
                 if let Some(filter) = tracker.handle_packet(&packet) {
                     tracker.enqueue(super::tracker::PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {

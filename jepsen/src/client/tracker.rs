@@ -1,7 +1,9 @@
-//! Tracks the pending requests of one MQTT connection and records their outcomes in the history.
+//! Tracks the pending requests of one MQTT test client's connection and records their outcomes in
+//! the *history*, the log of operations that is checked after a fault-injection run.
 //!
 //! As in Jepsen, an operation completes with `ok` (it took effect), `fail` (it did not) or `info`
-//! (the outcome is unknown).
+//! (the outcome is unknown). A *read* fetches a topic's retained message by subscribing, waiting
+//! for the message and unsubscribing. The *driver* is the task that does the connection's I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 

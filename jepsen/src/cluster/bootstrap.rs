@@ -84,6 +84,7 @@ impl Cluster {
         let address = self.layout.dial_address(joiner, seed);
         let request = JoinRequest {
             core: format!("{}@{address}", self.nodes[seed].name),
+            // No join token is needed, because all nodes share a secret (the cookie).
             token: None,
             wipe: false,
         };

@@ -7,7 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 const TRANSPORT_PORT: u16 = 14_370;
 const ADMIN_PORT: u16 = 18_083;
 const MQTT_PORT: u16 = 11_883;
-/// A node reaches the node with index `i` through a relay on this port plus `i`.
+/// In loopback mode, a node reaches the node with index `i` through a relay on this port plus `i`.
+/// A relay is a UDP proxy in the test harness, which injects network faults.
 const RELAY_BASE_PORT: u16 = 15_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -62,15 +62,19 @@ impl Cluster {
             .create_new(true)
             .mode(0o600)
             .open(&cookie);
+        // Pad the secret, because nodes consider a short cookie weak.
         file.and_then(|mut file| writeln!(file, "{secret:-<32}"))?;
         fs::create_dir_all(log_dir)?;
 
+        // The tier says which privileges the run has. Network namespaces need a user namespace or
+        // root.
         let network_mode = match plan.settings.tier {
             Tier::Userns | Tier::Root => NetworkMode::Namespaces,
             Tier::Process | Tier::Auto => {
                 NetworkMode::loopback().context("no free loopback subnet")?
             }
         };
+        // The spare core comes last, and is not a member until a fault adds it.
         let spares = u32::from(plan.has_fault(|kind| *kind == FaultKind::AddCore));
         let (cores, replicants) = (plan.settings.cores, plan.settings.replicants);
         let layout = Layout::new(network_mode, cores, replicants, spares);
@@ -79,6 +83,7 @@ impl Cluster {
         for index in 0..layout.node_count() {
             let mut node = Node::new(index, binary, &layout, work_dir.path(), log_dir, recorder);
             node.is_member = index < (cores + replicants) as usize;
+            // The deliberate bug to enable in the node, if any.
             node.mutant.clone_from(&plan.settings.mutant);
             install_fault_injectors(&mut node, plan)?;
             nodes.push(node);
@@ -101,6 +106,7 @@ impl Cluster {
         endpoints.collect()
     }
 
+    /// The indices of the nodes that currently belong to the cluster.
     pub(crate) fn members(&self) -> Vec<usize> {
         let nodes = self.nodes.iter().enumerate();
         let members = nodes.filter(|(_, node)| node.is_member);
@@ -180,7 +186,8 @@ impl Cluster {
         })
     }
 
-    /// The index and term of the leader, according to the core that reports the highest term.
+    /// Returns the leader's position in `nodes` and its Raft term, according to the core that
+    /// reports the highest term.
     pub(crate) async fn leader(&self) -> Option<(usize, u64)> {
         let responses = self
             .fetch_statuses(self.members_with_role(Role::Core))
@@ -216,6 +223,7 @@ fn install_fault_injectors(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
     if node.role == Role::Core && !disk_faults.is_empty() {
         node.machine.install_disk_shim()?;
     }
+    // A loop device, which can fill up or lose power, needs root.
     if node.role == Role::Core && !disk_faults.is_empty() && plan.settings.tier == Tier::Root {
         node.machine.mount_loop_disk()?;
     }

@@ -1,5 +1,8 @@
 //! One node of the test cluster: configures, starts, signals and stops a `quorate node start`
-//! process, and records its starts and exits in the history.
+//! process, and records its starts and exits in the history that the checkers verify.
+//!
+//! A node is either a *core* (a Raft member) or a *replicant*, which follows a core and serves MQTT
+//! clients.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -37,10 +40,13 @@ pub(crate) struct Node {
     pub(crate) role: Role,
     pub(crate) mqtt_address: SocketAddr,
     pub(crate) log_path: PathBuf,
-    /// Length of the log when the node joined. Earlier lines describe its own single-node cluster.
+    /// Length of the log file when the node joined. Earlier lines describe the single-node cluster
+    /// that a new core first forms on its own.
     pub(crate) log_start_offset: u64,
-    /// Whether the node belongs to the test cluster. False for a spare core that has not joined.
+    /// Whether the node belongs to the test cluster. False for a core that is held in reserve to
+    /// join later in the run.
     pub(crate) is_member: bool,
+    /// The node's data directory, and the clock and disk faults injected into it.
     pub(crate) machine: Machine,
     /// The path of the node's network namespace, if it has one.
     namespace: Option<String>,
@@ -53,6 +59,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    /// Configures, but does not start, node number `index` of `layout`, which assigns the nodes
+    /// their roles and addresses.
     pub(super) fn new(
         index: usize,
         binary: &Binary,
@@ -65,6 +73,7 @@ impl Node {
         let full_name = |node: usize| format!("{}@{}", layout.name(node), layout.ip(node));
         let role = layout.roles[index];
         let dir = work_dir.join(&name);
+        // The secret that all nodes share in order to join the cluster.
         let cookie = work_dir.join("cookie");
         let mut settings = vec![
             format!("node.name={}", full_name(index)),
@@ -72,11 +81,13 @@ impl Node {
             format!("transport.bind={}", layout.transport_address(index)),
             format!("admin.bind={}", layout.admin_address(index)),
             "log.format=json".to_owned(),
+            // `quorate_views` logs hashes of the replicated state, which are compared across nodes.
             "log.level=info,quorate_views=trace".to_owned(),
             // With the default of 250 ms, a SUBACK during a fault would not guarantee that the
             // subscription is visible on every node.
             "subscribe.visibility_wait=60s".to_owned(),
         ];
+        // Reach the other nodes through the fault-injecting network.
         for other in (0..layout.node_count()).filter(|other| *other != index) {
             let address = layout.dial_address(index, other);
             settings.push(format!("transport.dial.\"{}\"={address}", full_name(other)));
@@ -101,6 +112,8 @@ impl Node {
                 ]);
             }
         }
+        // The harness's `exec-node` subcommand sets up limits and the network namespace, then
+        // executes the node's binary.
         let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
         arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
         for setting in settings {
@@ -125,6 +138,8 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
+        // `had_disk_failure` covers one run of the process, so it carries over only an active
+        // fault.
         self.machine.had_disk_failure = self.machine.is_disk_failing;
         let log = OpenOptions::new()
             .create(true)

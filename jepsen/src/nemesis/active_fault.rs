@@ -1,5 +1,9 @@
-//! The life cycle of one fault: inject it, confirm that it took effect, and heal it. Each stage is
-//! recorded in the history; a fault that is never confirmed makes the run inconclusive.
+//! The life cycle of one fault in the fault-injection harness: inject it, confirm that it took
+//! effect, and heal it.
+//!
+//! Faults target cores (Raft members) or replicants (broker nodes outside Raft). Each stage is
+//! recorded in the *history*, the run's event log. A fault that is never confirmed makes the run
+//! inconclusive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -58,10 +62,12 @@ impl ActiveFault {
         };
         let mut seen = BTreeSet::new();
         let nodes = targets.iter().map(|target| match target {
+            // Without a leader, fall back to the first node.
             Target::Leader => leader.map_or(0, |(leader, _)| leader),
             Target::Core(index) => cluster.members_with_role(Role::Core)[*index as usize],
             Target::Replicant(index) => cluster.members_with_role(Role::Replicant)[*index as usize],
         });
+        // The leader may also be listed as a core, so remove duplicates.
         let nodes = nodes.filter(|node| seen.insert(*node)).collect();
         let mut active = Self {
             description: String::new(),
@@ -168,6 +174,7 @@ impl ActiveFault {
             cluster.network.set_faults(&faulty_links)?;
         }
         if self.kind == FaultKind::AddCore {
+            // The spare core is an extra node that stays outside the cluster until this fault.
             let result = cluster.add_spare_core().await;
             self.record_admin_command("adding a core", result);
         }
@@ -187,6 +194,8 @@ impl ActiveFault {
                 FaultKind::Disk { mode, .. } => {
                     let machine = &mut node.machine;
                     self.disk_faults_before = machine.injected_disk_faults();
+                    // The second argument of `set_disk_fault` says whether the fault can make the
+                    // node exit.
                     match mode {
                         DiskFault::Slow { ms } => {
                             machine.set_disk_fault(&format!("slow {ms}"), false)?;
@@ -295,6 +304,7 @@ impl ActiveFault {
                     now.delayed - before.delayed,
                     now.duplicated - before.duplicated,
                 );
+                // Require enough traffic to show that the links are lossy rather than cut.
                 (forwarded > 100 && dropped > 0).then(|| {
                     format!(
                         "{forwarded} packets forwarded ({delayed} delayed, {duplicated} duplicated), \

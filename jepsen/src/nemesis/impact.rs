@@ -1,5 +1,8 @@
-//! Computes which nodes a fault affects, and how. The checkers use this to decide which anomalies
-//! the fault excuses.
+//! Computes which nodes an injected fault affects, and how. The checkers that verify a test run use
+//! this to decide which anomalies the fault excuses.
+//!
+//! A cluster consists of *cores*, which run Raft, and *replicants*, which serve MQTT clients and
+//! depend on a quorum of cores.
 
 use quorate_checkers::history::FaultEffect;
 
@@ -27,12 +30,17 @@ pub(super) fn affected_nodes(
             (targets.to_vec(), FaultEffect::Crash)
         }
         FaultKind::Disk { mode, .. } => match mode {
+            // A slow disk can delay commits, for which every node waits. Other disk faults stop the
+            // node.
             DiskFault::Slow { .. } => (members.all.clone(), FaultEffect::Delay),
             _ => (targets.to_vec(), FaultEffect::Crash),
         },
+        // A bridged partition leaves one node that reaches both sides, and packet faults only
+        // degrade links, so all nodes can still communicate.
         FaultKind::Bridge { .. } | FaultKind::Packet(_) => {
             (members.all.clone(), FaultEffect::Delay)
         }
+        // Neither a skewed clock nor an additional core may have any visible effect.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
     };
     let healthy_cores = members.cores.iter().filter(|core| !affected.contains(core));

@@ -12,8 +12,9 @@ const BLOCKED: LinkFaults = LinkFaults {
     jitter_ms: 0,
 };
 
-/// Returns the links that the fault affects. `targets` are node indices; for a bridge fault, the
-/// first is the bridge.
+/// Returns the links that the fault affects. `targets` are node indices: for a partition, the nodes
+/// on one side. A bridge fault is a partition in which one node, the first target, still reaches
+/// both sides.
 pub(super) fn faulty_links(
     kind: &FaultKind,
     targets: &[usize],

@@ -55,6 +55,7 @@ impl Cluster {
             .await
             .context("the spare core failed to leave")?;
         let deadline = Instant::now() + STEP_TIMEOUT;
+        // Poll the progress of the leave, which runs in the background on the node.
         while let Ok(operation) = client.operation().await {
             match operation.and_then(|operation| operation.finished) {
                 Some(finished) if finished.ok => break,

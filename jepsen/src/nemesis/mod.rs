@@ -1,9 +1,11 @@
-//! The nemesis: generates a fault schedule from the seed, injects each fault, and confirms that it
-//! took effect. This file defines the faults as they appear in `plan.json`.
+//! The nemesis, the part of the `jepsen` test harness that injects faults into a running cluster:
+//! generates a fault schedule from the run's seed, injects each fault, and confirms that it took
+//! effect. This file defines the faults as they appear in `plan.json`. They hit cores (Raft
+//! members) and replicants (nodes outside Raft that serve MQTT clients).
 //!
 //! - `plan`: generates the schedule.
 //! - `active_fault`: injects, confirms and heals one fault.
-//! - `impact`: computes which nodes a fault affects, for the checkers.
+//! - `impact`: computes which nodes a fault affects, for the checkers that verify the run.
 //! - `links`: computes which network links a fault affects.
 //! - `membership`: adds and removes nodes.
 
@@ -80,8 +82,7 @@ pub(crate) enum DiskFault {
     PowerLoss,
 }
 
-/// A node that a fault applies to. Cores are the Raft members; replicants serve MQTT clients.
-/// Indices start at 0 within each role.
+/// A node that a fault applies to. Indices start at 0 within each role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {

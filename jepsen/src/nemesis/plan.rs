@@ -81,7 +81,8 @@ const LONG_FAULT_MS: (u64, u64) = (7_000, 12_000);
 const MIN_DISK_FAULT_MS: u64 = 4_000;
 /// Range of the gap between faults, in which the cluster recovers.
 const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);
-/// Node certificates are valid only if clocks agree to within a day.
+/// Node certificates are valid only if clocks agree to within a day, even if two nodes are skewed
+/// in opposite directions.
 const MAX_CLOCK_SKEW_S: u64 = 11 * 3_600;
 
 pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
@@ -205,6 +206,7 @@ fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {
 }
 
 fn disk(settings: &Settings, rng: &mut Rng) -> FaultKind {
+    // Simulating a power loss needs loop devices, which only a run as root has.
     let can_lose_power = settings.tier == Tier::Root;
     FaultKind::Disk {
         target: any_core(settings, rng),

@@ -1,5 +1,6 @@
-//! The builder with which workloads generate client scripts. All randomness derives from the run's
-//! seed.
+//! Builds the client scripts of a fault-injection test run. A *script* is one MQTT client's
+//! settings and its timed operations (*steps*). Each *workload*, a pattern of client behaviour,
+//! adds its clients through this builder. All randomness derives from the run's seed.
 
 use quorate_checkers::rng::Rng;
 
@@ -65,8 +66,11 @@ impl<'a> ScriptBuilder<'a> {
         let mut rng = self.rng.fork();
         let mean_interval_ms = (1_000.0 / per_second.max(0.001)) as u64;
         let mut at_ms = WARM_UP_MS;
+        // `time` is the duration of the load, in seconds.
         let end_ms = self.settings.time * 1_000;
         loop {
+            // Gaps are uniform between zero and about twice the mean. The `+ 2` ensures that time
+            // advances even if the mean rounds down to zero.
             at_ms += rng.below(2 * mean_interval_ms + 2);
             if at_ms >= end_ms {
                 break;

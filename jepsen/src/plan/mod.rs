@@ -1,5 +1,9 @@
-//! The plan of a run: its settings, client scripts and fault schedule. A plan is generated
-//! deterministically from the seed and saved as `plan.json` before the run starts.
+//! The plan of a fault-injection test run: its settings, client scripts and fault schedule. A plan
+//! is generated deterministically from the seed and saved as `plan.json` before the run starts.
+//!
+//! The *workload* decides what the clients do, and the *nemesis* which faults are injected. Faults
+//! target cores (the Raft members) or replicants (the nodes that serve MQTT clients). The *tier* is
+//! how the nodes are isolated from each other; only the `root` tier can simulate a power loss.
 //!
 //! - `script`: the operations of one client.
 //! - `builder`: the API with which workloads generate scripts.

@@ -1,5 +1,5 @@
-//! An SVG chart whose x-axis is the time since the start of the run. All charts in the HTML report
-//! are built on it.
+//! An SVG chart whose x-axis is the time since the start of a fault-injection test run. All charts
+//! in the run's HTML report are built on it.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -53,6 +53,7 @@ impl Chart {
 
     fn draw_time_axis(&mut self) {
         let duration_s = (self.time_range.end - self.time_range.start) as f64 / 1e6;
+        // Use the shortest interval, in seconds, that divides the axis into at most 14 parts.
         let tick_intervals = [
             0.001, 0.01, 0.1, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0, 3_600.0,
         ];
@@ -88,6 +89,7 @@ impl Chart {
                 continue;
             }
             let (from, to) = (self.x(fault.span.start), self.x(fault.span.end));
+            // The minimum width keeps brief faults visible.
             let (width, height) = ((to - from).max(1.5), self.height);
             let description = Escaped(&fault.description);
             self.add(format_args!(

@@ -1,8 +1,9 @@
-//! Builds the counterexample shown in the report: the operations and events from the history that
-//! are relevant to a property violation, in chronological order.
+//! Builds the counterexample shown in the report: the operations and events from a test run's
+//! history that are relevant to a property violation, in chronological order.
 //!
-//! A violation's *subjects* are the message IDs, clients, topics, nodes or revisions that it
-//! concerns.
+//! A violation's *subjects* are the message IDs, clients, topics, nodes or revisions (Raft log
+//! indices) that it concerns. As in Jepsen, an operation is recorded as an `Invoke` followed by
+//! `Ok`, `Fail` or, if its outcome is unknown, `Info`.
 
 use std::collections::BTreeMap;
 
@@ -61,6 +62,7 @@ pub(super) fn relevant_events(
     let window =
         violation.span.start.saturating_sub(CONTEXT_BEFORE)..violation.span.end + CONTEXT_AFTER;
     let mut events: Vec<TimelineEvent> = Vec::new();
+    // The index in `events` of each selected operation that has not completed, by operation ID.
     let mut pending = BTreeMap::new();
     for entry in entries.iter().filter(|entry| entry.at <= window.end) {
         let (operation, described) = match &entry.event {
@@ -271,6 +273,7 @@ impl EventSelector<'_> {
             Event::Crashed { node, cause } => {
                 is_relevant_node(node).then(|| (node.clone(), format!("crashes: {cause}")))
             }
+            // A node reported the hash of its replicated state at a revision.
             Event::View {
                 node,
                 revision,

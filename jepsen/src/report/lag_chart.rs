@@ -1,5 +1,6 @@
-//! Draws the report's replication chart: one row that shows the leader over time, and one row per
-//! node, shaded by how many revisions (Raft entries) it lagged behind the most advanced node.
+//! Draws the replication chart in the HTML report of a fault-injection run: one row that shows the
+//! Raft leader over time, and one row per node, shaded by how many revisions (Raft entries) it
+//! lagged behind the most advanced node.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ const FULL_COLOUR_LAG: f64 = 1_000.0;
 const BUCKETS: u64 = 400;
 
 pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
-    // The time and revision of each view (replicated state) that a node reported, by node name.
+    // The `(time, revision)` samples that each node reported of its view (its copy of the
+    // replicated state), by node name.
     let mut nodes = BTreeMap::<&str, Vec<(u64, u64)>>::new();
     for view in &history.views {
         nodes
@@ -33,6 +35,7 @@ pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
     for (row, node) in nodes.keys().enumerate() {
         chart.label(y(row + 1) + ROW_HEIGHT / 2.0, node);
     }
+    // For each node: its latest revision so far, and the index of its next unread sample.
     let mut revisions = vec![0; nodes.len()];
     let mut next_view = vec![0; nodes.len()];
     for bucket in 0..BUCKETS {
@@ -50,6 +53,7 @@ pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
             if lag == 0 {
                 continue;
             }
+            // Logarithmic, so that small lags are visible too.
             let opacity = ((lag as f64 + 1.0).ln() / FULL_COLOUR_LAG.ln()).min(1.0);
             let (x, width) = (chart.x(from), chart.x(to) - chart.x(from));
             chart.add(format_args!(
@@ -64,6 +68,7 @@ pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
     chart
 }
 
+/// Draws the top row: one bar for each leader's time in office.
 fn draw_leaders(chart: &mut Chart, metrics: &Metrics<'_>, nodes: &BTreeMap<&str, Vec<(u64, u64)>>) {
     for (index, (from, leader, term)) in metrics.leader_changes.iter().enumerate() {
         let to = metrics
@@ -74,6 +79,7 @@ fn draw_leaders(chart: &mut Chart, metrics: &Metrics<'_>, nodes: &BTreeMap<&str,
         let leader_index = leader
             .as_deref()
             .and_then(|leader| nodes.keys().position(|name| *name == leader));
+        // The style sheet defines six fill colours, `f0` to `f5`.
         let class = leader_index.map_or_else(
             || "idle".to_owned(),
             |leader_index| format!("f{}", leader_index % 6),
@@ -86,6 +92,7 @@ fn draw_leaders(chart: &mut Chart, metrics: &Metrics<'_>, nodes: &BTreeMap<&str,
             MARGIN_TOP + 2.0,
             ROW_HEIGHT - 4.0
         ));
+        // Label only the bars that are wide enough for a name.
         if width > 60.0 {
             let y = MARGIN_TOP + ROW_HEIGHT / 2.0 + 4.0;
             chart.add(format_args!(

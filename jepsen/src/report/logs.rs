@@ -27,7 +27,7 @@ pub(super) fn read(
     until: Micros,
 ) -> anyhow::Result<Vec<LogExcerpt>> {
     let mut logs = Vec::new();
-    // A history can be checked without the node logs.
+    // The logs are optional: a run's recorded operations can be checked without them.
     let Ok(files) = fs::read_dir(dir) else {
         return Ok(logs);
     };

@@ -1,5 +1,5 @@
-//! Extracts latencies, throughput and leader changes from a run's history, for the charts and
-//! tables of the HTML report.
+//! Extracts latencies, throughput and leader changes from the history (the recorded events) of a
+//! fault-injection test run, for the charts and tables of the HTML report.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +55,7 @@ impl<'a> Metrics<'a> {
     pub(super) fn from_history(entries: &[Entry], history: &'a IndexedHistory) -> Self {
         let end = history.end.max(1);
         let bucket_of = |at: Micros| (at as usize * BUCKETS / end as usize).min(BUCKETS - 1);
+        // The node, kind and start time of each operation that has not succeeded yet.
         let mut pending = BTreeMap::new();
         let mut metrics = Self {
             end,
@@ -96,6 +97,7 @@ impl<'a> Metrics<'a> {
                         buckets[bucket_of(invoked_at)].push(entry.at - invoked_at);
                     }
                 }
+                // As in Jepsen, `Info` means that the outcome is unknown.
                 Event::Fail { .. } | Event::Info { .. } => metrics.failed[bucket_of(entry.at)] += 1,
                 Event::Received(_) => metrics.received[bucket_of(entry.at)] += 1,
                 Event::Leader { node, term } => {

@@ -1,5 +1,5 @@
-//! Renders the HTML report of a run: the verdict, first counterexample, checked properties, faults,
-//! per-node statistics, charts and node logs.
+//! Renders the HTML report of one run of the fault-injection harness: the verdict, first
+//! counterexample, checked properties, faults, per-node statistics, charts and node logs.
 
 use std::fmt::Write;
 
@@ -19,12 +19,18 @@ use crate::workload;
 const MAX_VIOLATIONS_PER_PROPERTY: usize = 20;
 
 pub(super) struct Page<'a> {
+    /// The broker executable that was tested.
     pub(super) binary: BinaryInfo,
+    /// The run's settings, client scripts and faults. In the settings, the nemesis selects the
+    /// faults and the tier is the level of isolation between nodes.
     pub(super) plan: &'a Plan,
+    /// The recorded operations and faults, indexed for lookup.
     pub(super) history: &'a IndexedHistory,
     pub(super) verdict: &'a Verdict,
     pub(super) metrics: &'a Metrics<'a>,
+    /// Charts by name. The one named `timeline` shows the first counterexample.
     pub(super) charts: &'a [(&'a str, Chart)],
+    /// The raw entries from which `history` was built.
     pub(super) entries: &'a [Entry],
     pub(super) logs: Vec<LogExcerpt>,
 }

@@ -1,4 +1,7 @@
-//! Draws the latency and throughput charts of the HTML report.
+//! Draws the latency and throughput charts of a fault-injection run's HTML report, as SVG.
+//!
+//! The x axis is the time of the run, divided into buckets. Colours come from the report's style
+//! sheet: class `sN` strokes and class `fN` fills with colour index N.
 
 use quorate_checkers::history::Micros;
 
@@ -33,6 +36,7 @@ pub(super) fn latency(metrics: &Metrics<'_>) -> Chart {
     }
     for (kind, buckets) in &metrics.latencies {
         let colour = *kind as usize;
+        // The class `thin` draws a dashed line.
         for (percent, class) in [(99, "thin"), (50, "")] {
             let points = buckets.iter().enumerate().map(|(bucket, latencies)| {
                 let mut latencies = latencies.clone();
@@ -62,6 +66,7 @@ pub(super) fn rate(metrics: &Metrics<'_>) -> Chart {
     let per_second = |count: u64| count as f64 / metrics.bucket_seconds();
     let counts = series.iter().flat_map(|(_, _, counts)| counts.iter());
     let max_rate = counts.map(|count| per_second(*count)).fold(1.0, f64::max);
+    // Space the grid lines by the smallest of 1, 2, 5, 10, 20, ... that gives at most six steps.
     let tick_intervals = (0..9)
         .flat_map(|exponent| [1.0, 2.0, 5.0].map(|interval| interval * 10_f64.powi(exponent)));
     let interval = tick_intervals
@@ -117,6 +122,7 @@ fn draw_legend(chart: &mut Chart, names: &[(usize, &str)]) {
             y - 9.0,
             x + 15.0
         ));
+        // Advance past the swatch and the estimated width of the label.
         x += 40.0 + 6.6 * name.len() as f64;
     }
 }

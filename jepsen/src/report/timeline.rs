@@ -1,5 +1,6 @@
-//! Draws the events around a property violation as a timeline chart, with one lane per client or
-//! node. Operations are bars and instantaneous events are dots.
+//! Draws a timeline chart for the HTML report of a fault-injection run. It shows the recorded
+//! events around a violation that a checker found, with one lane per client or node. Operations are
+//! bars and instantaneous events are dots.
 
 use quorate_checkers::history::Entry;
 use quorate_checkers::indexed::IndexedHistory;
@@ -30,6 +31,7 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
         .filter_map(|event| event.end)
         .max()
         .unwrap_or(start);
+    // Times are in microseconds, so the chart spans at least a millisecond.
     let end = end
         .min(violation.span.end + CONTEXT_AFTER)
         .max(start + 1_000);
@@ -37,7 +39,7 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
     let mut chart = Chart::new("Around the first counterexample", start..end, height);
     chart.shade_faults(&history.faults);
     for (lane, actor) in lanes.iter().enumerate() {
-        // Truncate the label to fit the left margin.
+        // A client is named `CLIENT on NODE`. Truncate the label to fit the left margin.
         let name = match actor.split_once(" on ") {
             Some((client, node)) => format!("{client:.9} {node}"),
             None => format!("{actor:.14}"),
@@ -51,6 +53,7 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
             .unwrap_or_default();
         let y = MARGIN_TOP + LANE_HEIGHT * lane as f64;
         let (x, end_x) = (chart.x(event.start), chart.x(event.end.unwrap_or(end)));
+        // The CSS class that sets the fill colour; `f0` is the first colour of the chart palette.
         let class = match event.outcome {
             Outcome::Succeeded => "good",
             Outcome::Failed => "bad",

@@ -1,5 +1,6 @@
-//! Workloads: generators of client scripts, each designed to exercise one area of the broker. All
-//! properties are checked whichever workload runs.
+//! Workloads of the fault-injection harness. Each generates *scripts*, the timed MQTT operations of
+//! test clients, designed to exercise one area of the broker. The harness checks all of the
+//! cluster's guarantees whichever workload runs.
 //!
 //! Each submodule implements the `--workload` value of the same name. To add one, write its module
 //! and list it in `WORKLOADS`.
@@ -117,6 +118,7 @@ fn select(settings: &Settings) -> Vec<&'static Workload> {
             let (required, mut others): (Vec<&Workload>, Vec<&Workload>) = WORKLOADS
                 .iter()
                 .partition(|workload| is_named(workload, ALWAYS_IN_MIXED));
+            // The label (3) separates this random stream from the others derived from the seed.
             Rng::derive(settings.seed, &[3]).shuffle(&mut others);
             required.into_iter().chain(others).take(3).collect()
         }

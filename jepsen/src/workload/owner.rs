@@ -3,6 +3,8 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
+/// Adds the clients' scripts. All clients (100%, at least one) subscribe at QoS 1 and publish, at
+/// `builder.rate` messages a second in total.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let clients = builder.client_share(100, 1);
     for _ in 0..clients {
@@ -19,6 +21,8 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
                 retain: false,
             }
         });
+        // 0.4 times a second, connect again to a random replicant (a node that serves MQTT
+        // clients).
         let replicants = u64::from(builder.settings.replicants);
         builder.add_steps(0.4, |rng| Op::Takeover {
             replicant: rng.below(replicants) as u32,

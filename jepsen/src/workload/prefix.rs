@@ -4,11 +4,15 @@
 
 use crate::plan::{Op, ScriptBuilder, Subscription};
 
+/// Adds the workload's clients to the test run, each with a script of random operations.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    // 100% of the clients available to this workload, and at least one.
     let clients = builder.client_share(100, 1);
     for _ in 0..clients {
         builder.add_client("sub");
         let mut subscribed = Vec::<String>::new();
+        // The clients share `rate`, the workload's operations per second. Each holds at most 21
+        // filters.
         builder.add_steps(f64::from(builder.rate) / f64::from(clients), |rng| {
             if subscribed.len() > 20 || !subscribed.is_empty() && rng.percent(40) {
                 let filter = subscribed.remove(rng.below(subscribed.len() as u64) as usize);

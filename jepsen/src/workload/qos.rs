@@ -3,7 +3,10 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
+/// Adds the workload's clients to `builder`. Each `add_steps` call schedules an operation for the
+/// client added last, at the given average rate per second.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    // Half of the clients publish and half subscribe, with at least one of each.
     let publishers = builder.client_share(50, 1);
     for index in 0..publishers {
         let is_persistent = index % 3 == 2;
@@ -16,6 +19,7 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
             }
         });
         if is_persistent {
+            // `next_replicant: None` reconnects to the same broker node.
             builder.add_steps(0.2, |rng| Op::Disconnect {
                 graceful: false,
                 offline_ms: rng.below(500),

@@ -8,8 +8,10 @@ use crate::plan::{Op, ScriptBuilder};
 /// Spreads the writes out, because a read that overlaps a write to its topic proves little.
 const TOPIC_COUNT: u64 = 20;
 
+/// Adds the writing and reading clients, and their timed operations, to the test plan.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let random_topic = |rng: &mut Rng| format!("register/{}", rng.below(TOPIC_COUNT));
+    // Writers are 30% of the clients (at least two) and make 15% of the operations per second.
     let writers = builder.client_share(30, 2);
     for _ in 0..writers {
         builder.add_client("writer");
@@ -21,6 +23,7 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
             }
         });
     }
+    // Readers are the other 70% (at least one) and make the other 85%.
     let readers = builder.client_share(70, 1);
     for reader in 0..u64::from(readers) {
         builder.add_client("reader");

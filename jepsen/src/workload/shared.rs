@@ -3,6 +3,8 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
+/// Adds the clients' scripts: 40% of the clients (at least one) publish, at `builder.rate` messages
+/// a second in total, and 60% (at least two) are group members that subscribe at QoS 2.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let publishers = builder.client_share(40, 1);
     for _ in 0..publishers {
@@ -15,6 +17,7 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
             }
         });
     }
+    // Replicants are the nodes that serve MQTT clients.
     let replicants = u64::from(builder.settings.replicants);
     for index in 0..builder.client_share(60, 2) {
         let is_persistent = index % 3 > 0;
@@ -23,6 +26,8 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
             .add_client("worker")
             .subscribe(format!("$share/{group}/shared/#"), 2)
             .is_persistent = is_persistent;
+        // Half of the persistent members go offline about every ten seconds and reconnect to a
+        // random node.
         if index % 3 == 1 {
             builder.add_steps(0.1, |rng| Op::Disconnect {
                 graceful: rng.percent(50),

@@ -1,6 +1,11 @@
 //! End-to-end tests of the `jepsen` fault-injection harness, run through its command line. Its exit
 //! codes are 0 (valid), 1 (invalid), 2 (inconclusive), 254 (usage error) and 255 (failed or
 //! interrupted).
+//!
+//! `jepsen run` starts a cluster of cores (Raft members) and replicants (which serve MQTT clients),
+//! injects the `--nemesis` faults and records a history of operations, which `jepsen check` can
+//! verify again. `--tier process` runs the nodes as plain processes, which needs no privileges. A
+//! mutant is a deliberate bug that the checks must detect.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;

@@ -22,9 +22,11 @@ pub struct Event {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum EventKind {
+    /// The cluster was created.
     Formed {
         name: ClusterName,
     },
+    /// A node joined the cluster.
     Admitted {
         node: NodeId,
         name: NodeName,
@@ -44,6 +46,7 @@ pub enum EventKind {
         name: NodeName,
         incarnation: Incarnation,
     },
+    /// The node has started to leave, but is still a member.
     Leaving {
         node: NodeId,
         name: NodeName,
@@ -52,9 +55,11 @@ pub enum EventKind {
         node: NodeId,
         name: NodeName,
     },
+    /// The set of Raft voters changed.
     VotersChanged {
         voters: Vec<NodeId>,
     },
+    /// A join token, an expiring credential that admits nodes with `role`, was created.
     TokenCreated {
         id: TokenId,
         role: TokenRole,
@@ -62,6 +67,7 @@ pub enum EventKind {
     TokenRevoked {
         id: TokenId,
     },
+    /// A certificate authority (CA) for node certificates was added.
     AuthorityAdded {
         serial: u32,
     },

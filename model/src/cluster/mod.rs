@@ -2,7 +2,7 @@
 //!
 //! - `member`, `candidate`, `node_name`: nodes that are members or ask to join.
 //! - `token`, `authority`: join tokens and the cluster's certificate authorities.
-//! - `probe`: what cores exchange while bootstrapping a new cluster.
+//! - `probe`: what the Raft nodes exchange to agree on which of them creates a new cluster.
 //! - `event`: the membership history shown to operators.
 //! - `ban`: MQTT clients, users and addresses that may not connect.
 //! - `rules`: pure decision functions over these types.

@@ -1,5 +1,9 @@
-//! The RPC with which a node fetches messages for a shared subscription (a group) from the message
-//! log. The shard leader assigns each message to one of the nodes that have group members.
+//! The RPC with which a node fetches messages for a shared subscription from the message log, the
+//! replicated store of messages for persistent sessions.
+//!
+//! The subscribers of one shared subscription are the *members* of a *group*. The log is split into
+//! shards, each replicated by Raft, and a shard's leader assigns each of its messages to one of the
+//! nodes that host members.
 //!
 //! Every request lists all messages that the node has in flight, so a lost response loses nothing:
 //! the leader reassigns whatever the node does not list.
@@ -38,8 +42,9 @@ pub struct GroupFetch {
     pub in_flight: Vec<Offset>,
     /// How many more messages the node can accept.
     pub capacity: u32,
-    /// Restricts new messages to those whose routing key hashes to this node. `None` if the group's
-    /// dispatch strategy has no affinity or the node has no connected member.
+    /// Restricts new messages to this node's share, when the group's dispatch strategy keeps
+    /// related messages together by hashing a routing key. `None` for other strategies, or if the
+    /// node has no connected member.
     pub affinity: Option<Affinity>,
     /// Increases with each request of a node, so that the leader can reject superseded ones.
     pub sequence: u64,
@@ -51,7 +56,8 @@ pub struct Assignment {
     /// The leader's Raft term. When it changes, the node must report all acks from `committed` on
     /// again.
     pub leader_term: u64,
-    /// The group's cursor in the cluster state: all messages below this offset are acked.
+    /// The group's progress as saved in the cluster state: all messages below this offset are
+    /// acked.
     pub committed: Offset,
     /// Whether the messages may already have been delivered to another member.
     pub is_redelivery: bool,

@@ -1,12 +1,15 @@
-//! Binary framing of the messages in a message log entry. Messages are concatenated; integers are
-//! little-endian and sizes are in bytes.
+//! Binary framing of the MQTT messages in the message log, the Raft-replicated store for persistent
+//! sessions. Within one entry, messages are concatenated; integers are little-endian and sizes are
+//! in bytes.
 //!
 //! ```text
 //! flags 1 | topic length 2 | body length 4 |
 //! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
 //! ```
 //!
-//! The body is opaque to the log. Only brokers encode and decode it.
+//! The session and packet ID identify a QoS 2 message until its PUBREL. The epoch increases
+//! whenever a node takes over the publishing client, so that appends from a former owner can be
+//! discarded. The body is opaque to the log; only brokers encode and decode it.
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};
@@ -20,7 +23,7 @@ const HAS_ID: u8 = 1;
 /// One message, borrowed from its encoded form or about to be encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredMessage<'a> {
-    /// Set for QoS 2 messages, so that the shard can discard duplicates.
+    /// Set for QoS 2 messages, so that the log can discard duplicates.
     pub id: Option<PublishId>,
     pub topic: &'a str,
     pub body: &'a [u8],

@@ -1,8 +1,9 @@
-//! Types and state machine of the message log, which stores messages for persistent sessions.
+//! Types and state machine of the message log, which stores MQTT messages for persistent sessions.
 //!
-//! The log is divided into shards, each a Raft group. Message bytes stay in the shard's Raft
-//! entries. [`ShardState`] only assigns offsets, detects duplicate requests and QoS 2 messages, and
-//! tracks the trim offset.
+//! The log is divided into shards, each a Raft group. An *offset* is a message's position in its
+//! shard, and *trimming* discards the messages below an offset. Message bytes stay in the shard's
+//! Raft entries. [`ShardState`] only assigns offsets, detects duplicate requests and QoS 2
+//! messages, and tracks the trim offset.
 //!
 //! ```text
 //! Batch -> apply: deduplicate request -> Append:     assign offsets, mark duplicates
@@ -55,8 +56,8 @@ pub struct UnreleasedId {
     pub packet_id: u16,
 }
 
-/// An [`UnreleasedId`] with the fencing epoch of the node that submits it. The epoch increases
-/// whenever a node takes ownership of the publishing client.
+/// An [`UnreleasedId`] with the epoch of the node that submits it. The epoch increases whenever a
+/// node takes ownership of the publishing client, so it exposes commands from an earlier owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PublishId {
     pub unreleased: UnreleasedId,

@@ -1,8 +1,9 @@
 //! The RPC messages with which broker nodes write to and read from the message log, which holds the
 //! messages for persistent sessions.
 //!
-//! The log is divided into shards, each a Raft group on the core nodes. A revision is a Raft index
-//! of the cluster state, which holds the sessions' subscriptions.
+//! The log is divided into *shards*, each a Raft group on the *core* nodes, and an *offset* is a
+//! message's position in its shard. A *revision* is an index in a different Raft log: that of the
+//! cluster state, which holds the sessions' subscriptions.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -54,11 +55,12 @@ impl LogRead {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogResponse {
     /// An encoded [`RequestOutcome`](crate::state::reply::RequestOutcome).
-    Proposed {
-        outcome: Vec<u8>,
-    },
+    Proposed { outcome: Vec<u8> },
+    /// The response to `Read`.
     Messages(MessageBatch),
+    /// The core rejected the request.
     Refused(FeedRefusal),
+    /// The response to `FetchGroup`: the messages that the node is to deliver.
     Assigned(Assignment),
 }
 

@@ -1,5 +1,6 @@
-//! The body of a message in the message log: everything except its topic. Integers are
-//! little-endian and sizes are in bytes.
+//! The encoding of an MQTT message in the *message log*, the replicated store of messages for
+//! persistent sessions. A record holds everything except the topic. Integers are little-endian and
+//! sizes are in bytes.
 //!
 //! ```text
 //! flags 1 | publisher 8 (if flagged) | expires 8 (if flagged) | properties length 4 |
@@ -28,6 +29,7 @@ pub struct Record<'a> {
 
 impl<'a> Record<'a> {
     pub fn to_bytes(self) -> Vec<u8> {
+        // The fields before the properties take at most 21 bytes.
         let capacity = 24 + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(capacity);
         let mut flags = self.qos as u8;
@@ -65,6 +67,7 @@ impl<'a> Record<'a> {
             2 => QoS::ExactlyOnce,
             _ => return None,
         };
+        // Returns `None` if the input is truncated, and `Some(None)` if the field is absent.
         let mut read_optional = |is_present: bool| {
             if !is_present {
                 return Some(None);

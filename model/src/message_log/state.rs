@@ -1,7 +1,10 @@
-//! The replicated state machine of one message log shard.
+//! The replicated state machine of one shard of the message log, which stores MQTT messages for
+//! persistent sessions. Each shard is its own Raft group, and each of its entries is a batch of
+//! requests from nodes.
 //!
-//! It assigns offsets and deduplicates requests and QoS 2 messages; the messages themselves stay in
-//! the Raft log. Every decodable message in an entry consumes an offset, even if it is discarded.
+//! The state machine gives every message an *offset*, its position in the shard, and deduplicates
+//! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
+//! message in an entry consumes an offset, even if it is discarded.
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::limits::MAX_COMMANDS;
@@ -52,7 +55,7 @@ pub struct ShardApplied {
 }
 
 impl ShardState {
-    /// Applies the entry at `revision`; `entry` is its encoded form.
+    /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
         self.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
@@ -90,6 +93,7 @@ impl ShardState {
         discarded: &mut Vec<Offset>,
     ) -> RequestOutcome {
         let early_outcome = self.check_request(request).transpose();
+        // A retry or a rejected request is not executed.
         if let Some(outcome) = early_outcome {
             for command in &request.commands {
                 if let Command::Append { messages, .. } = command {
@@ -135,6 +139,8 @@ impl ShardState {
                 current,
             });
         }
+        // A node's incarnation increases when it restarts or rejoins. Sequence numbers are
+        // comparable only within one incarnation.
         match request.sequence {
             _ if incarnation > current => Ok(None),
             sequence if sequence > last.sequence => Ok(None),

@@ -1,5 +1,11 @@
-//! Tests of the message log's shard state machine: deduplication, fencing, trimming, snapshots and
-//! message framing.
+//! Tests of the state machine of one shard of the message log, which stores MQTT messages for
+//! persistent sessions. Each shard is its own Raft group.
+//!
+//! Every appended message takes the next offset. One that must not be delivered, such as a
+//! duplicate, keeps its offset and is reported as *discarded*. The shard detects a resent QoS 2
+//! message by remembering its ID as *unreleased* until a `ReleaseIds` command, and ignores IDs from
+//! a node that no longer owns the client. `Trim` marks the messages before an offset as no longer
+//! needed. The tests also cover snapshots and message framing.
 
 #![allow(clippy::unwrap_used)]
 
@@ -44,6 +50,8 @@ fn append_with_ids(ids: &[Option<PublishId>]) -> Command {
         });
     }
     Command::Append {
+        // The revision (Raft index) of the cluster state that the sender had applied; arbitrary
+        // here.
         view_revision: Revision::new(1),
         messages: messages.into_bytes(),
     }
@@ -62,6 +70,7 @@ fn request(node: u64, incarnation: u64, sequence: u64, commands: Vec<Command>) -
     }
 }
 
+/// Applies `requests` as the next Raft entry and checks the state's invariants.
 fn apply(state: &mut ShardState, requests: Vec<Request>) -> ShardApplied {
     let revision = state.revision().next();
     let time = Timestamp::new(revision.get() * 10);
@@ -85,6 +94,7 @@ fn qos2_message_is_deduplicated_until_released() {
         &mut state,
         vec![request(1, 1, 1, vec![append(&[0, 5, 6, 5])])],
     );
+    // The second packet 5, at offset 3, is a duplicate.
     assert_eq!(
         (applied.first_offset.get(), discarded(&applied)),
         (0, vec![3])
@@ -95,6 +105,7 @@ fn qos2_message_is_deduplicated_until_released() {
         (applied.first_offset.get(), discarded(&applied)),
         (4, vec![4])
     );
+    // Once released, ID 5 can be used for a new message. ID 6 is still a duplicate.
     let ids = vec![publish_id(5)];
     let release = Command::ReleaseIds { ids };
     let commands = vec![release, append(&[5, 6])];
@@ -131,6 +142,7 @@ fn commands_from_former_owner_are_ignored() {
         )],
     );
     assert_eq!(discarded(&late), [1]);
+    // Nor can the former owner release the ID of the new owner's message.
     let commands = vec![
         append_with_ids(&[Some(new_owner_id)]),
         Command::ReleaseIds {
@@ -144,6 +156,7 @@ fn commands_from_former_owner_are_ignored() {
     );
     assert_eq!(state.unreleased_count(), 1);
 
+    // The end of the session drops its remaining ID.
     let end_session = Command::Trim {
         before: Offset::new(0),
         removed_nodes: Vec::new(),
@@ -258,6 +271,7 @@ fn requests() -> impl Strategy<Value = Vec<Request>> {
             ended_sessions: vec![SessionId::new(before % 16)],
         }),
     ];
+    // The node, incarnation, sequence number and commands of a request.
     let fields = (
         1..4_u64,
         1..3_u64,

@@ -1,4 +1,5 @@
-//! LZ4 compression of encoded frames, used for Raft entries.
+//! LZ4 compression of encoded frames, used for Raft entries. A frame is a body behind a checksummed
+//! header that gives its `Format`: a four-byte kind and a version.
 //!
 //! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
 //! they compress well. Every Raft member holds an entry in its log cache and in the store's pages

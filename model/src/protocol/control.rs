@@ -1,8 +1,11 @@
 //! The control protocol: RPCs between cluster members for membership changes, lease renewal,
 //! certificate renewal and admin queries.
 //!
-//! Cores are the Raft members. Replicants serve MQTT clients for as long as they hold a lease from
-//! the leader. An incarnation is one run of a node, and a revision is a Raft log index.
+//! *Cores* are the Raft members. They also store the *message log*, which holds the messages for
+//! persistent sessions and is split into *shards*, each a Raft group of its own. *Replicants* copy
+//! part of the cluster state (the *view*) from a core, and serve MQTT clients for as long as they
+//! hold a lease from the leader. An *incarnation* is one run of a node, and an `Origin` names a
+//! node with its incarnation. A *revision* is a Raft log index.
 
 use std::time::Duration;
 
@@ -93,6 +96,7 @@ pub struct ShardLeaderReport {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClientReports {
+    /// Each client with the node that owns it.
     pub clients: Vec<(ClientId, NodeId)>,
     /// The number of clients in the cluster, not only on this page.
     pub total: u64,
@@ -113,8 +117,8 @@ pub struct SessionReport {
     pub node: Option<NodeId>,
     /// When the session expires unless the client reconnects.
     pub expires: Option<Timestamp>,
-    /// The number of log messages after the session's cursors, whether or not they match its
-    /// subscriptions.
+    /// The number of messages in the message log beyond the session's read positions, whether or
+    /// not they match its subscriptions.
     pub lag: u64,
     /// The unconsumed messages that match its subscriptions. `None` if they have not been counted.
     pub backlog: Option<SessionBacklog>,
@@ -186,7 +190,7 @@ pub enum Role {
     Ready,
     /// A replicant whose view is incomplete or far behind.
     CatchingUp,
-    /// A replicant whose lease may have expired.
+    /// A replicant whose lease may have expired, and which therefore acknowledges nothing.
     Fenced,
 }
 

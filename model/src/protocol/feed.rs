@@ -24,6 +24,7 @@ use crate::state::notice::Notice;
 /// all nodes agree.
 pub const VIEW_LOG_TARGET: &str = "quorate_views";
 
+/// The four-letter tag and layout version that identify each kind of encoded frame.
 const REQUEST: Format = Format::new(*b"QFRQ", 1);
 const RESPONSE: Format = Format::new(*b"QFAN", 1);
 const CHANGES: Format = Format::new(*b"QCHG", 1);
@@ -47,7 +48,8 @@ pub enum FeedRequest {
 pub struct FeedPoll {
     /// The revision of the replicant's view.
     pub after: Revision,
-    /// The chain hash of all entries up to `after`. Detects a replicant with a different history.
+    /// A hash chained over all Raft entries up to `after`. Detects a replicant with a different
+    /// history.
     pub chain_hash: Digest,
     /// Bytes of the next entry's changes already received through `FeedUpdate::partial`.
     pub offset: u64,
@@ -80,14 +82,16 @@ pub enum FeedResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct FeedUpdate {
     pub revision: Revision,
+    /// A hash chained over all Raft entries up to `revision`.
     pub chain_hash: Digest,
-    /// The digest of the view after applying `changes`. `None` if the update contains no entries.
+    /// A hash of the view's contents after applying `changes`. `None` if the update contains no
+    /// entries.
     pub digest: Option<Digest>,
     /// One [`encode_changes`] frame per entry that changed the view. The first starts at byte
     /// `FeedPoll::offset`.
     pub changes: Vec<Vec<u8>>,
-    /// The next page of an entry too large for one response. If this is not empty, `changes` is.
-    /// The last page arrives in `changes`.
+    /// The next page of an entry too large for one response. While this is in use, `changes` is
+    /// empty, except that the entry's last page arrives there.
     pub partial: Vec<u8>,
     /// Notifications addressed to this replicant only, such as client takeovers.
     pub notices: Vec<Notice>,
@@ -132,6 +136,7 @@ impl FeedRequest {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
+        // Leave room for a `Propose` that wraps a request of the maximum size.
         frame::check_size(REQUEST, bytes, 2 * MAX_ENTRY_BYTES)?;
         frame::decode(REQUEST, bytes)
     }

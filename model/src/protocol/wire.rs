@@ -1,5 +1,6 @@
-//! Encodes batches (Raft entries), requests and request outcomes as checksummed frames, and
-//! enforces size limits when decoding them.
+//! Encodes requests, batches and request outcomes as checksummed frames, and enforces size limits
+//! when decoding them. A node sends commands to the Raft leader in a *request*, and the leader
+//! writes several requests as one *batch*, which is one Raft entry.
 
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use crate::protocol::frame::{Format, FrameError};
@@ -7,6 +8,7 @@ use crate::protocol::{compression, frame};
 use crate::state::command::{Batch, Request};
 use crate::state::reply::RequestOutcome;
 
+// Each format has a four-byte tag and a version.
 const BATCH: Format = Format::new(*b"QBAT", 1);
 const REQUEST: Format = Format::new(*b"QREQ", 1);
 const OUTCOME: Format = Format::new(*b"QOUT", 1);

@@ -1,8 +1,9 @@
-//! Maps the messages of a shared subscription to a node, and to a member on that node.
+//! Maps each message of a shared subscription to a node, and to a member (subscriber) on that node.
 //!
-//! Brokers that forward a message and shard leaders that dispatch it from the message log use the
-//! same functions. Each step rehashes the key with its own seed; otherwise the keys that reach
-//! one node would select only some of its members.
+//! A message is either forwarded directly by the publisher's broker or dispatched from the message
+//! log, the sharded store for persistent sessions. Both paths use these functions. Each step
+//! rehashes the message's routing key with its own seed; otherwise the keys that reach one node
+//! would select only some of its members.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ const MEMBER_SEED: u64 = 2;
 pub enum Affinity {
     Publisher,
     Topic,
-    /// All messages of the group.
+    /// All messages of the shared subscription.
     Group,
 }
 
@@ -89,7 +90,7 @@ mod tests {
     #[test]
     fn shard_node_and_member_are_independent() {
         let mut counts = [[0; 2]; 2];
-        // The publishers of one shard out of four.
+        // The keys of the publishers whose messages go to one of four message log shards.
         for key in (0..4_000).step_by(4) {
             counts[select_node(key, &[1, 2]) as usize - 1][RoutingKey(key).select_member(2)] += 1;
         }

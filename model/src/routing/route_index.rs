@@ -1,8 +1,12 @@
 //! An index over the cluster's route table that finds the receivers of a topic.
 //!
-//! A route pairs a topic filter with a holder: a node, or a pseudo node ID that stands for the
-//! message log or for a node's log readers. When a holder is dropped, its routes are hidden at once
-//! by a generation stamp and freed gradually.
+//! A *route* pairs a topic filter with a *holder*, which wants the matching messages. The holder is
+//! usually a node with subscribers. Pseudo node IDs stand for two other holders: the message log,
+//! which stores messages for persistent sessions, and a node's sessions that read from that log.
+//! The index is keyed by *pattern*: the filter without any `$share/GROUP/` prefix.
+//!
+//! When a holder is dropped, its routes are hidden at once by a generation stamp, and later
+//! *swept*: freed a few at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +16,7 @@ use crate::state::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::{FilterIndex, MatchCache};
 
-/// Derived from the route table; never part of a snapshot or a digest.
+/// Derived from the route table, so it is never part of a snapshot or of the state's hash.
 #[derive(Debug)]
 pub(crate) struct RouteIndex {
     index: FilterIndex<Targets>,
@@ -92,7 +96,8 @@ impl RouteIndex {
 
     /// Hides all `routes` of `node` at once and leaves their removal to [`Self::sweep`].
     pub(crate) fn drop_holder(&mut self, node: NodeId, routes: Table<Routes>) {
-        // Lookups borrow a group's member list, so it cannot contain hidden members.
+        // Remove the shared routes, which sort together from this bound, right away: lookups borrow
+        // a group's member list, so it cannot contain hidden members.
         let filter = TopicFilter::shared_lower_bound();
         for (key, _) in routes.range(RouteKey { node, filter }..) {
             if key.filter.share_group().is_none() {
@@ -176,6 +181,8 @@ impl RouteIndex {
             .for_each_match(topic, |targets| self.for_each_live(targets, &mut visit));
     }
 
+    /// Returns the targets of `topic`, converted by `map_target`, from `cache` if it is still
+    /// valid.
     pub(crate) fn cached_targets<'cache, R>(
         &self,
         topic: &str,

@@ -1,4 +1,9 @@
-//! Paginated listing of the cluster's routes (topic filters and the nodes subscribed to them).
+//! Paginated listing of the cluster's routes. A *route* is a topic filter together with its
+//! *holder*.
+//!
+//! The holder is either a node with subscribers for the filter, or a *pseudo node*: an ID that
+//! stands for the message log (the store of messages for persistent sessions) or for the sessions
+//! of one node that read from that log.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +50,7 @@ impl RouteList {
         })
     }
 
+    /// Returns the `limit` lowest filters that satisfy `predicate`, each with its nodes.
     fn first_matching(
         &self,
         limit: usize,
@@ -52,6 +58,7 @@ impl RouteList {
     ) -> BTreeMap<TopicFilter, Vec<NodeId>> {
         let mut page = BTreeMap::<TopicFilter, Vec<NodeId>>::new();
         for (key, _) in self.0.iter() {
+            // Skip a filter that sorts after the end of a full page.
             let last_if_full = page.last_key_value().filter(|_| page.len() >= limit);
             if last_if_full.is_some_and(|(last_filter, _)| *last_filter < key.filter)
                 || !predicate(&key.filter)
@@ -59,8 +66,8 @@ impl RouteList {
                 continue;
             }
             let nodes = page.entry(key.filter.clone()).or_default();
-            // A route held by the message log names no node, so a filter that only unowned
-            // persistent sessions subscribe to is listed without nodes.
+            // A route held by the message log itself names no node, so a filter is listed without
+            // nodes if its only subscribers are persistent sessions that no node serves.
             if let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
                 && !nodes.contains(&node)
             {

@@ -1,6 +1,6 @@
 //! The replicated table of routes. A route pairs a topic filter with its holder, usually a node
-//! with matching subscribers. The table is partitioned by holder so that a node's routes can be
-//! dropped in one step.
+//! with matching subscribers. Its value is the incarnation (restart count) of the node that added
+//! it. The table is partitioned by holder so that a node's routes can be dropped in one step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -51,7 +51,7 @@ impl RouteTable {
         self.bytes
     }
 
-    /// See [`Table::stored_key`].
+    /// The table's own copy of `key`, if the route exists. See [`Table::stored_key`].
     pub(crate) fn stored_key(&self, key: &RouteKey) -> Option<&RouteKey> {
         self.partitions.get(&key.node)?.rows.stored_key(key)
     }
@@ -112,7 +112,8 @@ impl RouteTable {
         Some(partition.rows)
     }
 
-    /// See [`Table::rows_after`].
+    /// The routes after `last_key` in key order, up to about `max_bytes`. See
+    /// [`Table::rows_after`].
     pub(crate) fn rows_after(
         &self,
         last_key: Option<&RouteKey>,

@@ -1,5 +1,10 @@
-//! A compact encoding of a persistent session's cursors (its progress in each message log shard).
-//! There may be a million sessions, most of them idle, so memory matters more than speed.
+//! A compact encoding of a persistent session's cursors. There may be a million sessions, most of
+//! them idle, so memory matters more than speed.
+//!
+//! Messages for persistent sessions are stored in a log that is split into *shards*, and a *cursor*
+//! is a session's progress in one shard. Messages before its offset `next` have been consumed, and
+//! those before `sent` may have been sent. `received` lists the QoS 2 messages, from `next`
+//! onwards, whose receipt the client has confirmed.
 //!
 //! ```text
 //! cursor = shard | next | sent - next | number of received offsets | deltas between them
@@ -44,6 +49,7 @@ impl CompactCursors {
         *self = Self::new(&cursors);
     }
 
+    /// The length of the encoding, in bytes.
     pub(crate) const fn bytes(&self) -> usize {
         self.0.len()
     }

@@ -1,9 +1,11 @@
-//! Persistent MQTT sessions, which are stored in the cluster state so that they outlive both their
-//! connection and the node that serves it. Their messages are in the sharded message log; a session
-//! holds one cursor per shard.
+//! Persistent MQTT sessions, which are stored in the Raft-replicated cluster state so that they
+//! outlive both their connection and the node that serves it. Their messages are kept separately,
+//! in the *message log*, which is split into *shards*; a session holds one cursor per shard.
 //!
 //! A node *claims* a client ID to become its owner. The revision (Raft log index) of the claim is
-//! the owner's *epoch*, which fences off earlier owners.
+//! the owner's *epoch*; commands that carry an older epoch are rejected. When the client moves to
+//! another node, the old owner *hands the session over* by committing a final checkpoint of its
+//! progress.
 //!
 //! ```text
 //! ClaimSession ──> connected ── LeaveSession, or its node goes down ──> offline
@@ -11,6 +13,8 @@
 //!                     `────────────── ClaimSession resumes it ───────────'    v
 //!                               expiry, Release or a non-persistent claim: deleted
 //! ```
+//!
+//! The `hash` methods feed the digest with which replicas check that they hold the same state.
 //!
 //! `client_id`, `owner` and `will` hold the per-client types that also apply to non-persistent
 //! sessions. `cursors` is the compact encoding of a session's cursors.
@@ -36,8 +40,8 @@ pub(crate) const NEVER_EXPIRES_S: u32 = u32::MAX;
 /// client has connected to another node.
 pub const HANDOVER_TIMEOUT_MS: u64 = 192;
 
-// Sizes charged against replicated limits. They must be equal on all replicas, so they are not
-// derived from the memory layout. Each is at least the encoded size.
+// Sizes charged against the cluster state's size limits. They must be equal on all replicas, so
+// they are not derived from the memory layout. Each is at least the encoded size.
 const CURSOR_BYTES: usize = 48;
 const OFFSET_BYTES: usize = 8;
 const PACKET_ID_BYTES: usize = 2;
@@ -105,6 +109,7 @@ pub struct SubscriptionParams {
     pub id: u32,
 }
 
+/// An owner's request to add a subscription to a session, or to replace one.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SubscriptionRequest {
     pub epoch: Epoch,
@@ -323,11 +328,12 @@ impl PersistentSession {
     }
 
     /// Moves the cursor for `shard` forward to `next`. If that drops messages that the session
-    /// subscribed to, `loss_epoch` becomes its epoch.
+    /// subscribed to, the caller passes a `loss_epoch`, which becomes the session's epoch.
     ///
     /// Does nothing while the client is connected or has a QoS 2 delivery in progress on that
     /// shard, because only the owner knows the exact state then.
     pub(crate) fn skip_to(&mut self, shard: u8, next: Offset, loss_epoch: Option<Epoch>) {
+        // Only a session whose client is connected has no expiry time.
         if self.expires.is_none() {
             return;
         }

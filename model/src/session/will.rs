@@ -1,7 +1,8 @@
 //! MQTT wills, published when a client disconnects abnormally.
 //!
-//! A will is stored in the cluster state when a node claims (takes ownership of) the client ID, so
-//! it outlives that node. Only the node that removes it from the state publishes it.
+//! A will is stored in the replicated cluster state when a node claims the client ID and so becomes
+//! its *owner*. The will therefore outlives that node. Only the node that removes the will from the
+//! state publishes it. The names on the arrows are state machine commands:
 //!
 //! ```text
 //! ClaimWithWill ──> stored ── connection lost: TakeWill ──────────> the owner publishes it
@@ -25,9 +26,11 @@ pub struct Will {
     pub retain: bool,
     /// The Will Delay Interval: how long the client has to reconnect before the will is published.
     pub delay_s: u32,
+    /// The Message Expiry Interval, if the client set one.
     pub expiry_s: Option<u32>,
 }
 
+/// A row of the cluster state's table of wills, which is keyed by client ID.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct StoredWill {
     /// Identifies the claim that registered the will, by its Raft log index.
@@ -47,7 +50,7 @@ impl Will {
 }
 
 impl StoredWill {
-    /// The will of a claim granted at `revision`.
+    /// The row for a will whose claim was granted by the Raft entry at index `revision`.
     pub(crate) fn new(will: &Will, revision: Revision) -> Self {
         Self {
             epoch: Epoch::new(revision),
@@ -56,7 +59,8 @@ impl StoredWill {
         }
     }
 
-    /// The bytes that this row counts towards `MAX_WILL_BYTES`.
+    /// The bytes that this row counts towards `MAX_WILL_BYTES`, the cluster-wide limit on all
+    /// wills.
     pub(crate) fn size(&self, client: &ClientId) -> usize {
         ROW_OVERHEAD_BYTES + client.as_str().len() + self.will.bytes()
     }

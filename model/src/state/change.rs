@@ -14,12 +14,13 @@ use crate::topic::name::TopicName;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Change {
+    /// The cluster was created, with this ID and name.
     Formed(Cluster),
     MemberSet(Member),
     MemberRemoved {
         node: NodeId,
     },
-    /// The node in `origin` now needs the messages that match `filter`.
+    /// Adds a route: the node in `origin` now needs the messages that match `filter`.
     RouteAdded {
         origin: Origin,
         filter: TopicFilter,

@@ -1,10 +1,16 @@
-//! The commands that nodes propose to the cluster state and to the message log's shards.
+//! The commands that nodes propose through Raft.
+//!
+//! Most change the cluster state. Those marked "for a shard" go to the *message log*, which stores
+//! the messages of persistent sessions and is split into *shards*, each a Raft group of its own. A
+//! session's *cursor* is the offset up to which it has consumed a shard.
 //!
 //! A node (the *origin*) sends commands in a [`Request`]. The leader combines the waiting requests
 //! into one [`Batch`], which is one Raft entry. The entry's index is its *revision*.
 //!
-//! An *incarnation* is one run of a node, until it restarts or its lease expires. A node *claims* a
-//! client ID to become its owner; the claim's revision is the owner's *epoch*, a fencing token.
+//! An *incarnation* is one run of a node, until it restarts or its *lease*, a time-limited
+//! permission to serve clients, expires. A node *claims* a client ID to become its owner; the
+//! claim's revision is the owner's *epoch*, a fencing token. A *route* tells other nodes to forward
+//! the messages that match a topic filter to a node.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -86,7 +92,8 @@ pub enum Command {
         node: NodeId,
     },
 
-    /// Creates a join token that is valid for `lifetime_ms` from now.
+    /// Creates a join token, a credential that admits new nodes. It is valid for `lifetime_ms` from
+    /// now.
     CreateToken {
         id: TokenId,
         role: TokenRole,
@@ -230,7 +237,7 @@ pub enum Command {
         epoch: Epoch,
         filter: TopicFilter,
     },
-    /// Checkpoints the cursors and in-flight state of a persistent session.
+    /// Saves the cursors and in-flight state of a persistent session.
     CommitCursors {
         client: ClientId,
         epoch: Epoch,

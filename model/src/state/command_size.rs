@@ -1,4 +1,6 @@
-//! An upper bound on the encoded size of a command, used to limit requests before proposing them.
+//! An upper bound on the encoded size of a command, which is one change to the replicated cluster
+//! state. Nodes propose commands to the Raft leader in *requests*, and use this bound to limit the
+//! size of a request without encoding it.
 
 #![allow(
     clippy::disallowed_methods,
@@ -16,7 +18,7 @@ use crate::state::command::Command;
 const SLACK_BYTES: usize = 32;
 
 /// An upper bound on the bytes that `command` adds to an encoded request: its size in memory, which
-/// exceeds its archived size, plus all data it points to.
+/// exceeds its size as archived by rkyv, plus all data it points to.
 pub fn command_bytes(command: &Command) -> usize {
     size_of::<Command>() + 2 * SLACK_BYTES + heap_bytes(command)
 }
@@ -132,6 +134,7 @@ mod tests {
     use crate::topic::filter::TopicFilter;
     use crate::topic::name::TopicName;
 
+    /// Copies of a command per encoded request, so that a small underestimate adds up.
     const COPIES: usize = 500;
 
     fn encoded_bytes(commands: Vec<Command>) -> usize {

@@ -1,7 +1,10 @@
 //! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
 //! and are checked when a snapshot is restored.
 //!
-//! `view` holds the tables that all nodes replicate, and `core` those that only Raft members hold.
+//! `view` holds the tables that all nodes replicate, and `core` those that only cores (the Raft
+//! members) hold. A *route* says that a node needs the messages that match a topic filter. The
+//! routes of persistent sessions, whose messages go through a replicated *message log*, are held by
+//! pseudo node IDs instead of real nodes.
 
 use crate::cluster::rules::find_invalid_slot;
 use crate::cluster::token::TokenRole;
@@ -26,6 +29,9 @@ pub(super) fn find_violation(
         .or_else(|| event_violation(progress, core))
 }
 
+/// Members must be stored under their own ID, each core (and no other node) must have a unique slot
+/// in the order of election timeouts, and no member may have a tombstone, which marks a removed
+/// node.
 fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (node, member) in view.members.iter() {
         if *node != member.id {
@@ -50,13 +56,15 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
 }
 
 /// Routes and client ownership must belong to a node that is up, in its current incarnation (run).
-/// Wills that are not yet due must belong to an owned client, and cached requests to a member.
+/// A will that is not yet due must come from the client's current connection, which the owner's
+/// `epoch` identifies. Requests cached to deduplicate retries must come from a member.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
         let member = view.members.get(&node);
         member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
     };
     for (key, incarnation) in view.routes.iter() {
+        // `session_violation` checks the routes of pseudo nodes.
         if !key.node.is_real_node() {
             continue;
         }
@@ -93,6 +101,8 @@ fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
+/// A session without an owning node must be expiring, every subscription needs a session, and the
+/// pseudo nodes must hold exactly the routes that the sessions require.
 fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (client, session) in core.sessions.iter() {
         if session.expires.is_none() && !core.owners.contains(client) {
@@ -116,6 +126,7 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
         .then(|| "the message log's routes do not match the subscriptions".to_owned())
 }
 
+/// Only join tokens for cores are single-use and record the node that they admitted.
 fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let count = core.tokens.len();
     if count > MAX_TOKENS {
@@ -139,6 +150,7 @@ fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
+/// Certificate authority serials start at 1 or above and are consecutive.
 fn authority_violation(core: &CoreRows) -> Option<String> {
     let serials: Vec<u32> = core.authorities.iter().map(|(serial, _)| *serial).collect();
     let are_consecutive = |pair: &[u32]| pair[0].checked_add(1) == Some(pair[1]);
@@ -148,6 +160,8 @@ fn authority_violation(core: &CoreRows) -> Option<String> {
     (!is_valid).then(|| format!("invalid certificate authority serials: {serials:?}"))
 }
 
+/// The event history is bounded and cannot be ahead of the last applied revision (Raft log index).
+/// Each event's key starts with its revision.
 fn event_violation(progress: &Progress, core: &CoreRows) -> Option<String> {
     let count = core.events.len();
     if count > MAX_EVENTS {

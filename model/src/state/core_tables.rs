@@ -1,6 +1,9 @@
 //! The part of the cluster state that only cores (the Raft members) hold: client owners, tombstones
 //! of removed nodes, applied requests, join tokens, certificate authorities, the event history,
 //! wills and persistent sessions.
+//!
+//! A client's *owner* is the node that serves it. The *digest* is a hash of the rows, used to check
+//! that all cores hold the same state.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -39,6 +42,7 @@ pub(super) struct CoreTables {
 pub(super) struct CoreRows {
     pub(super) owners: Table<Owners>,
     pub(super) tombstones: Table<Tombstones>,
+    /// The last applied request of each node, to deduplicate retries.
     pub(super) requests: Table<Requests>,
     pub(super) tokens: Table<Tokens>,
     pub(super) authorities: Table<Authorities>,
@@ -181,6 +185,8 @@ impl CoreTables {
             let due = Some(time.plus_millis(delay_ms));
             self.set_will(client, StoredWill { due, ..stored });
         }
+        // A session without an expiry time was still connected, so its owner never recorded what it
+        // had sent.
         self.update_session(client, |session| {
             if session.expires.is_none() {
                 session.mark_owner_lost(time);
@@ -189,7 +195,8 @@ impl CoreTables {
         });
     }
 
-    /// Appends to the event history, dropping the oldest event if it is full.
+    /// Appends to the event history, dropping the oldest event if it is full. Events are keyed by
+    /// revision (Raft log index) and their position within that revision.
     pub(super) fn record_event(&mut self, revision: Revision, event: Event) {
         let events = &mut self.rows.events;
         let index = match events.last() {
@@ -204,6 +211,7 @@ impl CoreTables {
         }
     }
 
+    /// Panics if a table or a derived index is inconsistent with the rows.
     pub(super) fn validate(&self) {
         self.rows.validate();
         let derived = Self::from_rows(self.rows.clone());

@@ -1,5 +1,5 @@
-//! Hashing for comparing replicas: row hashes, order-independent digests of sets of rows, and the
-//! hash chain over Raft entries.
+//! Hashing for comparing replicas of the cluster state, which consists of tables of rows: row
+//! hashes, order-independent digests of sets of rows, and the hash chain over Raft entries.
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 
@@ -52,6 +52,8 @@ impl std::fmt::Debug for StreamingHasher {
 }
 
 impl RowHasher {
+    /// Starts a hash. `tag` identifies the kind of row, so that equal fields in different tables
+    /// hash differently.
     pub(crate) fn new(tag: u8) -> Self {
         let mut buffer = [0; 128];
         buffer[0] = tag;

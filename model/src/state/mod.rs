@@ -74,6 +74,7 @@ const MAX_EXPIRED_BYTES_PER_ENTRY: usize = 1024 * 1024;
 pub struct ClusterState {
     progress: Progress,
     view: ClusterView,
+    /// The tables that only cores hold: everything that is not in the view.
     core: CoreTables,
     /// Persistent sessions created by the current entry so far; used to derive unique session IDs.
     sessions_created: u64,
@@ -116,12 +117,15 @@ impl ClusterState {
         }
     }
 
-    /// Excludes the routes of `node`, the local node, from the view's topic lookups.
+    /// Excludes the routes of `node`, the local node, from the view's topic lookups. A route says
+    /// where to send the messages that match a topic filter.
     pub fn set_local_node(&mut self, node: NodeId) {
         self.view.set_local_node(node);
     }
 
-    /// Excludes the message log's routes from topic lookups, for a node that serves no clients.
+    /// Excludes from topic lookups the routes that lead to the message log, the replicated store of
+    /// messages for persistent sessions. For a node that serves no clients and so never appends to
+    /// it.
     pub fn exclude_log_routes(&mut self) {
         self.view.exclude_log_routes();
     }
@@ -233,6 +237,7 @@ impl ClusterState {
         if let Some(replies) = self.cached_replies(request) {
             return Ok(replies.clone());
         }
+        // Rejects senders that are unknown, removed or down, or that have restarted since.
         self.admit(request)?;
         self.check_sequence(request)?;
         let mut execution = Execution {
@@ -266,6 +271,7 @@ impl ClusterState {
         (last.sequence == request.sequence).then_some(&last.replies)
     }
 
+    /// Rejects a request that is not newer than the last one applied for its sender.
     fn check_sequence(&self, request: &Request) -> Result<(), RequestRejection> {
         let sequence = request.sequence;
         match self.last_request(request) {
@@ -280,7 +286,7 @@ impl ClusterState {
         }
     }
 
-    /// The last applied request from the same node and incarnation.
+    /// The last applied request from the same node and incarnation (one run of that node).
     fn last_request(&self, request: &Request) -> Option<&AppliedRequest> {
         if self.mutant.is(Mutant::NoDeduplication) {
             return None;
@@ -326,6 +332,7 @@ impl ClusterState {
         &self.view
     }
 
+    /// The node that currently serves the client ID, and the details of its ownership.
     pub fn owner(&self, client: &ClientId) -> Option<&Owner> {
         self.core.owner(client)
     }

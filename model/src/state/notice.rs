@@ -16,7 +16,8 @@ pub enum Notice {
     /// Another node now owns the client under `epoch`. The recipient must drop its connection and
     /// session.
     TakenOver { client: ClientId, epoch: Epoch },
-    /// The will is due and no node has taken it for publishing yet.
+    /// A will is due and no node has taken it yet, so the recipient should take and publish it.
+    /// `epoch` identifies the ownership under which the will was registered.
     WillDue {
         client: ClientId,
         #[rkyv(with = AsBox)]
@@ -26,7 +27,8 @@ pub enum Notice {
     /// The recipient must disconnect the client that it owns under `epoch`.
     Kicked { client: ClientId, epoch: Epoch },
     /// The client has connected to another node, which waits for the recipient to hand over the
-    /// persistent session.
+    /// persistent session: to commit its delivery progress and stop serving it. `epoch` is the
+    /// recipient's own.
     HandoverRequested { client: ClientId, epoch: Epoch },
     /// The previous owner has handed over the session that the recipient is waiting for.
     HandoverComplete { client: ClientId },

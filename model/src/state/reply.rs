@@ -1,4 +1,5 @@
-//! The results of applying a Raft entry: one outcome per request and, within it, one reply per
+//! The results of applying a Raft entry. An entry is a batch of requests from nodes, and a request
+//! is a list of commands, so there is one outcome per request and, within it, one reply per
 //! command.
 //!
 //! A revision is a Raft log index. A node claims a client ID to become its owner, and the claim's
@@ -21,9 +22,10 @@ pub struct Applied {
     pub revision: Revision,
     /// One outcome per request, in batch order.
     pub outcomes: Vec<RequestOutcome>,
-    /// Changes to the cluster view, in order, to be streamed to other nodes.
+    /// Changes to the view, the part of the cluster state that is streamed to nodes outside Raft,
+    /// in order.
     pub changes: Vec<Change>,
-    /// Notices for individual nodes, in order.
+    /// Events that individual nodes must act on, such as a client takeover, in order.
     pub notices: Vec<(NodeId, Notice)>,
 }
 
@@ -61,7 +63,8 @@ pub enum Reply {
     Subscribed {
         since: Revision,
     },
-    /// The messages are in the message log shard, at offsets below `end`.
+    /// The messages were appended to a shard of the message log, which stores them for persistent
+    /// sessions. Their offsets are below `end`.
     Appended {
         end: Offset,
     },
@@ -81,6 +84,8 @@ impl Reply {
 pub enum Rejection {
     #[error("the cluster is already formed")]
     AlreadyFormed,
+    /// The cluster's first members are invalid. A core is a Raft member, and its election slot
+    /// staggers its election timeout.
     #[error(
         "invalid founders: a cluster needs 1 to {MAX_CORES} live cores with distinct election \
          slots below {MAX_CORES}; all founders need unique IDs and names, and none may be leaving"
@@ -111,6 +116,8 @@ pub enum Rejection {
     IncarnationMismatch { node: NodeId, current: Incarnation },
     #[error("cannot remove the last core: the cluster state would be lost")]
     LastCore,
+    /// The command was based on an outdated epoch. `current` is the owner's epoch, if there is an
+    /// owner.
     #[error("the client ID is claimed under a different epoch")]
     ClaimLost { current: Option<Epoch> },
     #[error("{kind} exceeds the limit of {limit}")]
@@ -124,10 +131,14 @@ pub enum Rejection {
     NoSuchWill,
     #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
+    /// The leader's decision to mark a node down, because the node's lease ran out, was applied too
+    /// late.
     #[error("the lease expiry is stale: the node may have renewed its lease since")]
     StaleLeaseExpiry,
     #[error("malformed message at byte {position}")]
     MalformedMessage { position: u64 },
+    /// A command for the message log was sent to the cluster state, or the reverse. Each is
+    /// replicated by its own Raft groups.
     #[error("the command was sent to the wrong Raft group")]
     WrongRaftGroup,
     #[error("the client's session belongs to another user")]

@@ -1,7 +1,13 @@
 //! The [`Schema`] of each replicated table: its key and value types, how a row is hashed into the
 //! table's digest, and its approximate size in a snapshot.
 //!
-//! Replicas compare digests, so changing a tag or the order of hashed fields breaks compatibility.
+//! Most tables belong to the cluster state. The last two belong to each shard of the message log,
+//! the replicated store of messages for persistent sessions. A *revision* is a Raft log index. An
+//! *epoch* is the revision at which a node became the owner of a client ID, and an *incarnation*
+//! counts a node's restarts and rejoins.
+//!
+//! Replicas compare digests, so changing a tag (of a table or of an enum variant) or the order of
+//! hashed fields breaks compatibility.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -25,6 +31,7 @@ use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
 pub(crate) struct Members;
+/// The topic filters for which each node has subscribers, with the incarnation that added each.
 pub(crate) struct Routes;
 pub(crate) struct RetainedMessages;
 pub(crate) struct Bans;
@@ -35,16 +42,21 @@ pub(crate) struct Owners;
 pub(crate) struct Tombstones;
 /// The last applied request of each node, to deduplicate retries.
 pub(crate) struct Requests;
+/// Join tokens: expiring credentials that admit a node to the cluster.
 pub(crate) struct Tokens;
 /// Certificate authorities by serial.
 pub(crate) struct Authorities;
+/// The history of membership and credential changes, for operators.
 pub(crate) struct Events;
 pub(crate) struct Wills;
+/// Persistent MQTT sessions.
 pub(crate) struct Sessions;
+/// The subscriptions of the persistent sessions.
 pub(crate) struct Subscriptions;
 /// In a message log shard: the IDs of QoS 2 messages that await PUBREL.
 pub(crate) struct Unreleased;
-/// In a message log shard: the highest ownership epoch of each publishing session.
+/// In a message log shard: the highest epoch seen for each publishing session, used to reject
+/// writes from its former owners.
 pub(crate) struct Publishers;
 
 /// Ordered by node first, so that the routes of one node are contiguous.

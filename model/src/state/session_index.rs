@@ -1,5 +1,12 @@
-//! Data derived from the persistent sessions: their total size, an expiry queue, and reference
-//! counts for the routes that their subscriptions need. It is rebuilt from the tables on restore.
+//! Data derived from the persistent sessions in the cluster state: their total size, an expiry
+//! queue, and reference counts for the routes that their subscriptions need. It is not part of
+//! snapshots, and is rebuilt from the tables on restore.
+//!
+//! A *route* pairs a topic filter with a *holder*, normally a node that wants the matching
+//! messages. Persistent sessions instead get their QoS 1 and 2 messages from the *message log*, a
+//! replicated store separate from the cluster state, so their routes have pseudo node IDs as
+//! holders. The route table is kept elsewhere, and a route's presence in it counts as the first
+//! reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,21 +27,24 @@ pub(super) struct SessionIndex {
     extra_refs: RouteRefCounts,
 }
 
-/// Reference counts by route holder and filter. The holders here are pseudo node IDs.
+/// Reference counts by route holder and filter.
 ///
-/// A subscription that is served from the message log references two routes: one held by
-/// `NodeId::LOG`, which makes publishers append to the log, and one held by the reader ID of the
-/// node that owns the client. A shared filter is held by `NodeId::LOG`, once per persistent member
-/// and once for the group's own session.
+/// A subscription that is served from the message log references two routes. One is held by
+/// `NodeId::LOG` and makes publishers append to the log. The other is held by `NodeId::reader`, the
+/// pseudo ID under which the node that serves the client reads the log.
+///
+/// A shared filter is held by `NodeId::LOG`, with one reference per persistent subscriber and one
+/// for the session in which the cluster stores the state of the shared subscription group.
 type RouteRefCounts = BTreeMap<(NodeId, TopicFilter), u32>;
 
-/// Computes the full reference counts from the tables.
+/// Computes the full reference counts, including first references, from the tables in `rows`.
 pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
     let mut routes = RouteRefCounts::new();
     let mut add_ref = |holder, filter: &TopicFilter| {
         *routes.entry((holder, filter.clone())).or_default() += 1;
     };
     for (client, _) in rows.sessions.iter() {
+        // A group's session is stored under a client ID that spells its shared filter.
         if let Some(filter) = client.to_group() {
             add_ref(NodeId::LOG, &filter);
         }
@@ -100,8 +110,8 @@ impl SessionIndex {
         (*expires <= time).then_some(client)
     }
 
-    /// Adds a reference to a route. Returns `true` if it is the first, so the route must be
-    /// created.
+    /// Adds a reference to a route. `route_exists` says whether the route table has it. Returns
+    /// `true` if this is the first reference, so the route must be created.
     pub(super) fn add_route_ref(
         &mut self,
         holder: NodeId,
@@ -138,6 +148,7 @@ impl SessionIndex {
         false
     }
 
+    /// Forgets all references to the routes of `holder`, which the caller is about to remove.
     pub(super) fn clear_route_refs(&mut self, holder: NodeId) {
         let range = (holder, TopicFilter::min_value())..;
         let keys = self.extra_refs.range(range).map(|(key, _)| key.clone());

@@ -1,8 +1,11 @@
-//! Queries that scan all persistent sessions, for message log retention and the admin API. They run
-//! on a point-in-time copy, so they do not block the state machine.
+//! Queries that scan all persistent sessions, for the admin API and for *retention*: deciding how
+//! much of the message log is still needed. They run on a point-in-time copy, so they do not block
+//! the state machine.
 //!
-//! A session has one cursor (its next offset) per shard of the log. Its *lag* is the number of
-//! stored messages after its cursors, whether or not they match its subscriptions.
+//! The message log stores the messages for persistent sessions and is split into *shards*. It
+//! serves their non-shared subscriptions whose QoS is or was above 0 (`is_logged`). A session has
+//! one cursor (its next offset) per shard. Its *lag* is the number of stored messages after its
+//! cursors, whether or not they match its subscriptions.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -115,7 +118,7 @@ impl SessionsSnapshot {
     }
 
     /// Describes a session, listing at most `max_filters` of its filters. The caller fills in the
-    /// owning node and the backlog.
+    /// owning node and the backlog (the unconsumed messages that match the filters).
     pub fn report(
         &self,
         client: &ClientId,
@@ -172,9 +175,12 @@ impl SessionsSnapshot {
     ) -> (Vec<OfflineSession>, Option<ClientId>) {
         let mut rows = self.sessions.range(from.clone()..);
         let offline = rows.by_ref().take(limit).filter_map(|(client, session)| {
+            // `expires` is set only while the client is offline.
             session.expires?;
             let mut cursors = session.cursors.iter();
+            // `received` lists the QoS 2 messages for which the client has sent PUBREC.
             let has_qos2_in_progress = cursors.any(|cursor| !cursor.received.is_empty());
+            // A shared subscription group is stored as a session under a reserved client ID.
             let is_lagging =
                 client.to_group().is_none() && self.lag(client, shard_ranges) > lag_threshold;
             if has_qos2_in_progress || !is_lagging {
@@ -242,6 +248,7 @@ impl SessionsSnapshot {
         is_candidate: impl Fn(&ClientId, (Epoch, Offset)) -> bool,
     ) -> Vec<LaggingSession> {
         self.lagging_sessions(shard, limit, |client, session, cursor| {
+            // Offline, and no QoS 2 delivery is in progress.
             let is_idle = session.expires.is_some() && cursor.received.is_empty();
             let is_lagging = end.get().saturating_sub(cursor.next.get()) >= min_lag;
             is_idle && is_lagging && is_candidate(client, (session.epoch, cursor.next))

@@ -1,11 +1,14 @@
 //! Tests of the cluster state machine: request deduplication, claims, incarnations and retained
 //! messages. The submodules cover sessions, wills, membership and security.
 //!
-//! A claim makes a node the owner of a client ID; the claim's Raft index is the owner's epoch. A
-//! node's incarnation increases whenever it restarts or rejoins.
+//! A claim makes a node the owner of a client ID; the claim's revision (Raft index) is the owner's
+//! epoch. A route records that a node has subscribers for a topic filter. A node's incarnation
+//! increases whenever it restarts or rejoins. The *view* is the part of the state that all nodes
+//! hold, and tests compare a *digest* (hash) to show that nothing changed.
 //!
-//! The harness starts with a cluster of nodes 1 and 2. Its methods that submit commands take the
-//! sender's node ID and incarnation as their first two arguments.
+//! The harness starts with a cluster of nodes 1 and 2, both cores (Raft members). Its methods that
+//! submit commands take the sender's node ID and incarnation as their first two arguments. `claim`
+//! takes the epoch that it expects the current owner to have, and `retain` a payload size.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -67,6 +70,7 @@ fn cluster_is_formed_once_and_only_by_valid_founders() {
 
     let mut replicant = member(1, "a@h");
     replicant.roles = crate::cluster::member::Roles::Replicant;
+    // No founder, no core among the founders, a duplicate node ID, and a duplicate name.
     for founders in [
         vec![],
         vec![replicant],
@@ -212,6 +216,8 @@ fn down_node_loses_routes_and_claims_and_is_fenced() {
     let liveness = cluster.state.view().member(node).unwrap().liveness;
     assert_eq!(liveness, Liveness::Down { since });
 
+    // The node is fenced: its requests are refused until one begins by registering a new
+    // incarnation.
     assert!(matches!(
         cluster.submit(2, 1, vec![add_route("a")]),
         Err(RequestRejection::Down { .. })
@@ -326,6 +332,7 @@ fn retained_size_is_limited_and_accounted() {
     let retained = cluster.state.view().retained(&topic).unwrap();
     assert_eq!(retained.revision, cluster.state.revision());
     let size = retained.size(&topic);
+    // The topic and the 10-byte payload, plus overhead. The replaced message no longer counts.
     assert!((11..200).contains(&size), "{size}");
     assert_eq!(cluster.state.view().retained_bytes(), size);
     cluster.execute(1, 1, Command::ClearRetained { topic });
@@ -394,7 +401,8 @@ fn expired_retained_removal_is_bounded_per_entry() {
 #[test]
 fn expired_retained_messages_are_removed_after_grace_period() {
     let mut cluster = TestCluster::formed();
-    // Retains a message at `time` and returns the concatenated topics that are then retained.
+    // At `time`, retains a message that expires at `expires` (both in milliseconds). Returns the
+    // concatenated topics that are then retained.
     let mut retain_until = |topic: &str, expires: Option<u64>, time: u64| {
         let Command::Retain {
             topic,
@@ -490,9 +498,11 @@ fn time_never_goes_back() {
 #[should_panic(expected = "cannot follow")]
 fn reapplying_an_entry_panics() {
     let mut cluster = TestCluster::formed();
+    // `skip` applies an entry without commands. Revision 1 has already formed the cluster.
     cluster.state.skip(Revision::new(1));
 }
 
+/// A topic's targets are where its messages must be sent; here, the nodes with a matching route.
 #[test]
 fn cached_targets_track_route_changes() {
     let mut cluster = TestCluster::formed();
@@ -502,6 +512,7 @@ fn cached_targets_track_route_changes() {
         let view = cluster.state.view();
         let targets = view.cached_targets(topic.as_str(), &mut cache, |target| match target {
             Target::Node(node) => node.get(),
+            // Persistent sessions and shared subscriptions do not occur in this test.
             Target::LogReader(_) | Target::Log | Target::Group { .. } => 0,
         });
         targets.to_vec()

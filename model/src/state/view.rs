@@ -1,6 +1,11 @@
 //! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
 //! cluster state that cores (Raft members) stream to replicants (all other nodes).
 //!
+//! A *route* pairs a topic filter with its *holder*, the destination of matching messages. That is
+//! a node with subscribers, or a pseudo node ID: `NodeId::LOG` for the *message log*, which stores
+//! messages for persistent sessions, or `node.reader()` for the sessions that a node serves from
+//! that log.
+//!
 //! On both kinds of node, only [`ClusterView::apply_change`] modifies the tables, so a replicant
 //! that has applied every change has the same view as its core.
 
@@ -27,7 +32,7 @@ use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;
 
-/// Digest tag of the cluster's identity; distinct from the tags of all tables.
+/// Hashed into the digest with the cluster's identity, to set it apart from the tables' rows.
 const CLUSTER_TAG: u8 = 0;
 /// How many dropped routes are freed from the index each time the revision advances.
 const SWEEP_BATCH_SIZE: usize = 512;
@@ -127,8 +132,8 @@ impl ClusterView {
         self.tables.routes_of(NodeId::LOG).next().is_some()
     }
 
-    /// Whether routes of `holder` belong in the index. A holder is a node, or a pseudo node ID for
-    /// the message log or for a node's log readers.
+    /// Whether routes of `holder` belong in the index. The local node's do not, nor do the message
+    /// log's if they are excluded.
     fn is_indexed(&self, holder: NodeId) -> bool {
         let local_node = self.local_node;
         let is_local = local_node
@@ -210,6 +215,7 @@ impl ClusterView {
         }
     }
 
+    /// Removes all routes of `node` at once. The index frees them gradually, in `advance`.
     fn drop_routes(&mut self, node: NodeId) {
         if let Some(routes) = self.tables.routes.remove_holder(node)
             && let Some(index) = self.route_index.get_mut()
@@ -240,7 +246,8 @@ impl ClusterView {
         self.replicant_count > 0
     }
 
-    /// All routes, ordered by node and then by filter.
+    /// All routes, ordered by node and then by filter, each with the incarnation (run) of the node
+    /// that added it.
     pub fn routes(&self) -> impl Iterator<Item = (NodeId, &TopicFilter, Incarnation)> {
         self.tables
             .routes

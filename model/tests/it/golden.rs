@@ -49,6 +49,8 @@ fn assert_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     golden
 }
 
+/// A sample member. A core is a Raft member, and a replicant serves MQTT clients from a copy of the
+/// cluster state; a node can have both roles.
 fn member(id: u64, roles: Roles) -> Member {
     Member {
         id: NodeId::new(id),
@@ -247,12 +249,16 @@ fn batch() -> Batch {
             request(1, membership_commands),
             request(2, data_commands),
             request(3, security_commands()),
+            // Reuses an old sequence number, so that the outcomes cover that case too.
             request(1, vec![]),
         ],
     }
 }
 
+/// Applies `batch` as Raft entry 5 and a voter change as entry 6. Returns the state and the outcome
+/// of each request.
 fn apply_batch() -> (ClusterState, Vec<RequestOutcome>) {
+    // The argument seeds in-memory hash tables and does not affect the encoding.
     let mut state = ClusterState::new(1);
     let batch = batch();
     let applied = state.apply(Revision::new(5), &batch, &wire::encode_batch(&batch));

@@ -36,6 +36,7 @@ pub(super) fn decode<'a>(
 ) -> Result<Acknowledgement<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let packet_id = reader.packet_id()?;
+    // MQTT 3 has no reason code, and MQTT 5 may omit it on success.
     if !version.is_v5() || reader.is_empty() {
         reader.expect_end()?;
         return Ok(Acknowledgement::new(packet_id, ReasonCode::Success));

@@ -30,6 +30,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
         data: None,
         diagnostics: Diagnostics::default(),
     };
+    // An empty body means Success without properties.
     if reader.is_empty() {
         return Ok(auth);
     }

@@ -89,7 +89,8 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
     }
 }
 
-/// Returns the version and whether the client is a bridge.
+/// Returns the version and whether the client is a bridge: another broker, which says so by setting
+/// the top bit of the protocol level (a Mosquitto extension).
 fn read_version(reader: &mut Reader<'_>) -> Result<(Version, bool), DecodeError> {
     let name = reader.binary()?;
     let level = reader.u8()?;

@@ -93,6 +93,7 @@ fn read_reasons<'a>(
     }
 }
 
+/// Reads the properties that explain the reason codes: the Reason String and user properties.
 fn read_diagnostics_if_v5<'a>(
     version: Version,
     reader: &mut Reader<'a>,

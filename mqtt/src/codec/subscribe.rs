@@ -40,6 +40,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
     if bytes.is_empty() {
         return Err(DecodeError::NoFilter);
     }
+    // Each filter is followed by one byte of options.
     string_list::validate(bytes, 1, |_, options| check_options(version, options))?;
     Ok(Subscribe {
         packet_id,
@@ -97,6 +98,7 @@ pub(super) fn decode_unsubscribe<'a>(
     let mut user_properties = UserProperties::default();
     if version.is_v5() {
         let mut properties = PropertyReader::read(&mut reader, UNSUBSCRIBE_PROPERTIES)?;
+        // Only user properties are allowed, so the loop merely validates the block.
         while properties.next()?.is_some() {}
         user_properties = properties.user_properties();
     }
@@ -104,6 +106,7 @@ pub(super) fn decode_unsubscribe<'a>(
     if bytes.is_empty() {
         return Err(DecodeError::NoFilter);
     }
+    // Unlike in SUBSCRIBE, no bytes follow a filter.
     string_list::validate(bytes, 0, |_, _| Ok::<_, DecodeError>(()))?;
     Ok(Unsubscribe {
         packet_id,

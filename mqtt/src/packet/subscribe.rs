@@ -87,7 +87,8 @@ impl SubscriptionOptions {
 
 impl<'a> SubscribeRequests<'a> {
     pub fn iter(&self) -> impl Iterator<Item = FilterRequest<'a>> + use<'a> {
-        // The bytes were validated during decoding, so `filter_map` skips nothing.
+        // Each filter is followed by one byte of options. The bytes were validated during decoding,
+        // so `filter_map` skips nothing.
         StringListIter::new(self.bytes, 1).filter_map(|(filter, suffix)| {
             let options = SubscriptionOptions::from_byte(*suffix.first()?)?;
             Some(FilterRequest { filter, options })

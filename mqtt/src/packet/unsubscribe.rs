@@ -19,6 +19,7 @@ pub struct UnsubscribeFilters<'a> {
 
 impl<'a> UnsubscribeFilters<'a> {
     pub fn iter(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        // Unlike in SUBSCRIBE, no options byte follows a filter, so the suffix length is 0.
         StringListIter::new(self.bytes, 0).map(|(filter, _)| filter)
     }
 

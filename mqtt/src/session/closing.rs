@@ -44,6 +44,7 @@ impl Session {
             };
         }
         if disconnect.ends_session {
+            // With an expiry interval of 0, `on_closed` ends the session.
             self.session_expiry_s = 0;
         }
         if self.phase == Phase::Closing {
@@ -96,6 +97,8 @@ impl Session {
         if let Some(inbound) = &mut self.inbound {
             inbound.disconnect();
         }
+        // `inbound` and `outbound` track the messages from and to the client. They are allocated on
+        // demand, so free them when empty.
         self.inbound.take_if(|inbound| inbound.is_empty());
         if let Some(outbound) = &mut self.outbound {
             outbound.disconnect();
@@ -108,7 +111,7 @@ impl Session {
 
     /// Starts the expiry and will timers, and gives up the messages that need not wait here: those
     /// that other members of a shared subscription can take (`redispatch`), and those that can be
-    /// read from the cluster's message log again (`deferred`).
+    /// read again from the cluster's store of messages for persistent sessions (`deferred`).
     fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();
@@ -121,6 +124,8 @@ impl Session {
                 .set(Timer::WillDelay, now.plus_seconds(will.delay_s));
         }
         let outbound = self.outbound.as_mut();
+        // `false`: the session has not ended, so it keeps the in-flight messages that it will
+        // retransmit.
         let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(false));
         let outbound = self.outbound.as_mut();
         let deferred = outbound.map(|outbound| outbound.defer_queued());
@@ -134,6 +139,7 @@ impl Session {
     /// Ends the session. Its will becomes due immediately, regardless of the will delay.
     pub(super) fn end(&mut self, now: MonotonicTime) -> Output<'static> {
         let outbound = self.outbound.as_mut();
+        // `true`: the session has ended, so in-flight QoS 1 messages are given up too.
         let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(true));
         Output::Ended {
             will: self.take_will(now),

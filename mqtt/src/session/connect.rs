@@ -30,7 +30,9 @@ pub struct ConnectParams {
 /// Values that the broker assigned or changed, and must therefore report in the CONNACK.
 #[derive(Debug, Default)]
 struct ConnAckOverrides {
+    /// The broker generated the client ID.
     assigned_client_id: bool,
+    /// The session expiry interval differs from the requested one.
     session_expiry: bool,
     server_keep_alive_s: Option<u16>,
     response_information: Option<String>,
@@ -90,6 +92,7 @@ impl ConnectParams {
             let limit = limits.max_client_id_bytes;
             return Err(ConnectRefusal::ClientIdTooLong { limit });
         }
+        // The cluster stores the state of shared subscriptions under IDs of the form `$share/...`.
         if client_id.to_group().is_some() {
             return Err(ConnectRefusal::GroupClientId);
         }
@@ -186,7 +189,8 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let version = connect.version;
     let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
-    // Seconds to milliseconds (times 1000), scaled by the percentage (divided by 100).
+    // The timeout is `percent` per cent of the keep-alive interval: times 1000 for milliseconds,
+    // divided by 100.
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     NegotiatedLimits {
         version,

@@ -1,5 +1,8 @@
 //! Types for delivering a message to one subscriber: the request ([`Delivery`]), its outcome, and
 //! the owned form in which the session queues the message or tracks it in flight.
+//!
+//! A message comes either straight from its publisher or from the *message log*, the replicated
+//! store of messages for persistent sessions, from which it can be read again.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -31,7 +34,7 @@ pub struct Delivery<'a> {
     /// there.
     pub log_position: Option<LogPosition>,
     /// Set for a message that a shared subscription group read from the message log. The lease is a
-    /// guard: dropping it without acking it causes redelivery.
+    /// guard: if it is dropped without an ack, the message is redelivered.
     pub lease: Option<&'a Arc<DeliveryLease>>,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,

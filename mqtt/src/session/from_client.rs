@@ -6,6 +6,10 @@
 //!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
 //!
+//! Results can arrive in any order, but acks must follow the order of the publishes, so each
+//! publish reserves a *slot* in that order. The session's `inbound` and `outbound` hold the state
+//! of messages from and to the client, and are allocated on first use.
+//!
 //! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster.
 //! For example, a PUBREL is sent only after a *checkpoint*, which commits the session's progress.
 
@@ -169,11 +173,14 @@ impl Session {
             && let Some(state) = inbound.check_retransmission(packet_id, &mut self.acks)
         {
             match state {
+                // The broker's result for the original will produce the ack.
                 Qos2State::Pending => {}
                 Qos2State::Accepted => {
                     let slot = self.acks.reserve();
                     self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
+                // Subscribers already have the message, here or (if `Restored`) through another
+                // node. Pass it on as already delivered, so that it is only stored.
                 Qos2State::DeliveredNotStored | Qos2State::Restored => {
                     return self.emit_publish(publish, aliased_topic, Some(token), true, outbox);
                 }
@@ -213,8 +220,9 @@ impl Session {
         }
     }
 
-    /// Passes a PUBLISH to the broker. A QoS 0 message with an invalid payload closes the
-    /// connection instead, because it has no ack to carry the error.
+    /// Passes a PUBLISH to the broker, which does not deliver it again if `already_delivered` is
+    /// set. `token` is `None` for QoS 0, where an invalid payload closes the connection instead,
+    /// because there is no ack to carry the error.
     fn emit_publish<'a>(
         &mut self,
         publish: Publish<'a>,
@@ -319,9 +327,9 @@ impl Session {
             qos: token.qos,
             reason,
         };
-        let offset = self.acks.offset(slot);
-        if offset > 0 {
-            return self.inbound().early_acks.insert(offset, ack);
+        let acks_ahead = self.acks.offset(slot);
+        if acks_ahead > 0 {
+            return self.inbound().early_acks.insert(acks_ahead, ack);
         }
         let mut next = Some(ack);
         while let Some(ack) = next {

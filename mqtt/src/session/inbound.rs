@@ -45,7 +45,8 @@ struct Qos2Entry {
 /// Processing state of an inbound QoS 2 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Qos2State {
-    /// The broker has not yet reported the publish result.
+    /// The broker has not yet reported the publish result: whether it accepted or rejected the
+    /// message.
     Pending,
     /// The broker accepted the message; only the PUBREL is outstanding.
     Accepted,
@@ -104,6 +105,7 @@ impl Inbound {
         Some(state)
     }
 
+    /// Records a new QoS 2 message as `Pending`, with the slot reserved for its PUBREC.
     pub(super) fn insert(&mut self, id: PacketId, slot: AckSlot) {
         let entry = Qos2Entry {
             state: Qos2State::Pending,
@@ -144,6 +146,7 @@ impl Inbound {
         }
     }
 
+    /// Handles a PUBREL.
     pub(super) fn release(&mut self, id: PacketId) -> ReleaseOutcome {
         match self.unreleased.get(&id) {
             None => ReleaseOutcome::UnknownId,
@@ -172,7 +175,7 @@ impl Inbound {
         self.unreleased.insert(id, entry);
     }
 
-    /// The IDs that await PUBREL, excluding messages that are still being routed.
+    /// The IDs that await PUBREL, excluding messages that are still `Pending`.
     pub(super) fn awaiting_rel(&self) -> impl Iterator<Item = PacketId> {
         let entries = self.unreleased.iter();
         let entries = entries.filter(|(_, entry)| entry.state != Qos2State::Pending);
@@ -210,6 +213,7 @@ impl Inbound {
         }
     }
 
+    /// Asserts that `quota_used` matches the entries.
     pub(super) fn validate(&self) {
         let entries_using_quota = self.unreleased.values().filter(|entry| entry.uses_quota);
         assert_eq!(entries_using_quota.count(), self.quota_used);

@@ -1,8 +1,10 @@
 //! Outbound QoS 1 and 2 messages that the client has not fully acknowledged, in the order in which
 //! they were first sent. Also allocates their packet IDs.
 //!
-//! A QoS 2 message from the replicated message log has an extra step: its PUBREC is checkpointed in
-//! the cluster before the PUBREL is sent, so that no other node resends the PUBLISH.
+//! Persistent sessions read messages from a replicated *message log*, and save their progress in
+//! the cluster as *checkpoints*, so that another node can resume them. A QoS 2 message from that
+//! log has an extra step: its PUBREC is checkpointed before the PUBREL is sent, so that no other
+//! node resends the PUBLISH.
 //!
 //! ```text
 //! QoS 1: push --> PubAck --PUBACK---------------------------------> removed
@@ -97,6 +99,8 @@ impl Inflight {
     /// `free_id_count` to avoid scanning all entries on every allocation.
     fn distance_to_used_id(&self) -> u16 {
         let ids = self.entries.iter().map(|entry| entry.packet_id);
+        // Only the lower half of the ID space is allocated here. Log messages derive IDs in the
+        // upper half from their log position.
         let sequential_ids = ids.filter(|id| id.is_sequential());
         let distances = sequential_ids.map(|id| self.next_id.distance(id));
         distances.min().unwrap_or(PacketId::SEQUENTIAL_COUNT)
@@ -131,6 +135,7 @@ impl Inflight {
     /// Marks the entry returned by `next_unsent` as retransmitted.
     pub(super) fn mark_sent(&mut self) {
         let entry = &mut self.entries[self.sent_count];
+        // After PUBREC only the PUBREL is retransmitted, which needs no quota.
         entry.uses_quota = !matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_));
         self.quota_used += usize::from(entry.uses_quota);
         self.sent_count += 1;
@@ -221,8 +226,8 @@ impl Inflight {
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
-    /// Acks all shared subscription leases, so that the messages are not redelivered to other group
-    /// members.
+    /// Marks all shared subscription messages as delivered by acking their leases. A lease that is
+    /// dropped without an ack causes redelivery to another subscriber of the group.
     pub(super) fn ack_all_leases(&self) {
         self.entries
             .iter()
@@ -234,6 +239,7 @@ impl Inflight {
         self.entries.iter().position(|entry| entry.packet_id == id)
     }
 
+    /// Asserts the invariants.
     pub(super) fn validate(&self) {
         assert!(self.sent_count <= self.entries.len());
         let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);

@@ -1,9 +1,10 @@
-//! Delivery leases for messages that a shared subscription group reads from the replicated message
-//! log.
+//! Delivery leases for the messages of a shared subscription group. The group reads them from the
+//! message log, the cluster's replicated store of messages, which is split into shards. A lease
+//! stands for one such message while a group member is delivering it; it has no time limit.
 //!
-//! A group member can lose a message in many ways: it disconnects, its session ends or its queue is
-//! full. Instead of handling each case, a lease reports its outcome when it is dropped: the message
-//! is returned for redelivery unless the lease was acked.
+//! A member can lose a message in many ways: it disconnects, its session ends or its queue is full.
+//! Instead of handling each case, a lease reports its outcome when it is dropped: the message is
+//! returned for redelivery unless the lease was acked.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,9 +1,11 @@
-//! Tracks a persistent session's progress through the replicated message log, and computes the
-//! cursors (its position in each shard of the log) for its checkpoints.
+//! Tracks a persistent session's progress through the *message log*, the replicated store from
+//! which such sessions get their messages. The log is split into *shards*, in which messages are
+//! numbered by *offset*.
 //!
-//! Checkpoints are committed to the cluster so that the session can resume on another node. That
-//! node resends unacknowledged messages under the same packet IDs, which are derived from their
-//! offsets. For a QoS 2 message that the checkpoint lists as received, it sends only the PUBREL.
+//! A *checkpoint* holds the session's cursor (position) in each shard. It is committed to the
+//! cluster so that the session can resume on another node. That node resends unacknowledged
+//! messages under the same packet IDs, which are derived from their offsets. For a QoS 2 message
+//! that the checkpoint lists as received, it sends only the PUBREL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,6 +87,8 @@ impl LogProgress {
                 .iter()
                 .find(in_shard)
                 .map(|position| position.offset);
+            // The session would resume at its oldest outstanding message, or else where reading
+            // stopped.
             let next = oldest.map_or(*end_offset, |oldest| oldest.min(*end_offset));
             self.received
                 .retain(|position| position.shard != shard || position.offset >= next);

@@ -336,9 +336,11 @@ impl Session {
         delivery: &Delivery<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
+        // `dropped` counts the older messages evicted from the queue to make room.
         let (outcome, dropped) = if self.phase == Phase::Attached {
             self.deliver(context, delivery, outbox)
         } else if delivery.log_position.is_some() {
+            // The message stays in the message log and is read again after a reconnect.
             (DeliveryOutcome::Deferred, 0)
         } else if delivery.qos == QoS::AtMostOnce || !self.outlives_connection() {
             (DeliveryOutcome::Dropped(DropReason::Offline), 0)
@@ -367,6 +369,7 @@ impl Session {
             Some(outbound) => outbound,
             // Fast path: most QoS 0 subscribers never need an `Outbound`.
             None if sender.can_send_statelessly(delivery) => {
+                // No packet ID, DUP flag or topic aliases.
                 let sent = sender.transmit(delivery, None, false, &mut OutboundAliases::default());
                 return (
                     sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent),

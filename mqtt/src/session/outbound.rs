@@ -7,13 +7,17 @@
 //!            `--> queued --> sent once the outbox has room and the send quota allows
 //! ```
 //!
-//! The *outbox* is the connection's output buffer. A queued message is *reliable* if it has QoS 1
-//! or 2 or comes from the message log; only unreliable ones are evicted to make room.
+//! The *outbox* is the connection's output buffer, and the *send quota* limits the number of
+//! unacknowledged messages.
 //!
-//! Persistent sessions receive messages from the cluster's replicated message log, and commit their
-//! progress in *checkpoints*. When the queue is full, such a message is *deferred* instead of
-//! dropped: it is read from the log again later. If it is for a shared subscription, it carries a
+//! Persistent sessions receive *log messages*: messages stored in the cluster's replicated message
+//! log, which is split into shards. A session commits its position in each shard to the cluster in
+//! a *checkpoint*. When the queue is full, a log message is *deferred* instead of dropped: it is
+//! read from the log again later. A log message for a shared subscription (a *group*) carries a
 //! *lease*, a guard that causes redelivery to the group when it is dropped without being acked.
+//!
+//! A queued message is *reliable* if it has QoS 1 or 2 or is a log message; only unreliable ones
+//! are evicted to make room.
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
@@ -38,7 +42,9 @@ use crate::time::MonotonicTime;
 pub(super) struct Outbound {
     inflight: Inflight,
     queue: Queue,
+    /// The topic aliases assigned on the current connection.
     aliases: OutboundAliases,
+    /// Which log messages are still queued or in flight, and which the client has received.
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
@@ -104,6 +110,7 @@ impl Outbound {
             return self.enqueue(delivery, sender.now, limits);
         }
         let packet_id = self.assign_packet_id(delivery.qos, delivery.log_position);
+        // `false`: the DUP flag is clear on a first transmission.
         if let Err(reason) = sender.transmit(delivery, packet_id, false, &mut self.aliases) {
             return (DeliveryOutcome::Dropped(reason), 0);
         }
@@ -131,6 +138,7 @@ impl Outbound {
         if delivery.expires() <= now {
             return (DeliveryOutcome::Dropped(DropReason::Expired), 0);
         }
+        // `true`: a queued message must always be stored.
         let outbound = OutboundMessage::new(delivery, true);
         for expired in self
             .queue
@@ -211,7 +219,8 @@ impl Outbound {
         self.log_progress.restore(position);
     }
 
-    /// Builds the message log cursors that a checkpoint commits to the cluster.
+    /// Builds the session's position in each shard for checkpoint number `seq`. `end_offsets` holds
+    /// the offset up to which each shard has been read for this session.
     pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
         self.log_progress.checkpoint(seq, end_offsets)
     }
@@ -299,10 +308,12 @@ impl Outbound {
             return false;
         };
         let packet_id = entry.packet_id;
+        // The PUBREL is held back until its checkpoint commits, so there is nothing to send yet.
         if matches!(entry.awaiting, Awaiting::Checkpoint(_)) {
             self.inflight.mark_sent();
             return true;
         }
+        // The message is discarded on PUBREC, after which only the PUBREL remains to be sent.
         let Some(message) = entry.outbound.message.clone() else {
             let pubrel = Acknowledgement::new(packet_id, ReasonCode::Success);
             sender.outbox.send(&Packet::PubRel(pubrel));
@@ -314,6 +325,7 @@ impl Outbound {
         }
         let outbound = entry.outbound.clone();
         let message_ref = MessageRef::from_shared(&message);
+        // `true` sets the DUP flag.
         let sent = sender.transmit(
             &outbound.to_delivery(&message_ref),
             Some(packet_id),
@@ -423,6 +435,7 @@ impl Outbound {
             .collect()
     }
 
+    /// Asserts the internal invariants. `is_attached` is whether the client is connected.
     pub(super) fn validate(&self, negotiated: &NegotiatedLimits, is_attached: bool) {
         self.inflight.validate();
         self.queue.validate();

@@ -1,8 +1,11 @@
 //! The interface between a session and the broker: the events that the session handles ([`Input`])
-//! and the actions that it requests ([`Output`]).
+//! and the actions that it requests ([`Output`]). The session performs no I/O; it writes packets
+//! for the client to the *outbox*, the connection's send buffer.
 //!
-//! Some apply only to persistent sessions, which read their messages from the cluster's replicated
-//! message log and commit their progress in checkpoints, so that any node can resume them.
+//! Some variants apply only to persistent sessions. These read their messages from the *message
+//! log*, a replicated store split into shards, and commit their progress to the cluster in
+//! *checkpoints*, so that any node can resume them. When such a session's queue is full, it
+//! *defers* a message: it leaves it in the log to be read again.
 
 use std::sync::Arc;
 
@@ -36,7 +39,7 @@ pub enum Input<'a> {
     /// The response to [`Output::Release`]: the packet ID can be reused on any node, so the PUBCOMP
     /// may be sent.
     ReleaseCommitted(AckToken),
-    /// Data was written to the connection, so the outbox (its send buffer) may have room again.
+    /// Data was written to the connection, so the outbox may have room again.
     Writable,
     /// Restarts the keep-alive timer without a complete packet: part of one has arrived, or the
     /// client is consuming data while reads from it are paused.
@@ -114,8 +117,8 @@ pub struct AckToken {
     pub(super) qos: QoS,
     /// Which of the session's connections the packet arrived on.
     pub(super) connection_seq: u32,
-    /// Position in the order of acks; set only for QoS 1. The session tracks QoS 2 slots itself,
-    /// because a retransmission gets a new one.
+    /// The packet's place in the order in which acks must be sent; set only for QoS 1. The session
+    /// tracks the places of QoS 2 packets itself, because a retransmission gets a new one.
     pub(super) slot: Option<AckSlot>,
 }
 

@@ -1,7 +1,7 @@
 //! The per-client queue of messages that cannot be sent yet, bounded by count and by bytes.
 //!
-//! When it is full, the oldest unreliable messages are evicted. If that cannot make room, the new
-//! message is rejected.
+//! When it is full, the oldest *unreliable* messages (ordinary QoS 0 ones) are evicted. If that
+//! cannot make room, the new message is rejected.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,8 @@ use crate::time::MonotonicTime;
 pub(super) struct Queue {
     /// QoS 0 messages, which may be evicted.
     unreliable: SubQueue,
-    /// QoS 1 and 2 messages and messages from the replicated message log, which are never evicted.
+    /// Messages that are never evicted: those with QoS 1 or 2, and any read from the message log,
+    /// the cluster's store of messages for persistent sessions.
     reliable: SubQueue,
     /// Lower bound on the expiry times of all queued messages.
     earliest_expiry: MonotonicTime,
@@ -103,7 +104,8 @@ impl Queue {
         self.reliable.pop()
     }
 
-    /// Log position of the message that [`pop_reliable`](Self::pop_reliable) returns next.
+    /// Position in the message log of the message that [`pop_reliable`](Self::pop_reliable) returns
+    /// next. `None` if there is no such message or it did not come from the log.
     pub(super) fn next_log_position(&self) -> Option<LogPosition> {
         self.reliable.messages.front()?.log_position
     }
@@ -135,6 +137,7 @@ impl Queue {
         removed
     }
 
+    /// Panics if an internal invariant does not hold.
     pub(super) fn validate(&self) {
         self.unreliable.validate();
         self.reliable.validate();
@@ -229,6 +232,7 @@ mod tests {
         for (count, keeps_buffer) in [(SubQueue::MAX_IDLE_CAPACITY / 2, true), (1_000, false)] {
             let mut queue = Queue::new();
             for _ in 0..count {
+                // `true` stores the message itself, not only its delivery options.
                 let outbound = OutboundMessage::new(&delivery, true);
                 queue.push(outbound, &Limits::default());
             }

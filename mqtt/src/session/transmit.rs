@@ -15,6 +15,7 @@ use crate::time::MonotonicTime;
 pub(super) struct SendContext<'a, O> {
     pub(super) now: MonotonicTime,
     pub(super) negotiated: &'a NegotiatedLimits,
+    /// The connection's output buffer.
     pub(super) outbox: &'a mut O,
 }
 
@@ -40,6 +41,8 @@ impl<O: Outbox> SendContext<'_, O> {
         let negotiated = self.negotiated;
         let message = delivery.message;
         let expires = message.meta.expires;
+        // `delivery.expires()` differs from `expires` for a redelivered QoS 2 message, which never
+        // expires because the client may be waiting for its PUBREL.
         if delivery.expires() <= self.now && !duplicate {
             return Err(DropReason::Expired);
         }

@@ -31,7 +31,8 @@ pub trait ClientService: Send + Sync {
 
     fn list_sessions(&self, page: PageRequest) -> Reply<'_, PersistentSessionPage>;
 
-    /// Returns the `limit` persistent sessions that lag furthest behind the message log.
+    /// Returns the `limit` persistent sessions that are furthest behind in consuming the messages
+    /// stored for them.
     fn list_sessions_by_backlog(&self, limit: u32) -> Reply<'_, PersistentSessionPage>;
 
     /// Returns one persistent session, including its topic filters.

@@ -46,18 +46,21 @@ pub trait AdminService: Send + Sync + 'static {
     /// Enables or disables core discovery. The setting survives restarts.
     fn set_discovery(&self, enabled: bool) -> Reply<'_, ()>;
 
+    /// Creates a join token: an expiring credential with which a node can join the cluster.
     fn create_token(&self, request: CreateTokenRequest) -> Reply<'_, NewToken>;
 
     fn list_tokens(&self) -> Reply<'_, Vec<TokenInfo>>;
 
     fn revoke_token(&self, id: String) -> Reply<'_, ()>;
 
-    /// Creates a new CA, which is trusted alongside the old one.
+    /// Creates a new certificate authority (CA) for node certificates, which is trusted alongside
+    /// the old one.
     fn rotate_ca(&self) -> Reply<'_, ()>;
 
     /// Stops trusting the old CA. Fails while a node's certificate still depends on it.
     fn finish_ca_rotation(&self) -> Reply<'_, ()>;
 
+    /// Returns the operations that concern MQTT clients.
     fn clients(&self) -> &dyn ClientService;
 
     /// Returns the checks that determine readiness. Must be served from memory, so that a probe

@@ -1,5 +1,8 @@
 //! The `quorate client`, `quorate route` and `quorate ban` commands, which call the admin API and
 //! format the results.
+//!
+//! They show the cluster's MQTT clients, its routes (which nodes have subscribers for each topic
+//! filter) and its bans. The subject of a ban is a client ID, a user or an IP address.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{BanInfo, BanRequest, ClientInfo, RouteInfo};
@@ -157,6 +160,8 @@ fn client_table(clients: &[ClientInfo]) -> Table {
     table
 }
 
+/// Returns the client's state and the tone in which to print it. The state is unknown if the
+/// client's node did not report its session.
 fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     match &client.session {
         Some(session) if session.connected => ("connected", Tone::Good),

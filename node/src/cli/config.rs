@@ -69,6 +69,8 @@ fn read_password(output: &Output) -> Result<String, Failure> {
     }
 }
 
+/// Maps the command-line argument to the `quorate_conf` enum of the same name. A core is a Raft
+/// member, a replicant only serves MQTT clients, and `Single` is a standalone node.
 fn to_config_kind(kind: ExampleKind) -> quorate_conf::ExampleKind {
     match kind {
         ExampleKind::Core => quorate_conf::ExampleKind::Core,

@@ -1,4 +1,4 @@
-//! Shows the progress of a join or leave by polling the node's admin API.
+//! Shows the progress of a node joining or leaving the cluster, by polling that node's admin API.
 //!
 //! The operation runs in the node, so it continues if the command is interrupted.
 
@@ -153,7 +153,7 @@ fn set_style(bar: &ProgressBar, template: &str) {
     }
 }
 
-/// Formats the step and its progress, such as `learner: 1200/3400 entries`.
+/// Formats the step and its progress in Raft log entries, such as `learner: 1200/3400 entries`.
 fn label(operation: &Operation) -> String {
     let step = describe_step(operation);
     match (operation.done, operation.total) {

@@ -82,6 +82,7 @@ fn table(sessions: &[PersistentSessionInfo]) -> Table {
     table
 }
 
+/// A session that is connected to a node, and a shared subscription group, have no expiry to show.
 fn format_expiry(session: &PersistentSessionInfo) -> &str {
     match (&session.expires, &session.node) {
         (Some(expires), _) => expires,

@@ -109,6 +109,8 @@ fn header(status: &ClusterStatus, palette: Palette) -> String {
     parts.join("   ") + "\n"
 }
 
+/// Builds the node table. `REVISION` is the last Raft log index that a node has applied, and `LAG`
+/// is how far that trails the most advanced node.
 fn table(nodes: &[NodeStatus]) -> Table {
     let mut table = Table::new(&[
         ("NODE", Align::Left),
@@ -134,6 +136,8 @@ fn table(nodes: &[NodeStatus]) -> Table {
     table
 }
 
+/// The first four states are the Raft states of cores. `Fenced` means that a node has been out of
+/// contact for too long and acknowledges nothing until it rejoins.
 fn state_label(node_state: NodeState) -> (&'static str, Tone) {
     match node_state {
         NodeState::Leader => ("leader", Tone::Good),
@@ -161,7 +165,7 @@ fn describe_this_node(status: &ClusterStatus) -> Option<String> {
         Phase::Member => Some(format!("{name}{detail}\n")),
         Phase::Joining => Some(format!("{name} is joining a cluster{detail}\n")),
         Phase::Leaving => Some(format!("{name} is leaving this cluster{detail}\n")),
-        // An idle node has a detail only while discovery is looking for a cluster.
+        // An idle node has a detail only while it is searching for a cluster (discovery).
         Phase::Idle if !detail.is_empty() => Some(format!(
             "{name} is not in a cluster{detail}\n  \
              quorate cluster discovery status   show discovery progress\n"

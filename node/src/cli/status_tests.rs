@@ -1,4 +1,8 @@
 //! Tests the text that `quorate cluster status` renders.
+//!
+//! A node is a core (a Raft member) or a replicant, which serves MQTT clients from a copy of the
+//! cluster state. Its revision is the last Raft index that it has applied, and its lag is how far
+//! that is behind the leader's, here 16,726.
 
 use quorate_admin::api::{Quorum, ThisNode};
 

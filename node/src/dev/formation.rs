@@ -1,5 +1,6 @@
-//! Joins the running cores (Raft members) of `quorate dev` into one cluster, and waits for the
-//! replicants (the nodes that serve MQTT clients), which join by themselves.
+//! Joins the running cores (Raft members) of `quorate dev`, a local development cluster, into one
+//! cluster. Then waits for the replicants (the nodes that serve MQTT clients), which join by
+//! themselves. Nodes are driven and polled through their admin API.
 //!
 //! The seed is the first core that is already in a cluster: core1, unless it has left. Every core
 //! outside that cluster joins it in turn, with a token created on the seed.
@@ -122,6 +123,7 @@ fn is_stable(status: &ClusterStatus) -> bool {
     }
 }
 
+/// Joins `nodes[index]` to the cluster of `nodes[seed]` and waits for the result.
 async fn join(
     nodes: &mut [NodeProcess],
     index: usize,
@@ -136,6 +138,7 @@ async fn join(
     let request = JoinRequest {
         core: nodes[seed].plan.core_address(),
         token: Some(token.token),
+        // Never discard data that the node stored as a single-node cluster.
         wipe: false,
     };
     let client = nodes[index].client.clone();
@@ -146,6 +149,7 @@ async fn join(
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     loop {
         check_alive(nodes, output)?;
+        // The join runs in the background; `operation` reports its progress.
         let step = match client.operation().await {
             Ok(Some(Operation {
                 finished: Some(result),

@@ -1,5 +1,5 @@
-//! The names and ports of a `quorate dev` cluster's nodes: cores (Raft members) and replicants
-//! (which serve MQTT clients).
+//! The names and ports of the nodes in a local development cluster, which `quorate dev` starts:
+//! cores (Raft members) and replicants (which serve MQTT clients).
 //!
 //! They are chosen once and saved in the cluster directory, so that restarted nodes keep their
 //! addresses. A saved cluster can grow but not shrink.

@@ -1,4 +1,6 @@
-//! Allocates free loopback ports for the nodes of `quorate dev`.
+//! Allocates free loopback ports for the nodes of `quorate dev`, the command that runs a local
+//! cluster. Each node needs a UDP port for the transport between nodes and a TCP port for its admin
+//! API.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -47,6 +49,8 @@ impl PortAllocator {
         self.allocate(preferred, probe_tcp)
     }
 
+    /// Returns the first port that `probe` can bind and that is not assigned yet: `preferred`, or
+    /// else one of up to 100 ephemeral ports.
     fn allocate(&mut self, preferred: u16, probe: fn(u16) -> io::Result<u16>) -> io::Result<u16> {
         let ephemeral = std::iter::repeat_with(|| probe(0)).take(100);
         let mut candidates = std::iter::once(probe(preferred)).chain(ephemeral);

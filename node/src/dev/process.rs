@@ -1,4 +1,8 @@
-//! Spawns and supervises one node of `quorate dev` as a `quorate node start` child process.
+//! Spawns and supervises one node of `quorate dev`, the command that runs a local cluster, as a
+//! `quorate node start` child process.
+//!
+//! The `Plan` lists the cluster's nodes: *cores*, which run Raft, and *replicants*, which serve
+//! MQTT clients and find the cores through a static list of addresses.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -30,6 +34,7 @@ pub(super) struct NodeProcess {
     pub(super) plan: PlannedNode,
     pub(super) dir: PathBuf,
     pub(super) pid: u32,
+    /// Reads the lines that the node appends to its log file.
     pub(super) log: LogTail,
     pub(super) client: AdminClient,
     /// Also holds the write end of the node's stdin, so the node stops if this process dies.

@@ -1,4 +1,5 @@
-//! Prints the node table and example commands once a `quorate dev` cluster is up.
+//! Prints the node table and example commands once a `quorate dev` cluster, a local cluster for
+//! development, is up. Its *cores* are the Raft members, and its *replicants* serve MQTT clients.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -61,6 +62,7 @@ fn example_commands(nodes: &[NodeProcess]) -> Vec<String> {
     let on_node = |node: &NodeProcess, command: &str| {
         format!("{command} --dir {}", shell_quote(node.dir.as_os_str()))
     };
+    // The third example changes the membership in a way that suits the cluster's size and roles.
     let third = match (cores.len(), nodes.len()) {
         (1, 1) => on_node(first, "token create --role core"),
         (core_count, node_count) if core_count == node_count => on_node(last, "node leave"),

@@ -18,15 +18,20 @@ use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::task::JoinError;
 
-/// How often startup checks whether the node may begin serving.
+/// How often startup checks whether the node is still *fenced*: without a lease, and so not allowed
+/// to serve clients.
 const FENCE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How long shutdown waits for the broker's last proposals, such as disconnects, to commit.
+/// How long shutdown waits for the broker's last changes to the cluster state, such as disconnects,
+/// to be committed by Raft.
 const PROPOSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the broker is checked for having stopped.
 const BROKER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves MQTT from when the node first holds a lease (is no longer fenced) until `stop` completes.
-/// If no listeners are enabled, it only waits for `stop`.
+/// Serves MQTT from when the node first holds a lease until `stop` completes. If no listeners are
+/// enabled, it only waits for `stop`.
+///
+/// `cluster` gives access to the replicated cluster state. `peers` holds the links to the brokers
+/// of other nodes, and knows whether this node has a lease.
 pub(crate) async fn serve(
     config: Config,
     cluster: ClusterHandle,
@@ -46,6 +51,7 @@ pub(crate) async fn serve(
         }
     }
     let broker_config = config::broker_config(&config, hash_seed()?);
+    // How long a SUBACK may wait for the other nodes to learn of the subscription.
     let visibility_wait = config.subscribe.visibility_wait.get();
     // The broker changes the cluster state through the control plane, which queues proposals for
     // the `proposer` task to submit.
@@ -106,6 +112,7 @@ fn start_problem(error: &StartError) -> Problem {
 
 /// Validates the certificate and user files that the configuration refers to.
 pub(crate) fn check_files(config: &Config) -> Result<(), Problem> {
+    // No broker is started, so the hash seed does not matter.
     let broker_config = config::broker_config(config, 0);
     Broker::validate_config(&broker_config).map_err(|error| start_problem(&error))
 }

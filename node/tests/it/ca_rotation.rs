@@ -1,5 +1,9 @@
 //! Tests rotating the cluster's built-in certificate authority (CA) while one core (Raft member) is
-//! down. The original CA has serial number 1, and its replacement 2.
+//! down.
+//!
+//! Starting a rotation adds a second trusted CA, from which the nodes then renew their
+//! certificates. Finishing it removes the old one. The original CA has serial number 1, and its
+//! replacement 2.
 
 use std::net::Ipv4Addr;
 
@@ -29,7 +33,7 @@ fn issuer_serial(node: &Node) -> u32 {
         connection.unwrap().peer_identity().unwrap()
     });
     let chain = peer_identity.downcast::<Vec<CertificateDer<'_>>>().unwrap();
-    // The serial is part of the issuer name: `Quorate CLUSTER CA SERIAL`.
+    // The serial is part of the issuer name, `Quorate CLUSTER CA SERIAL`, as eight hex digits.
     let text = String::from_utf8_lossy(&chain[0]).into_owned();
     let serial = text.split(" CA ").nth(1).unwrap().get(..8).unwrap();
     u32::from_str_radix(serial, 16).unwrap()
@@ -61,6 +65,7 @@ fn rotation_waits_for_a_core_that_is_down() {
     let output = cluster.nodes[running].run_cli(&START_ROTATION);
     let error = ["two certificate authorities are trusted already"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "rotate-ca --finish");
+    // Watch for three of the intervals at which a core considers renewing its certificate.
     holds_for(3 * Timing::DEFAULT.certificate_check, || {
         for node in cluster.others(stopped) {
             assert_eq!(

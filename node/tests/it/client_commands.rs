@@ -1,5 +1,8 @@
 //! Tests the output and admin API calls of `quorate client`, `session`, `route` and `ban`, using a
 //! fake node that returns canned responses and records each call as a string.
+//!
+//! A recorded call is the method name followed by its arguments. Those of a listing end with the
+//! key to start from and the page size, which defaults to 100.
 
 use quorate_admin::api::ClientPage;
 
@@ -127,6 +130,7 @@ async fn kick_and_ban_commands_call_the_api() {
         assert_eq!(output.code, 0, "{output:?}");
         assert!(output.stdout.contains(expected), "{output:?}");
     }
+    // `changes` leaves out the read-only calls.
     assert_eq!(
         server.node.changes(),
         [
@@ -136,6 +140,7 @@ async fn kick_and_ban_commands_call_the_api() {
         ]
     );
     let invalid_limit = server.run(&["client", "list", "--limit", "0"]).await;
+    // Exit code 64 is a usage error.
     assert_eq!(invalid_limit.code, 64, "{invalid_limit:?}");
     server.stop().await;
 }

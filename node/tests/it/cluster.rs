@@ -1,8 +1,13 @@
 //! Fault tests for a cluster of real core (Raft member) processes under a continuous write load: no
 //! acknowledged write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
 //!
-//! A background `Writer` creates and revokes join tokens, and records the acknowledged writes in
-//! its `ledger`. A node's incarnation is a counter that increases each time it restarts.
+//! A background `Writer` creates and revokes join tokens, as a convenient kind of replicated write,
+//! and records the acknowledged writes in its `ledger`. `ledger.verify` checks that a node has them
+//! all.
+//!
+//! The tests also check the cluster's history, its list of recent membership events. Each event has
+//! a revision (a Raft log index), and a node's "is up" event gives its incarnation, a counter that
+//! increases each time it restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -273,7 +278,8 @@ fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
         );
     }
     for node in &cluster.nodes[1..] {
-        // Writes continue, so compare only the revisions that both histories cover.
+        // Writes continue, so compare only the revisions that both histories cover. The first is
+        // left out, since some of its events may have been discarded.
         let other = node.history();
         let last_revision = history
             .last()

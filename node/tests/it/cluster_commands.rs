@@ -1,6 +1,11 @@
 //! Tests the output, exit codes and admin API calls of `quorate cluster`, `node` and `token`, using
 //! a fake node that returns scripted responses and records each call as a string.
 //!
+//! Joining and leaving run in the background on the node. The command polls for their progress, and
+//! the script's `operations` are the successive answers. A join is recorded as `join CORE TOKEN
+//! WIPE`, where the core is the Raft member to contact, and a new token as `create_token
+//! TTL_SECONDS`.
+//!
 //! The token secret in these tests is `hush`. Exit code 75 means "try again" (`EX_TEMPFAIL`).
 
 use std::io::{BufRead, BufReader, Read};
@@ -163,6 +168,7 @@ async fn api_errors_map_to_exit_codes() {
 #[tokio::test]
 async fn command_fails_if_node_forgets_the_operation() {
     let server = ScriptedServer::start().await;
+    // The script has no operations, so the node reports none when polled.
     let output = server.run(&["node", "leave"]).await;
     assert_eq!(output.code, 75, "{output:?}");
     assert!(

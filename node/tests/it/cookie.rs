@@ -1,4 +1,8 @@
-//! Tests joining a cluster with a cookie (a secret shared by all nodes) instead of a join token.
+//! Tests joining a cluster with a cookie (a secret shared by all nodes) instead of a join token (an
+//! expiring credential that an operator creates).
+//!
+//! Each node is a real process with the core role, which makes it a Raft member. `assert_refused`
+//! checks a command's exit code, error text and hint.
 
 use std::fs;
 use std::path::Path;
@@ -14,6 +18,7 @@ const COOKIE_SETTING: &str = "node.cookie=5f2d0c1b9a8e7d6c5b4a39281706f5e4";
 const OTHER_COOKIE_SETTING: &str = "node.cookie=00112233445566778899aabbccddeeff";
 const MISMATCH_HINT: &str = "the same node.cookie and cluster.name on both nodes";
 
+/// Starts a node and waits until it has formed a cluster of its own.
 fn start_node(base_dir: &Path, short_name: &str, settings: &[&str]) -> Node {
     let mut node = Node::new(base_dir, short_name);
     node.settings

@@ -1,8 +1,9 @@
 //! Tests that a core (Raft member) that has lost acknowledged data refuses to start, and that
-//! following the advice in its error message restores the cluster.
+//! following the advice in its error message restores the cluster. The advice is to remove the core
+//! with `force-leave`, then start it again with an empty data directory.
 //!
 //! `TwoTierCluster::start` takes the number of cores, then of replicants (the nodes that serve MQTT
-//! clients).
+//! clients). `cluster.address(n)` is the MQTT address of replicant `n`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -89,6 +90,7 @@ fn deleted_or_emptied_store_is_not_recreated() {
     assert_refuses_twice(&core, "is missing");
 }
 
+/// The message log holds the MQTT messages for persistent sessions, in a directory of its own.
 #[test]
 fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
@@ -129,6 +131,7 @@ fn following_the_advice_replaces_a_corrupt_core_without_loss() {
 
     // Without a quorum, the first step of the advice (`force-leave`) is refused.
     let force_leave = ["cluster", "force-leave", corrupt.name.as_str()];
+    // The lagging core is at index 1 now that the corrupt one has been taken out of the list.
     let survivor = &cluster.cores.nodes[1];
     wait_until("the lagging core responds", || survivor.status());
     assert_ne!(survivor.run_cli(&force_leave).code, 0);

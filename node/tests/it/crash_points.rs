@@ -1,8 +1,9 @@
 //! Crashes a node at each step of a join or leave and restarts it. The membership change must
 //! either complete or not happen at all.
 //!
-//! Crash points are named after the variants of `quorate_core::FaultPoint`. The admitting core is
-//! the existing cluster member that handles the join request.
+//! Every node here is a core (a Raft member) in its own process, which exits on reaching the step
+//! named in `crash_at`. The names are the variants of `quorate_core::FaultPoint`. The admitting
+//! core is the existing cluster member that handles the join request.
 
 use quorate_admin::api::{NodeState, Phase};
 
@@ -15,33 +16,34 @@ use crate::support::wait::wait_until;
 /// crashes at `point` and is restarted; the join must still complete.
 fn join_with_crash(crash_joiner: bool, point: &'static str) {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut target = Node::start_standalone(base_dir.path(), "core1");
+    let mut admitting_core = Node::start_standalone(base_dir.path(), "core1");
     let mut joiner = Node::start_standalone(base_dir.path(), "core2");
     let victim = if crash_joiner {
         &mut joiner
     } else {
-        &mut target
+        &mut admitting_core
     };
     victim.terminate();
     victim.crash_at = Some(point);
     victim.start();
     victim.wait_until_member();
-    let token = target.create_core_token();
-    let mut join = quorate(&["node", "join", "--core", &target.core_address()]);
+    let token = admitting_core.create_core_token();
+    let mut join = quorate(&["node", "join", "--core", &admitting_core.core_address()]);
     join.arg("--token").arg(token).arg("--dir").arg(&joiner.dir);
     // Run the command in the background, because it keeps waiting across the crash and restart.
     let join_thread = std::thread::spawn(move || run_to_exit(join, ""));
     let victim = if crash_joiner {
         &mut joiner
     } else {
-        &mut target
+        &mut admitting_core
     };
     victim.wait_for_exit();
     victim.crash_at = None;
     victim.start();
     join_thread.join().unwrap();
     let mut cluster = Cluster {
-        nodes: vec![target, joiner],
+        nodes: vec![admitting_core, joiner],
+        // Only tests with a background writer need `targets`, its admin clients.
         targets: Default::default(),
     };
     let status = cluster.wait_healthy();
@@ -93,19 +95,20 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
         let mut member_counts = Vec::new();
         for node in &cluster.nodes {
             let status = node.status()?;
+            // If the leave took effect, the leaver has no member count to compare.
             if node.name == leaver_name && status.this_node.phase != Phase::Member {
                 match status.this_node.phase {
                     Phase::Removed => continue,
                     phase => return Err(format!("{} is {phase:?}", node.name)),
                 }
             }
-            let has_unsettled_member = status.nodes.iter().any(|node| {
+            let has_member_in_transition = status.nodes.iter().any(|node| {
                 matches!(
                     node.state,
                     NodeState::Down | NodeState::Learner | NodeState::Candidate
                 )
             });
-            if status.stale || has_unsettled_member || status.leader.is_none() {
+            if status.stale || has_member_in_transition || status.leader.is_none() {
                 return Err(format!("{status:?}"));
             }
             if status.nodes.len() != status.quorum.voters as usize {

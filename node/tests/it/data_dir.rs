@@ -43,6 +43,7 @@ fn created_files_are_accessible_only_to_the_owner() {
         let paths = files.iter().map(|file| file.display().to_string());
         paths.filter(|file| file.contains(name)).count()
     };
+    // The listing must include the Raft store and the node's identity file.
     assert!(
         count_matching("/raft-") > 2 && count_matching("/identity") == 1,
         "{files:?}"
@@ -71,6 +72,7 @@ fn world_readable_directory_is_left_unchanged_with_a_warning() {
     );
     assert_eq!(mode(&node.dir), 0o755);
     node.terminate();
+    // Skip the data directory itself, which is listed first.
     for file in list_recursively(&node.dir).iter().skip(1) {
         assert_eq!(
             mode(file) & 0o077,

@@ -108,6 +108,7 @@ impl DevProcess {
         let rows = lines.take_while(|line| !line.is_empty()).map(|line| {
             let cells: Vec<_> = line.split_whitespace().collect();
             assert_eq!(cells.len(), 7, "{line}");
+            // Only cores have no MQTT address.
             assert_eq!(cells[1] == "core", cells[3] == "-", "{line}");
             NodeRow {
                 name: cells[0].to_owned(),
@@ -284,6 +285,7 @@ fn cluster_in_explicit_dir_restarts_and_grows() {
         assert_eq!(status.quorum.voters, size, "{status:?}");
         let previous_id = cluster_id.replace(status.cluster_id.clone());
         assert!(previous_id.is_none_or(|previous_id| previous_id == status.cluster_id));
+        // Skip the third command, which would remove a node from the cluster.
         for command in dev.suggested_commands().iter().take(2) {
             assert_eq!(run_shell(command).code, 0, "{command}");
         }

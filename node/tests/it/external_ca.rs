@@ -1,5 +1,10 @@
 //! Tests clusters whose node certificates come from the operator's own CA (`transport.cert`,
-//! `transport.key` and `transport.ca`) instead of the built-in one. See docs/guides/certificates.md.
+//! `transport.key` and `transport.ca`) instead of the built-in one. See
+//! docs/guides/certificates.md.
+//!
+//! Every node here is a core (a Raft member). It starts as a single-node cluster, which
+//! `wait_until_member` waits for, and may then join another. A certificate names its node in a URI
+//! of the form `quorate://pki/ROLES/NAME@HOST`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -174,6 +179,7 @@ fn invalid_certificate_files_prevent_start() {
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
     let mut wrong_ca_settings = ca.settings("core1", "core1");
     wrong_ca_settings[0] = other_ca.settings("core1", "core1").remove(0);
+    // Use the file without a certificate as `transport.ca`.
     let mut empty_ca_settings = ca.settings("core1", "core1");
     empty_ca_settings[0] = ca
         .settings("text", "core1")
@@ -185,6 +191,7 @@ fn invalid_certificate_files_prevent_start() {
     let untrusted_error = "it is not signed by a trusted CA";
     let uri_hint = "quorate://pki/ROLES/NAME@HOST";
     let pem_hint = "provide PEM files";
+    // Each row has the settings, the parts of the expected error, and the expected hint.
     for (settings, error, hint) in [
         (
             ca.settings("core1", "absent"),
@@ -333,6 +340,7 @@ fn join_requires_mutually_trusted_certificates() {
     assert!(node.terminate().success());
     // With a certificate from the cluster's CA, the join succeeds.
     ca.issue("core2", &format!("quorate://pki/core/{}", node.name));
+    // Keep only the first setting, `node.roles`.
     node.settings.truncate(1);
     node.settings.extend(ca.settings("core2", "core2"));
     node.start();
@@ -392,6 +400,7 @@ fn node_joins_during_ca_replacement() {
         targets: Default::default(),
     };
     cluster.add(old_ca.start_node(base_dir.path(), "core2"));
+    // Restore the original file, so that the next bundle lists each CA once, in the opposite order.
     fs::write(old_ca.file("ca", "pem"), old_ca_pem).unwrap();
     new_ca.trust_also(&old_ca);
     cluster.add(new_ca.start_node(base_dir.path(), "core3"));

@@ -33,6 +33,7 @@ fn connect_client(port: u16, client_id: &str) -> TcpStream {
 #[test]
 fn status_reports_client_count_per_node() {
     let base_dir = tempfile::tempdir().unwrap();
+    // The first node is only a Raft member and serves no MQTT. The second one serves clients.
     let mut cluster = Cluster::form(base_dir.path(), 1);
     let port = free_port();
     let mut broker = Node::new(base_dir.path(), "serving");
@@ -53,6 +54,7 @@ fn status_reports_client_count_per_node() {
         }
     };
     wait_for_count(0);
+    // A socket that has not sent CONNECT does not count as a client.
     let without_connect = TcpStream::connect(("127.0.0.1", port)).unwrap();
     let first = connect_client(port, "one");
     let second = connect_client(port, "other");
@@ -94,7 +96,8 @@ fn node_is_not_ready_while_shutting_down() {
     let mut suback = [0; 5];
     stalled_subscriber.read_exact(&mut suback).unwrap();
     let mut publisher = connect_client(port, "publisher");
-    // 16 MiB in total, which is more than the socket buffers hold.
+    // QoS 0 PUBLISH packets on topic `t`. They total 16 MiB, which is more than the socket buffers
+    // hold.
     let publish = [&b"\x30\x83\x80\x10\x00\x01t"[..], &[0; 256 * 1024]].concat();
     (0..64).for_each(|_| publisher.write_all(&publish).unwrap());
     let readiness = |node: &Node| {

@@ -2,7 +2,8 @@
 //! refuse, and that a refused command leaves the membership unchanged.
 //!
 //! A core is a Raft member; a replicant is not, and cannot admit nodes. A standalone node is the
-//! only member of its own cluster.
+//! only member of its own cluster. To join another cluster, it needs a token created there.
+//! `assert_refused` takes the exit code, fragments of the error message and a fragment of the hint.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -83,6 +84,7 @@ fn join_with_incompatible_protocol_version_fails() {
     let base_dir = temp_dir();
     let target = Node::start_standalone(base_dir.path(), "core1");
     let mut node = Node::new(base_dir.path(), "core2");
+    // Makes a debug build pretend to speak only version 7 of the cluster protocol.
     node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
     node.start();
     node.wait_until_member();
@@ -139,6 +141,7 @@ fn core_token_is_single_use() {
 fn expired_token_is_refused() {
     let base_dir = temp_dir();
     let target = Node::start_standalone(base_dir.path(), "core1");
+    // The token is valid for one second.
     let token = target.create_token(TokenRole::Core, 1);
     let node = Node::start_standalone(base_dir.path(), "core2");
     std::thread::sleep(Duration::from_millis(1_500));
@@ -147,6 +150,7 @@ fn expired_token_is_refused() {
     assert_refused(
         &output,
         EXIT_NOT_ALLOWED,
+        // "20" is the start of the year in the timestamp.
         &["the token expired at 20"],
         hint,
     );

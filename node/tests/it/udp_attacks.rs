@@ -1,6 +1,10 @@
 //! Attacks the leader's cluster (UDP) port from unauthenticated clients. During each attack the
 //! cluster must keep committing writes and admitting new cores (Raft members), and the leader's
-//! memory and log must stay bounded.
+//! memory and log output must stay bounded.
+//!
+//! The port speaks QUIC. `PEER_ALPN` selects the protocol between members, and `ADMISSION_ALPN` the
+//! one for nodes that ask to join. `exclusive_cpu` keeps other CPU-heavy tests waiting;
+//! `exclusive_cpu_if_full` does so only in a full-size run (`TEST_FULL=1`).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -120,6 +124,7 @@ impl AttackFixture {
         self.assert_memory_bounded();
     }
 
+    /// Creates a join token through each node, as an example of a write that Raft must commit.
     #[track_caller]
     fn assert_all_nodes_write(&self) {
         for node in &self.cluster.nodes {
@@ -150,6 +155,7 @@ impl AttackFixture {
 fn withstands_random_datagrams() {
     let _cpu = exclusive_cpu();
     let fixture = AttackFixture::start();
+    // No log message is expected.
     let attack = fixture
         .runtime
         .block_on(send_random_datagrams(fixture.target()));
@@ -160,6 +166,7 @@ fn withstands_random_datagrams() {
 fn withstands_half_open_handshakes() {
     let _cpu = exclusive_cpu();
     let fixture = AttackFixture::start();
+    // Start 300 QUIC handshakes per second, none of which completes.
     let attack = fixture
         .runtime
         .block_on(start_half_open_handshakes(fixture.target(), 300));
@@ -170,6 +177,7 @@ fn withstands_half_open_handshakes() {
 fn withstands_idle_connections() {
     let _cpu = exclusive_cpu_if_full();
     let fixture = AttackFixture::start();
+    // Hold 100 connections open without using them.
     let attack = fixture
         .runtime
         .block_on(open_idle_connections(fixture.target(), 100));
@@ -210,6 +218,7 @@ fn withstands_wrong_protocols() {
     let garbage = b"GET / HTTP/1.1\r\n\r\n";
     let mut attack = fixture.runtime.block_on(async {
         let mut attack = JoinSet::new();
+        // Offer no ALPN protocol, an unknown one, and each of the two real ones.
         for protocols in [
             &[][..],
             &[b"h3".as_slice()],

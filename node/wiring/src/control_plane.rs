@@ -1,8 +1,9 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! The broker uses it to propose changes to the cluster state, and to write and read the shards of
-//! the message log, which stores messages for persistent sessions. Proposals are batched and
-//! committed in the order they were submitted.
+//! The broker uses it to read this node's copy of the cluster state (the *view*), and to propose
+//! changes to that state to the *cores*, the Raft members. Proposals are batched and committed in
+//! the order they were submitted. The broker also writes and reads the message log, which stores
+//! messages for persistent sessions and is split into shards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,9 +31,10 @@ const PROPOSAL_QUEUE_CAPACITY: usize = 256;
 /// sent on its own.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
-/// Long polls for shared subscriptions that may be in flight; further ones queue in order. They
-/// share an RPC channel of 1,024 calls with the appends and reads of the message log. Without this
-/// limit they would starve those, time out while they wait for the channel, and retry.
+/// Maximum number of long polls in flight for shared subscriptions (groups); further ones queue in
+/// order. The polls share an RPC channel of 1,024 calls with the message log's appends and reads.
+/// Without this limit, the polls would starve those calls, and would themselves time out and retry
+/// while waiting for the channel.
 const MAX_GROUP_POLLS: usize = 768;
 
 /// The control plane that a broker uses when it runs in a cluster node.
@@ -109,6 +111,9 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
+    /// Calls `callback` with `true` once all live nodes have applied `revision`, or with `false` on
+    /// timeout. `UntilLeaseExpiry` waits long enough for the leader to mark an unresponsive node
+    /// down.
     fn when_visible(
         &self,
         revision: Revision,

@@ -1,6 +1,11 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
 //! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
 //! *upstream*).
+//!
+//! Besides the cluster state, the handle reaches the *message log*, which stores messages for
+//! persistent sessions in *shards* that are each a Raft group. A node may serve clients only while
+//! it holds a *lease* from the leader. Its *incarnation* (current run) ends when it stops or loses
+//! that lease.
 
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
@@ -175,7 +180,8 @@ impl ClusterHandle {
         (reached + 1) * 2 <= others.len() + 1
     }
 
-    /// Waits until every node that serves clients has applied `revision` and acted on it.
+    /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
+    /// acted on it.
     pub async fn wait_until_visible(&self, revision: Revision) {
         match self {
             Self::Core(node) => node.wait_applied_by_all(revision).await,
@@ -195,6 +201,8 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.shutdown().await,
             Self::Replicant(node) => {
+                // Have the node marked down, so that the cluster need not wait for its lease to
+                // expire.
                 node.deregister().await;
                 node.shutdown().await;
             }

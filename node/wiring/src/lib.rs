@@ -8,8 +8,8 @@
 //! ```
 //!
 //! `Peers` is the broker's handle for cluster events. Fencing stops the broker from acknowledging
-//! anything while the node has no valid lease. The server binary and the simulator share this
-//! wiring.
+//! anything while the node has no valid lease, its time-limited permission from the Raft leader to
+//! serve clients. The server binary and the simulator share this wiring.
 //!
 //! - `control_plane`: carries the broker's requests to the cluster.
 //! - `handle`: one interface over both roles.

@@ -1,10 +1,14 @@
-//! Passes cluster events to this node's broker, through its `Peers` handle: member changes, bans
-//! and notices such as takeovers. Also fences the broker, so that it acknowledges nothing while the
-//! node has no valid lease.
+//! Passes cluster events to this node's MQTT broker, through the broker's `Peers` handle: member
+//! changes, bans and *notices*, which are instructions for one node, such as to close a client that
+//! has connected elsewhere.
 //!
-//! Cores (Raft members) report events as an `ApplyObserver`, and replicants (the other nodes) as a
-//! `ViewObserver`. In a *resync*, the broker registers its clients and routes with the cluster
+//! Cores (Raft members) report events as an `ApplyObserver`. Replicants, which only hold a copy of
+//! part of the cluster state (the *view*), report them as a `ViewObserver`. When events may have
+//! been missed, the broker *resyncs*: it registers its clients and topic filters with the cluster
 //! again.
+//!
+//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
+//! leader. Without one, this module *fences* the broker, so that it acknowledges nothing.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,8 +33,7 @@ use crate::handle::ClusterHandle;
 /// How often the lease deadline is passed to the broker.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a core waits, after a snapshot, for its broker to register its clients and routes
-/// again.
+/// How long a core waits for its broker to resync after a snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a fenced node checks whether it is isolated.
@@ -85,6 +88,7 @@ impl BrokerObserver {
 
 impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
+        // `applied` is `None` for blank and membership entries, which do not concern the broker.
         let Some(applied) = applied.filter(|_| self.observe(state)) else {
             return;
         };
@@ -125,6 +129,7 @@ impl ApplyObserver for BrokerObserver {
             .view()
             .local_node()
             .and_then(|node_id| state.view().member(node_id));
+        // A core serves clients only if it also has the replicant role.
         if local_member.is_some_and(|local_member| local_member.roles.is_replicant()) {
             let resync = async move {
                 // The resync cannot finish without a leader, but then nothing waits for this node's
@@ -177,9 +182,9 @@ pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolat
     }
 }
 
-/// Disconnects all clients once this node has been fenced and isolated for `grace`, so that they
-/// reconnect elsewhere. Clients stay if the other nodes are fenced too, which points to a failure
-/// of the cores.
+/// Disconnects all clients once this node has been fenced and isolated from the other nodes for
+/// `grace`, so that they reconnect elsewhere. Clients stay if the other nodes are fenced too, which
+/// points to a failure of the cores.
 pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, grace: Duration) {
     let mut isolated_since = None;
     loop {

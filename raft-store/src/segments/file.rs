@@ -1,4 +1,5 @@
-//! Block-aligned I/O on one segment file of the log-structured engine, with synchronous writes.
+//! Block-aligned I/O on one *segment*: a fixed-size file to which the Raft store's storage engine
+//! appends its writes. All writes are synchronous.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -59,6 +60,7 @@ impl SegmentFile {
         );
         let write = || {
             self.writer.write_all_at(bytes, offset as u64)?;
+            // On Linux, `O_DSYNC` has already made the write durable.
             if cfg!(target_os = "linux") {
                 return Ok(());
             }

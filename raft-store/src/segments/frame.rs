@@ -1,4 +1,6 @@
-//! On-disk format of segment files. A *frame* is a group of writes that is stored atomically.
+//! On-disk format of *segments*, the files to which the Raft store appends its key-value writes. A
+//! *frame* is a group of writes that is stored atomically, and each write belongs to a *tree*
+//! (keyspace).
 //!
 //! ```text
 //! segment  header (one block) | frame | frame | ... zeroes, or stale data of a recycled file

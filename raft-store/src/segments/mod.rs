@@ -53,6 +53,7 @@ impl Default for SegmentOptions {
 pub struct SegmentEngine {
     directory: PathBuf,
     state: Mutex<State>,
+    /// The first write or sync error, which all later writes and syncs return.
     failure: OnceLock<StoreError>,
 }
 
@@ -73,14 +74,16 @@ impl SegmentEngine {
         })
     }
 
-    /// Allows [`Self::open_shards`] to create engines in `directory`, once.
+    /// Allows [`Self::open_shards`] to create engines in `directory`, once. Called only for a
+    /// brand-new node, so that lost data is never mistaken for a first start.
     pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
         disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
     }
 
-    /// Opens one engine for each of the `count` shards of the message log, in numbered
-    /// subdirectories of `directory`. The first call after [`Self::reserve_shards`] creates all of
-    /// them atomically; at any other time a missing engine is corruption.
+    /// Opens one engine for each of the `count` shards of the message log (the Raft groups that
+    /// store messages for persistent sessions), in numbered subdirectories of `directory`. The
+    /// first call after [`Self::reserve_shards`] creates all of them atomically; at any other time
+    /// a missing engine is corruption.
     pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
         let names = || (0..count).map(|shard| shard.to_string());
         let staging = directory.with_extension(STAGING_EXTENSION);
@@ -123,8 +126,8 @@ impl SegmentEngine {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locates the values under the lock, then reads them without it so that writers are not
-    /// blocked.
+    /// Reads the values of `keys` in the keyspace `tree`. Locates them under the lock, then reads
+    /// them without it so that writers are not blocked.
     fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
         let values: Vec<_> = {
             let state = self.lock();

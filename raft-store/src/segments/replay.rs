@@ -1,5 +1,6 @@
-//! Startup recovery of the segment engine: replays the frames (atomic groups of writes) of all
-//! segment files in order to rebuild the index.
+//! Startup recovery of the segment engine, a key-value store that appends *frames* (atomic groups
+//! of writes) to numbered *segment* files. Replays all frames in order to rebuild the in-memory
+//! index from keys to value locations.
 //!
 //! A torn final frame is dropped. A gap, or the loss of an acknowledged frame, is corruption. The
 //! *watermark*, a separate file, records how many frames were acknowledged.
@@ -24,7 +25,8 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
     // Validate all segment headers before any file is removed.
     let files = paths.iter().map(|path| open_segment(path));
     let files = files.collect::<Result<Vec<_>, _>>()?;
-    // Created before the first segment, so segments without a watermark mean that it was lost.
+    // The watermark is created before the first segment. If segments exist without one, it was
+    // lost, and opening it fails.
     if files.is_empty() && !Watermark::exists(directory)? {
         Watermark::create(directory)?;
     }
@@ -50,6 +52,7 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         let following_frame = replay_segment(&mut state, segment)?;
         expected = Some((number + 1, following_frame));
     }
+    // Compare with the watermark: no acknowledged frame may be missing at either end.
     state.check_complete(directory)?;
     state.prepare_for_writes()?;
     Ok(state)
@@ -80,6 +83,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     file.sync()?;
     let bytes = file.read(0, file.size())?;
     state.push_replayed_segment(segment);
+    // The first block holds the segment header, and each frame starts on a block boundary.
     let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path().display(), detail);
     while let Some(frame) = bytes
@@ -110,7 +114,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
         next_frame += 1;
     }
     // Only the last frame can be torn, because each is durable before the next is written. A valid
-    // frame further on therefore means corruption.
+    // frame beyond the block at which replay stopped (skipped here) therefore means corruption.
     let rest = bytes.get(offset..).unwrap_or_default().chunks(BLOCK_BYTES);
     let later_frame = rest
         .skip(1)

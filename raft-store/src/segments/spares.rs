@@ -1,5 +1,6 @@
-//! Creates, recycles and names the files of the segment engine. At most one spare file is kept
-//! ready, so that starting a new segment does not usually wait for a file to be zero-filled.
+//! Creates, recycles and names the files of the segment engine, which stores data by appending it
+//! to a series of preallocated files, the *segments*. At most one spare file is kept ready, so that
+//! starting a new segment does not usually wait for a file to be zero-filled.
 
 use std::fs::{self, File};
 use std::io::Write as _;

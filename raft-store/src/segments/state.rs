@@ -1,7 +1,10 @@
-//! Mutable state of the segment engine: buffers writes in a frame (an atomic group of writes),
-//! appends frames to the newest segment file, and reclaims old segments.
+//! Mutable state of the segment engine, the log-structured key-value store that holds a Raft
+//! replica's data. It buffers writes in a frame (an atomic group of writes), appends frames to the
+//! newest segment file, and reclaims old segments.
 //!
-//! Segments are reclaimed strictly oldest first, and only after their live values have been durably
+//! Keys belong to one of three *trees* (keyspaces): `Log` for Raft entries, `Meta` and `Snapshot`.
+//! A value is *live* until it is overwritten or removed. Segments are reclaimed strictly oldest
+//! first, once they hold no live log entries and their other live values have been durably
 //! rewritten.
 
 use std::collections::VecDeque;
@@ -27,6 +30,7 @@ const RECLAIM_LIVE_DIVISOR: usize = 4;
 pub(crate) struct State {
     /// Oldest first. Never empty once the engine is open.
     segments: VecDeque<Segment>,
+    /// Maps each live key to the location of its value.
     index: Index,
     /// Writes that have not reached the disk yet.
     frame: Frame,
@@ -34,6 +38,7 @@ pub(crate) struct State {
     next_frame: u64,
     /// The offset in the newest segment at which the pending frame will be written.
     write_offset: usize,
+    /// Supplies the file for the next segment, either recycled or preallocated.
     spares: SpareSegments,
     /// A separate file that records which frames were acknowledged, so that recovery can detect
     /// their loss.
@@ -44,7 +49,7 @@ pub(crate) struct State {
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<SegmentFile>,
-    /// Number of live keys of the `Log` tree (keyspace) whose values are in this segment.
+    /// Number of live keys of the `Log` tree whose values are in this segment.
     live_log_keys: usize,
     /// Total size of the live values of the other trees in this segment.
     live_other_bytes: usize,
@@ -98,6 +103,7 @@ impl State {
 
     /// Registers an existing segment as the newest, before its frames are replayed.
     pub(crate) fn push_replayed_segment(&mut self, segment: Segment) {
+        // The next file is sized relative to this one.
         self.spares.grow_from(segment.file.size());
         self.segments.push_back(segment);
     }
@@ -129,6 +135,8 @@ impl State {
         }
     }
 
+    /// Points the index at a value's new location and updates the live counts. Writes nothing to
+    /// disk.
     pub(crate) fn put(&mut self, tree: Tree, key: Key, location: ValueLocation) {
         let previous = self.index.put(tree, key, location);
         self.mark_dead(tree, previous);
@@ -146,6 +154,7 @@ impl State {
         let location = self.index.get(tree, key)?;
         let segment = self.segment(location.segment)?;
         let offset = location.offset as usize;
+        // A location past the write offset of the newest segment is still in the pending frame.
         if Some(location.segment) == self.newest().map(|newest| newest.header.number)
             && offset >= self.write_offset
         {
@@ -175,6 +184,7 @@ impl State {
             self.frame.push(write);
             match write {
                 Write::Put { tree, key, value } => {
+                    // The value comes last in an encoded write.
                     let offset = offset + Frame::encoded_len(write) - value.len();
                     let location = ValueLocation::new(segment, offset, value.len());
                     self.put(*tree, to_index_key(key), location);
@@ -242,8 +252,10 @@ impl State {
         let header = SegmentHeader {
             number: self.newest().map_or(1, |newest| newest.header.number + 1),
             first_frame: self.next_frame,
+            // Seeds the frame checksums, so that stale frames in a recycled file are invalid.
             salt: RandomState::new().hash_one(self.next_frame),
         };
+        // The first block holds the segment header.
         let min_bytes = BLOCK_BYTES + round_up_to_block(length);
         let file = self.spares.create_segment(header, min_bytes)?;
         self.segments.push_back(Segment::new(header, file));

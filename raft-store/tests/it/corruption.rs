@@ -10,7 +10,7 @@ use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
 use crate::common::{self, HashChainMachine, TestStore, entry, log_id, open_store, payload};
 
-/// A stored record: its tree, key and value.
+/// A record in the store's key-value engine: its tree (keyspace), key and value.
 type Record = (Tree, Vec<u8>, Vec<u8>);
 
 /// A way to corrupt the value of one record.
@@ -72,7 +72,7 @@ fn healthy_engine() -> &'static MemoryEngine {
             drop(builder);
             log.purge(log_id(1, 2)).await.unwrap();
             log.save_committed(Some(log_id(1, 11))).await.unwrap();
-            // Jobs run in order, so this also waits for the earlier ones.
+            // The store performs its writes in order, so this also waits for the earlier ones.
             log.save_vote(&Vote::new_committed(3, 7)).await.unwrap();
             store.close();
             // Reopen to delete leftover purged entries, whose corruption would go unreported.
@@ -95,6 +95,7 @@ fn records(engine: &MemoryEngine) -> Vec<Record> {
 /// Applies `change` to a healthy store and returns the error reported when opening it or reading
 /// its log. If there is none, asserts that the store is intact.
 fn error_after_change(change: Write) -> Option<StoreError> {
+    // `after_crash` returns a copy with all writes so far.
     let engine = Arc::new(healthy_engine().after_crash());
     engine.write(vec![change]).unwrap();
     let before = records(&engine);
@@ -133,6 +134,7 @@ async fn assert_store_intact(store: &mut TestStore) {
     assert_eq!(entries, expected);
     let (applied, _) = store.state_machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(log_id(1, 7)));
+    // Entries 3 to 7 are covered by the snapshot.
     let after_snapshot = entries.into_iter().skip(5);
     store.state_machine.apply(after_snapshot).await.unwrap();
     let mut machine = HashChainMachine::default();

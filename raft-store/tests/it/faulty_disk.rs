@@ -1,7 +1,10 @@
-//! Tests a writing child process on a failing, full or slow disk. On an error the process must stop
-//! with a message that names the file, operation and cause, and no acknowledged write may be lost.
+//! Tests the Raft store, driven by a child process, on a failing, full or slow disk. On an error
+//! the process must stop with a message that names the file, operation and cause, and no
+//! acknowledged write may be lost.
 //!
-//! `Shim` injects the errors and delays through an `LD_PRELOAD` library.
+//! `Shim` injects the errors and delays through an `LD_PRELOAD` library. `Acknowledged` is the
+//! child's report of its acknowledged writes and of how it exited, and `verify` checks the store
+//! against that report.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -52,6 +55,7 @@ fn assert_disk_error(
 #[ignore = "needs root: run by .ci/full"]
 fn io_error_stops_process_without_data_loss() {
     let operations = ["write", "fdatasync", "fsync"];
+    // "eio" fails writes and syncs; "eio-sync" fails only syncs.
     let cases =
         DISK_ENGINES.map(|engine_name| ["eio", "eio-sync"].map(|fault| (engine_name, fault)));
     for (engine_name, fault) in cases.into_iter().flatten() {
@@ -59,6 +63,7 @@ fn io_error_stops_process_without_data_loss() {
         let path = shim.database_dir(engine_name);
         let mut acknowledged = Acknowledged::default();
         for round in 0..5 {
+            // Vary the delay, so that the fault hits different operations.
             let latest = run_with_fault(&shim, engine_name, fault, round * 37);
             assert_disk_error(&latest, &operations, &path, "Input/output error");
             acknowledged = latest.merge(&acknowledged);
@@ -85,6 +90,8 @@ fn io_error_at_startup_is_reported() {
 #[ignore = "needs root: run by .ci/full"]
 fn full_disk_stops_process_without_data_loss() {
     for engine_name in DISK_ENGINES {
+        // A 96 MB file system. The child takes no snapshots, so its log grows until the disk is
+        // full.
         let disk = SmallDisk::new(96).unwrap();
         let path = disk.mount_point().join(engine_name);
         let environment = [(common::child::KEEP_ALL_ENV, "1")];
@@ -95,6 +102,7 @@ fn full_disk_stops_process_without_data_loss() {
         // Once there is space again, all data is intact and writing can continue.
         disk.grow(512).unwrap();
         verify(&path, &acknowledged).unwrap();
+        // Append 20 more entries.
         let latest = WriterProcess::start(&path, Some(20), &[]).wait();
         assert!(
             latest.done && latest.log_end > acknowledged.log_end,
@@ -108,6 +116,7 @@ fn full_disk_stops_process_without_data_loss() {
 fn slow_sync_delays_acknowledgements() {
     for engine_name in DISK_ENGINES {
         let shim = Shim::new();
+        // Each sync takes an extra 100 ms, and the child stops after 30 entries.
         shim.set_fault("slow 100");
         let start = std::time::Instant::now();
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, Some(30)).wait();

@@ -1,5 +1,9 @@
 //! Tests that after any damage to its files, a storage engine either recovers every synced write or
 //! refuses to open.
+//!
+//! An engine is the key-value store under the Raft log, backed by either sled or segment files. It
+//! has three keyspaces, called trees. To notice that synced writes have vanished from its data
+//! files, it counts them in a separate *watermark* file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,6 +24,7 @@ fn open_sled(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     Ok(Box::new(SledEngine::open(path)?))
 }
 
+/// Opens the segment engine with small segment files.
 fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
@@ -48,6 +53,7 @@ fn list_directory(directory: &Path) -> Vec<PathBuf> {
     paths
 }
 
+/// The files that hold the writes: sled's `db` file, or the segment files.
 fn data_files(directory: &Path) -> Vec<PathBuf> {
     let mut paths = list_directory(directory);
     paths.retain(|path| {
@@ -161,6 +167,7 @@ fn flips_and_truncations_never_lose_data_silently() {
         let name = file.file_name().unwrap();
         let bytes = fs::read(&file).unwrap();
         let last_nonzero = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        // Either result is fine: `refuses_to_open` panics if the engine opens with data missing.
         for offset in (0..=8).map(|step| last_nonzero * step / 8) {
             fixture
                 .refuses_to_open(|path| edit_file(&path.join(name), |bytes| bytes[offset] ^= 0xff));
@@ -219,6 +226,8 @@ fn watermark_that_lags_after_power_loss_is_accepted() {
 fn torn_unacknowledged_write_is_dropped() {
     for fixture in ENGINES.map(Fixture::new) {
         let mut files = copy_directory(fixture.files.path());
+        // With the earlier watermark, the last write counts as unacknowledged, so damage to it
+        // looks like a torn write.
         let watermark = fixture.previous.path().join(WATERMARK_FILE);
         fs::copy(watermark, files.path().join(WATERMARK_FILE)).unwrap();
         flip_value(files.path(), &value(WRITE_COUNT - 1));

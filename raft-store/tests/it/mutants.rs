@@ -1,5 +1,8 @@
-//! Tests that the store's mutants (deliberate bugs, available only in debug builds) really cause
-//! the failures that the simulator is expected to detect.
+//! Tests that the Raft store's mutants (deliberate bugs, available only in debug builds) really
+//! cause the failures that the cluster simulator is expected to detect.
+//!
+//! Each test runs once without a mutant and once with it. The store runs on `MemoryEngine`, an
+//! in-memory key-value engine that can show what would survive a power loss.
 #![cfg(debug_assertions)]
 
 use std::sync::{Arc, RwLock};
@@ -15,6 +18,7 @@ use crate::common::{
 
 fn config(mutant: ActiveMutant) -> StoreConfig {
     StoreConfig {
+        // Do background work in the calling task, as in the simulator.
         offload: Offload::Inline,
         mutant,
         ..StoreConfig::default()
@@ -60,6 +64,7 @@ async fn ack_before_sync_loses_entry_on_power_loss() {
                 std::future::pending::<()>().await;
             }
         };
+        // The worker performs the store's writes, and awaits `before_sync` before each sync.
         tokio::spawn(worker.run_paced(before_sync));
         log.blocking_append([entry(1, 0)]).await.unwrap();
         let recovered = engine.after_power_loss();
@@ -77,6 +82,7 @@ async fn snapshot_off_by_one_is_rejected_on_restart() {
         let mut store = open_with_mutant(&engine, mutant);
         let entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
         store.state_machine.apply(entries).await.unwrap();
+        // With the mutant, the stored snapshot claims to cover one more entry than it does.
         let snapshot = store
             .state_machine
             .get_snapshot_builder()

@@ -1,7 +1,8 @@
-//! Tests that a power loss at a random moment loses no acknowledged write.
+//! Tests that a power loss at a random moment loses no write that the Raft store has acknowledged.
 //!
 //! A child process writes to ext4 on a loop device, which is then shut down without flushing even
-//! its journal. As in a real power loss, all unsynced data is discarded.
+//! its journal. As in a real power loss, all unsynced data is discarded. `verify` then reopens the
+//! store and compares it with the writes that the child reported as acknowledged.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -48,6 +49,7 @@ fn power_loss_on_existing_database_loses_nothing() {
     let mut random = Random(31);
     for engine_name in DISK_ENGINES {
         let path = disk.mount_point().join(engine_name);
+        // Fill the store with 3,000 entries first.
         let mut acknowledged = WriterProcess::start(&path, Some(3000), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..ROUNDS {
@@ -88,6 +90,7 @@ fn power_loss_preserves_sled_blobs() {
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_loses_data_when_disk_ignores_syncs() {
     let disk = LoopDisk::new().unwrap();
+    // The shim is an `LD_PRELOAD` library that injects disk faults into the child.
     let shim = Shim::new();
     shim.set_fault("no-sync");
     let environment = shim.environment(&disk.mount_point());

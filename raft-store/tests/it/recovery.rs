@@ -1,4 +1,8 @@
 //! Tests of startup recovery: which on-disk states the Raft store repairs, and which it rejects.
+//!
+//! The store keeps its data in a key-value engine with separate keyspaces (trees) for the log,
+//! snapshots and metadata. `after_crash` copies an engine with all of its writes, and
+//! `after_power_loss` with only the synced ones. `log_id` and `entry` take a term and an index.
 
 use std::sync::Arc;
 
@@ -131,10 +135,12 @@ async fn crash_leftovers_are_removed() {
     // Background deletion of purged entries may not have finished. Reopening completes it.
     reopen();
     let clean = all_pairs(engine.as_ref());
+    // Entries that were purged but not yet deleted.
     for index in 0..=4 {
         put(engine.as_ref(), Tree::Log, log_key(index, 0), vec![1]);
         put(engine.as_ref(), Tree::Log, log_key(index, 1), vec![2]);
     }
+    // Data of snapshots other than the current one, keyed by sequence number, chunk and part.
     for sequence in [0_u64, 2, 99] {
         let mut key = Vec::from(sequence.to_be_bytes());
         key.extend_from_slice(&[0, 0, 0, 0, 0, 0]);
@@ -253,6 +259,7 @@ async fn crash_between_batches_leaves_only_complete_entries() {
         reopened.close();
     }
     lengths.dedup();
+    // The log grows to four entries, is truncated to two, and grows again.
     assert_eq!(lengths, [0, 1, 2, 3, 4, 3, 2, 3, 4]);
 }
 
@@ -294,6 +301,7 @@ async fn out_of_range_indexes_are_rejected() {
     for (key, format) in [("purged", *b"QPUR"), ("committed", *b"QCOM")] {
         let broken = engine.after_crash();
         let record = broken.get(Tree::Meta, key.as_bytes()).unwrap().unwrap();
+        // Each record starts with a four-byte magic number and a format version, currently 1.
         let format = Format::new(format, 1);
         let mut body = frame::decode_raw(format, &record).unwrap().to_vec();
         // Set every 64-bit word of the record, including the index, to `u64::MAX`.

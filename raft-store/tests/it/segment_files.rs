@@ -1,6 +1,9 @@
 //! Tests of the segment engine's files: crash recovery, corruption detection and space reclamation.
 //!
-//! The engine appends each synced group of writes, a *frame*, to the newest of its *segment* files.
+//! The engine is the key-value storage under a Raft log, with keyspaces called trees. It appends
+//! each synced group of writes, a *frame*, to the newest of its *segment* files. A separate
+//! *watermark* file counts the acknowledged frames, so that a lost frame can be told from one that
+//! was never completed.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt as _;
@@ -17,6 +20,7 @@ const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
     max_segment_bytes: 32 << 10,
 };
 
+/// The contents of an engine: values by tree and key.
 type Pairs = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 fn put(tree: Tree, key: u64, length: usize) -> Write {
@@ -162,6 +166,7 @@ fn reads_are_correct_during_segment_reuse() {
             let mut values_read = 0;
             while values_read < 20_000 {
                 for (key, value) in engine.range(Tree::Log, &[], &KEY_UPPER_BOUND, 20).unwrap() {
+                    // `put` fills each value with the last byte of its key.
                     assert!(value.iter().all(|byte| *byte == key[7]), "{key:?}");
                     values_read += 1;
                 }
@@ -238,6 +243,7 @@ fn torn_unacknowledged_frame_is_dropped() {
 
 #[test]
 fn corruption_is_reported_without_changes() {
+    // Damages the second newest segment, so that intact frames follow the damage.
     let error_for_damage_at = |offset| {
         let directory = populated_directory();
         for path in segment_paths(directory.path()).iter().rev().skip(1).take(1) {
@@ -259,10 +265,13 @@ fn corruption_is_reported_without_changes() {
 #[test]
 fn newer_version_is_rejected() {
     let directory = populated_directory();
+    // The format version is at offset 4 of the segment header.
     overwrite(&segment_paths(directory.path())[0], 4, &[2]);
     assert!(open_error(directory.path()).contains("format version 2"));
 }
 
+/// The log of messages for persistent sessions is split into shards, each with its own engine.
+/// Recreating a missing one would hide the loss of its data.
 #[test]
 fn shards_are_created_together_and_never_recreated() {
     let parent = tempfile::tempdir().unwrap();

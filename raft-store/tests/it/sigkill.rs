@@ -1,4 +1,10 @@
-//! Tests that a writing child process that is killed at random points loses no acknowledged write.
+//! Tests that the Raft store loses no acknowledged write when its process is killed at random
+//! points.
+//!
+//! `WriterProcess` is a child that writes votes, entries and snapshots, and reports what the store
+//! has acknowledged. Its `start` takes a directory, an optional number of entries after which to
+//! stop, and extra environment variables. Each test covers every storage engine in `DISK_ENGINES`;
+//! the directory's name selects the engine.
 //!
 //! `scale::rounds(quick, full)` selects the number of rounds for a quick or a full test run.
 #![allow(clippy::print_stdout)]

@@ -1,4 +1,8 @@
 //! Tests how the sled engine handles crash leftovers, corrupt files and incompatible layouts.
+//!
+//! sled keeps its data in `db` and `blobs`, and its settings in `conf`. The engine adds two files:
+//! `unfinished`, which exists only while the database is being created, and `watermark`, which
+//! records how many writes it has acknowledged.
 
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
@@ -101,6 +105,7 @@ fn different_segment_size_is_rejected() {
     let other_config = sled::Config::new().path(directory.path());
     drop(other_config.segment_size(8 << 20).open().unwrap());
     wait_until_unlocked(&directory.path().join("db"));
+    // Add the `watermark` file of an empty database, so that only the segment size is wrong.
     let empty = tempfile::tempdir().unwrap();
     drop(SledEngine::open(empty.path()).unwrap());
     let watermark = directory.path().join("watermark");

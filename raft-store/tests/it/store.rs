@@ -1,5 +1,10 @@
 //! Tests of the running Raft store: acknowledgement after sync, read limits, snapshots, purging and
 //! error handling.
+//!
+//! The store implements openraft's log and state machine traits on a key-value `Engine`, whose
+//! keyspaces are called trees. `store.machine` is the replicated test state, a hash chain of the
+//! applied entries. `MemoryEngine` can return what would survive a process crash (all writes) or a
+//! power loss (only synced writes). `entry` and `log_id` take a term and an index.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -51,6 +56,7 @@ async fn nothing_is_acknowledged_before_the_sync() {
     let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
     let (mut log, _state_machine, worker) =
         open::<TestTypes, _>(dyn_engine, machine, config).unwrap();
+    // The worker, which performs the store's writes, needs one permit for each sync.
     let sync_gate = Arc::new(tokio::sync::Semaphore::new(0));
     let worker_gate = Arc::clone(&sync_gate);
     tokio::spawn(worker.run_paced(move || {
@@ -272,7 +278,7 @@ async fn purge_frees_disk_space_without_further_writes() {
     let engine = SegmentEngine::open_with(directory.path(), options).unwrap();
     let mut store = open_store(Arc::new(engine)).unwrap();
     append_and_apply(&mut store, 0..100).await;
-    // The watermark file is not counted.
+    // Counts the segment files. The one other file records how much the engine has acknowledged.
     let file_count = || std::fs::read_dir(directory.path()).unwrap().count() - 1;
     let before = file_count();
     build_snapshot(&mut store).await;
@@ -349,6 +355,7 @@ async fn replaced_snapshot_stays_readable_while_referenced() {
     let keys = engine
         .keys(Tree::Snapshot, &[], &[0xff; 20], usize::MAX)
         .unwrap();
+    // A chunk's key starts with the snapshot's sequence number as a big-endian `u64`.
     assert!(
         keys.iter().all(|key| key[7] == 3),
         "only the chunks of the third snapshot should remain"
@@ -365,6 +372,7 @@ async fn meter_counts_log_since_snapshot() {
     append_and_apply(&mut store, 0..20).await;
     assert_eq!(meter.log_entries_since_snapshot(), 20);
     assert!(meter.log_bytes_since_snapshot() > 600_000);
+    // Creating the builder captures the state for the snapshot.
     let mut builder = store.state_machine.get_snapshot_builder().await;
     append_and_apply(&mut store, 20..23).await;
     builder.build_snapshot().await.unwrap();
@@ -433,6 +441,7 @@ async fn first_error_fails_all_later_writes() {
 #[tokio::test]
 async fn undecodable_entry_fails_the_store() {
     let mut store = open_store(Arc::new(MemoryEngine::new())).unwrap();
+    // The test state machine refuses this payload.
     let poison = entry_with_payload(1, 0, b"poison".to_vec());
     let error = store
         .state_machine

@@ -1,4 +1,5 @@
-//! Runs openraft's storage conformance suite against the store on each engine.
+//! Runs openraft's storage conformance suite against the Raft store on each of its key-value
+//! engines: sled, append-only segment files, and memory.
 
 use std::sync::{Arc, RwLock};
 
@@ -17,6 +18,7 @@ fn open_store(engine: Arc<dyn Engine>, config: StoreConfig) -> (TestLog, TestSta
     let machine = Arc::new(RwLock::new(HashChainMachine::default()));
     let run_inline = config.offload == Offload::Inline;
     let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
+    // The worker performs the store's writes. It runs as a task or on a thread of its own.
     if run_inline {
         tokio::spawn(worker.run_paced(tokio::task::yield_now));
     } else {
@@ -33,6 +35,7 @@ impl StoreBuilder<TestTypes, TestLog, TestStateMachine, TempDir> for OnDisk {
             cache_bytes: 0,
             ..StoreConfig::default()
         };
+        // The directory's name selects the engine.
         let engine = open_disk_engine(&directory.path().join(self.0)).unwrap();
         let (log, state_machine) = open_store(engine, config);
         Ok((directory, log, state_machine))

@@ -1,4 +1,6 @@
-//! The history of a harness run: client operations, injected faults and node observations.
+//! The history of one run of the fault-injection harness, which tests a cluster of real broker
+//! nodes: client operations, injected faults and node observations. Checkers verify it after the
+//! run.
 //!
 //! A history is stored as one JSON [`Entry`] per line, ordered by a single monotonic clock. As in
 //! Jepsen, an operation is an `Invoke` event that is later completed by `Ok`, `Fail` or `Info`.

@@ -1,7 +1,8 @@
-//! A builder that scripts short histories for the checkers' unit tests.
+//! A builder that scripts short histories for unit tests. A history is the record of client
+//! operations and faults in a test run; the checkers verify properties against it.
 //!
 //! Each event advances the clock by one millisecond. Operations succeed immediately unless their
-//! method says otherwise.
+//! method says otherwise. The caller numbers the connections, and names each message with an `id`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -300,6 +301,8 @@ impl Script {
         })
     }
 
+    /// Records that `node` reports `digest` as the hash of its replicated state at `revision`, a
+    /// Raft log index.
     pub(crate) fn view(self, node: &str, revision: u64, digest: &str) -> Self {
         self.record(Event::View {
             node: node.to_owned(),
@@ -308,6 +311,7 @@ impl Script {
         })
     }
 
+    /// Records an operator's command, which failed if `error` is set.
     pub(crate) fn admin_command(self, description: &str, error: Option<&str>) -> Self {
         self.record(Event::AdminCommand {
             description: description.to_owned(),
@@ -315,6 +319,7 @@ impl Script {
         })
     }
 
+    /// Records that the run enters `phase`.
     pub(crate) fn phase(self, phase: Phase) -> Self {
         self.record(Event::Phase(phase))
     }
@@ -324,7 +329,8 @@ impl Script {
         self.wait(60_000_000).phase(Phase::Finished)
     }
 
-    /// Records that `reporter` lists `routes` and `clients` as belonging to `node`.
+    /// Records that the node `reporter` lists `routes` (subscribed topic filters) and `clients` as
+    /// belonging to `node`.
     pub(crate) fn state_dump(
         self,
         reporter: &str,

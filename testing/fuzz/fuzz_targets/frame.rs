@@ -1,10 +1,11 @@
-//! Fuzzes the checksummed frame format. Arbitrary bytes must decode or return an error, and
-//! encoding and decoding must round-trip.
+//! Fuzzes the versioned, checksummed frame that wraps data written to disk or sent between nodes.
+//! Arbitrary bytes must decode or return an error, and encoding and decoding must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use quorate_model::protocol::frame::{self, Format};
 
+/// An arbitrary frame kind, at version 1.
 const FORMAT: Format = Format::new(*b"FUZZ", 1);
 
 fuzz_target!(|bytes: &[u8]| {

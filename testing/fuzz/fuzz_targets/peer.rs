@@ -13,6 +13,8 @@ const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 const SENDER_ID: u64 = 0x1122_3344_5566_7788;
 
 fuzz_target!(|bytes: &[u8]| {
+    // `input_variants` also wraps the input in a frame with a valid checksum, which the fuzzer
+    // could not guess. Rejecting an input is fine; only a panic is a failure.
     for input in input_variants(REQUEST_FORMAT, bytes) {
         let _ = fuzzing::peer_request(SENDER_ID, &input);
     }

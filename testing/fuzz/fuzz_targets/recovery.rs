@@ -1,5 +1,9 @@
 //! Fuzzes Raft store recovery with arbitrary records on disk. Opening the store must succeed or
 //! return an error, and a store that opened once must open again.
+//!
+//! The store keeps its metadata, log entries and snapshot chunks in three *trees* (keyspaces) of a
+//! key-value engine. The numbers in generated keys are reduced to a small range, so that rows often
+//! belong together.
 #![no_main]
 
 use std::collections::BTreeSet;
@@ -148,6 +152,7 @@ impl Machine for NoopMachine {
     fn capture(&self) -> Capture {
         Capture {
             encoder: Box::new(EmptySnapshot),
+            // `None` means that the snapshot covers all applied entries.
             last_index: None,
         }
     }

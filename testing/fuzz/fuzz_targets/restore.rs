@@ -1,5 +1,7 @@
-//! Fuzzes restoring the cluster state from snapshot chunks. A snapshot must either be rejected or
-//! produce a valid state that survives another snapshot round trip.
+//! Fuzzes restoring the cluster state (the Raft state machine) from snapshot chunks. A snapshot
+//! must either be rejected or produce a valid state that survives another snapshot round trip.
+//!
+//! The first argument of `restore` is a hash seed, which must not affect the state's digest.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -9,7 +11,9 @@ use quorate_model::state::ClusterState;
 const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 
 fuzz_target!(|bodies: Vec<Vec<u8>>| {
+    // The raw input must not cause a panic.
     let _ = ClusterState::restore(1, &bodies);
+    // Give each chunk a header with a valid checksum, which the fuzzer could not guess.
     let framed: Vec<Vec<u8>> = bodies
         .iter()
         .map(|body| frame::encode_raw(CHUNK_FORMAT, body))

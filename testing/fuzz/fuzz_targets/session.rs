@@ -87,6 +87,8 @@ impl<'a> Driver<'a> {
         byte.copied().unwrap_or_default()
     }
 
+    /// Negotiates a CONNECT whose fields come from the next four bytes, and resets the outbox for
+    /// the new connection.
     fn next_connect_params(&mut self) -> ConnectParams {
         let [flags, quota, aliases, expiry_s] = [(); 4].map(|()| self.next_byte());
         let version = [Version::V3_1, Version::V3_1_1, Version::V5][usize::from(flags) % 3];
@@ -120,6 +122,7 @@ impl<'a> Driver<'a> {
         params
     }
 
+    /// Resumes the offline session or opens a new one. Does nothing if the client is connected.
     fn connect(&mut self) {
         if self.session.as_ref().is_some_and(Session::is_attached) {
             return;
@@ -135,6 +138,7 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Feeds `input` to the session and asserts the session's invariants.
     fn handle(&mut self, input: Input<'_>) {
         let Some(session) = &mut self.session else {
             return;
@@ -181,6 +185,7 @@ impl<'a> Driver<'a> {
             .swap_remove(selector % self.pending_acks.len());
         let has_subscribers = reason & 1 != 0;
         self.handle(match ReasonCode::from_byte(reason) {
+            // A retained message that reached its subscribers but could not be stored.
             Some(reason) if reason.is_error() && selector & 1 != 0 => {
                 Input::DeliveredNotStored(token, reason)
             }
@@ -189,6 +194,7 @@ impl<'a> Driver<'a> {
         });
     }
 
+    /// Offers the session a message for its client, built from the next three bytes.
     fn deliver(&mut self) {
         let [flags, size, expiry_s] = [(); 3].map(|()| self.next_byte());
         let expires = match expiry_s {
@@ -217,6 +223,7 @@ impl<'a> Driver<'a> {
         }));
     }
 
+    /// Performs one action, selected by the next byte.
     fn step(&mut self) {
         match self.next_byte() % 12 {
             0..4 => self.receive_packet(),

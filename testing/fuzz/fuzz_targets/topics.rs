@@ -8,14 +8,17 @@ use quorate_model::topic::index::FilterIndex;
 use quorate_model::topic::name::TopicName;
 
 fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
+    // Each byte of `removals` selects a filter to remove from the index again.
     let (filters, topics, removals) = input;
     let mut valid_filters: Vec<TopicFilter> = filters
         .into_iter()
         .filter_map(|text| TopicFilter::new(text).ok())
         .collect();
+    // The index is keyed by pattern: the filter without any `$share/GROUP/` prefix.
     valid_filters.sort_by(|a, b| a.pattern().cmp(b.pattern()));
     valid_filters.dedup_by(|a, b| a.pattern() == b.pattern());
 
+    // The hash seed is arbitrary.
     let mut index = FilterIndex::new(7);
     for filter in &valid_filters {
         index.insert(filter.pattern(), filter.pattern().to_owned());

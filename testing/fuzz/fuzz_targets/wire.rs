@@ -1,5 +1,9 @@
-//! Fuzzes the wire encoding of cluster state commands: batches, requests and outcomes. Any input
-//! must either be rejected or decode to a value that survives a round trip.
+//! Fuzzes the wire encoding of changes to the cluster state. A node sends its commands in a
+//! *request*, the Raft leader writes several requests as one *batch*, and each request has an
+//! *outcome*. Any input must either be rejected or decode to a value that survives a round trip.
+//!
+//! `input_variants` yields the input both as it is and wrapped in a valid frame of the given
+//! format, so that the fuzzer gets past the frame's checksum.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

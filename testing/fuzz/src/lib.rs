@@ -1,4 +1,7 @@
 //! Helpers shared by the fuzz targets.
+//!
+//! Most decoders under test read *frames*: a body behind a header that holds a format tag, a
+//! version and a checksum.
 
 use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
 

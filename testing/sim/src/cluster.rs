@@ -54,6 +54,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     let mut cluster = Cluster::new(world.clone());
     let recovery = cluster.run();
     let final_states = cluster.final_states();
+    // Add each node's Raft metrics to the timeline, to help diagnose the failure.
     if recovery.is_none() {
         for (_, metrics) in cluster.metrics() {
             cluster.record_fault(format!("{metrics:?}"));
@@ -82,9 +83,12 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
 }
 
 struct Cluster {
+    /// State shared with the nodes, including the *oracle*, which receives every event and checks
+    /// the invariants.
     world: Arc<World>,
     sim: turmoil::Sim<'static>,
     nodes: Vec<Arc<Node>>,
+    /// The lasting effects of the faults that are currently active.
     conditions: Conditions,
     rng: Rng,
 }
@@ -92,6 +96,8 @@ struct Cluster {
 impl Cluster {
     fn new(world: Arc<World>) -> Self {
         let plan = &world.plan;
+        // The label 2 gives the driver a random stream that is independent of the seed's other
+        // uses.
         let mut rng = Rng::derive(plan.seed, &[2]);
         let mut sim = simulation::build(&mut rng);
         let nodes: Vec<Arc<Node>> = plan
@@ -171,6 +177,8 @@ impl Cluster {
             .collect()
     }
 
+    /// Starts the faults that begin during the coming tick, and applies the conditions of all that
+    /// overlap it.
     fn apply_faults(&mut self) {
         let now_ms = self.sim.elapsed().as_millis() as u64;
         let step_ms = TICK.as_millis() as u64;
@@ -227,6 +235,7 @@ impl Cluster {
         let previous = std::mem::replace(&mut self.conditions, next.clone());
         self.apply_network_conditions(&previous, &next);
         self.apply_disk_conditions(&previous, &next);
+        // A closed gate stops a node's tasks from being polled.
         for node in next.paused.difference(&previous.paused) {
             self.node(*node).gate.close();
             self.observe(*node, Observation::Paused);
@@ -312,6 +321,8 @@ impl Cluster {
             self.promote_all_nodes(leader, &all_nodes);
             return false;
         }
+        // `recovered` holds the nodes that have completed a write and a read since the faults
+        // ended.
         metrics.len() == all_nodes.len()
             && *lock(&self.world.recovered) == all_nodes
             && metrics.iter().all(|metrics| {

@@ -1,5 +1,6 @@
-//! Coverage counters for the Raft scenario: how often runs reached elections, snapshots, crashes
-//! and so on. Tests assert minimums, to catch a simulator that no longer exercises them.
+//! Coverage counters for the simulator's Raft scenario, which runs Raft nodes under injected
+//! faults: how often runs reached elections, snapshots, crashes and so on. Tests assert minimums,
+//! to catch a simulator that no longer exercises them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +21,7 @@ pub struct Coverage {
     pub learners_removed: u64,
     /// Processes killed by the simulator.
     pub crashes: u64,
-    /// Power losses that discarded at least one unsynced batch.
+    /// Power losses that discarded at least one unsynced batch of disk writes.
     pub lossy_power_losses: u64,
     /// Processes that stopped after a disk failure.
     pub disk_stops: u64,
@@ -32,9 +33,12 @@ pub struct Coverage {
 #[derive(Debug, Default)]
 pub struct CoverageTracker {
     coverage: Coverage,
+    /// The terms in which an election has already been counted.
     terms: BTreeSet<u64>,
+    /// Nodes that have finished starting. A snapshot that such a node restores came from the
+    /// leader, not from its own disk.
     ready_nodes: BTreeSet<u64>,
-    /// The revision of the last snapshot that each node received from a leader.
+    /// The revision (Raft log index) of the last snapshot that each node received from a leader.
     installed: BTreeMap<u64, u64>,
     /// The highest revision that any node has applied.
     max_applied: u64,
@@ -88,6 +92,7 @@ impl CoverageTracker {
         self.coverage.learners_removed += removed.count() as u64;
     }
 
+    /// Every node applies every entry, so only the first node to apply an entry is counted.
     fn count_deduplicated(&mut self, summary: &StateSummary) {
         if summary.revision > self.max_applied {
             self.max_applied = summary.revision;

@@ -42,7 +42,8 @@ impl SimCpu {
         result
     }
 
-    /// Pays off the debt by `elapsed`, and resumes the node if less than that remains.
+    /// Reduces the debt by `elapsed` simulated time, and resumes the node if the remaining debt is
+    /// less than `elapsed`.
     pub fn advance(&self, elapsed: Duration, gate: &PauseGate) {
         let mut usage = lock(&self.usage);
         usage.debt = usage.debt.saturating_sub(elapsed);

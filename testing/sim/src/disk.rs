@@ -17,6 +17,7 @@ use quorate_raft_store::{Engine, StoreError, Tree, Write};
 use crate::runtime::lock;
 use quorate_checkers::rng::Rng;
 
+/// Values by tree (keyspace) and key.
 type Rows = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 pub struct SimDisk {
@@ -101,6 +102,7 @@ impl Engine for SimDisk {
             state.failed_batches.extend(unsynced);
             return Err(StoreError::disk("sync", &self.name, "input/output error"));
         }
+        // The batches of an earlier failed sync can now never become durable.
         state.failed_batches.clear();
         for batch in std::mem::take(&mut state.pending) {
             apply_batch(&mut state.durable, &batch);

@@ -1,5 +1,8 @@
-//! The events observed during a run of the simulator's Raft scenario. They form a single stream
-//! that feeds both the trace hash and the invariant checks. A revision is a Raft log index.
+//! The events observed in the simulator's Raft scenario, which runs Raft nodes under a read/write
+//! workload while injecting faults.
+//!
+//! The events form a single stream that is checked against the invariants. The stream is also
+//! hashed, to verify that the same seed reproduces the same run. A *revision* is a Raft log index.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};
@@ -34,7 +37,8 @@ pub enum Observation {
     },
     /// The simulator killed the process.
     Crashed,
-    /// The machine lost power; `survived` of its `unsynced` batches reached the disk.
+    /// The machine lost power. `unsynced` write batches had not been synced yet, and `survived` of
+    /// them reached the disk anyway.
     PowerLost {
         survived: usize,
         unsynced: usize,
@@ -102,13 +106,15 @@ pub struct StateSummary {
     pub changes: Vec<Change>,
     /// The outcome of each request in the entry; empty after a restore.
     pub outcomes: Vec<RequestOutcome>,
-    /// The owner of each MQTT client ID that the workload currently uses.
+    /// The node that owns each MQTT client ID in use by the workload, which identifies clients by
+    /// number.
     pub owners: Vec<(u32, Option<Ownership>)>,
 }
 
 impl StateSummary {
     /// Replies to retried requests, which had already taken effect at an earlier revision.
     pub fn deduplicated_replies(&self) -> impl Iterator<Item = &Replies> {
+        // Flattening skips the requests that were rejected.
         let accepted = self.outcomes.iter().flatten();
         accepted.filter(|replies| replies.revision.get() != self.revision)
     }

@@ -1,7 +1,8 @@
-//! The faults that a plan can inject, and the conditions that result from the active ones.
+//! The faults that the cluster simulator can inject, and the conditions that result from the active
+//! ones.
 //!
-//! This module has no side effects: the driver compares successive `Conditions` and applies the
-//! difference.
+//! This module has no side effects. The driver, which steps the simulation, compares successive
+//! `Conditions` and applies the difference to the simulated nodes and network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -57,6 +58,7 @@ pub struct Conditions {
     pub paused: BTreeSet<u64>,
     /// Directed links `(from, to)` that drop all traffic.
     pub blocked_links: BTreeSet<(u64, u64)>,
+    /// Maximum latency between nodes, if a fault has raised it.
     pub delay_ms: Option<u64>,
     pub loss_permille: u64,
     pub duplicate_permille: u64,
@@ -66,6 +68,8 @@ pub struct Conditions {
 }
 
 impl Conditions {
+    /// Combines the active `faults`. `nodes` lists all nodes of the cluster. Where faults overlap,
+    /// the most severe value wins.
     pub fn from_faults<'a>(nodes: &[u64], faults: impl IntoIterator<Item = &'a FaultKind>) -> Self {
         let mut conditions = Self::default();
         for fault in faults {
@@ -108,6 +112,7 @@ impl Conditions {
             FaultKind::BrokenDisk { node } => {
                 self.broken_disks.insert(*node);
             }
+            // These act once, when they start, and leave no lasting condition.
             FaultKind::ClockJump { .. }
             | FaultKind::AddLearner { .. }
             | FaultKind::ChangeVoters { .. }
@@ -134,7 +139,8 @@ impl fmt::Display for Fault {
     }
 }
 
-// This text is hashed into the trace of a run, so changing it changes trace hashes.
+// This text is part of the event hash that shows whether two runs were identical, so changing it
+// changes those hashes.
 impl fmt::Display for FaultKind {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,8 +1,10 @@
-//! Command-line driver for the full-cluster simulation (`--full-cluster`). Runs a range of seeds, shrinks
+//! Command-line driver for the full-cluster simulation (`--full-cluster`). Each seed generates a
+//! *plan*, the load and faults of one deterministic run. The driver runs a range of seeds, shrinks
 //! each failing plan and prints the totals.
 //!
-//! Also runs the feed lag benchmark (`--feed-lag`), which measures how far replicants (non-Raft
-//! nodes) lag behind the Raft leader.
+//! Also runs the feed lag benchmark (`--feed-lag`). The *feed* is the stream of state changes that
+//! replicants (non-Raft nodes) follow, and the benchmark measures how far they lag behind the Raft
+//! leader.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -17,7 +19,8 @@ use quorate_sim::runner;
 
 use crate::{Arguments, exit_code};
 
-/// Rate at which the feed lag benchmark adds routes.
+/// Rate at which the feed lag benchmark changes the state, by adding routes (a node's interest in a
+/// topic filter).
 const ROUTES_PER_SECOND: u64 = 10_000;
 
 /// Statistics accumulated over all runs.
@@ -26,8 +29,9 @@ struct Totals {
     runs: u64,
     failures: u64,
     simulated: Duration,
-    /// The longest time that any run took to recover after its faults ended.
+    /// The longest time that any run took to settle, that is, to recover after its faults ended.
     max_settle_time: Duration,
+    /// Counts of what happened in the runs, such as messages published.
     coverage: FullClusterCoverage,
 }
 
@@ -36,6 +40,7 @@ pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
     let (first, last) = (*arguments.seeds.start(), *arguments.seeds.end());
     if first == last && arguments.verbose {
         let plan = FullClusterPlan::new(first);
+        // `true` records the event log, which is printed for a single verbose run.
         let outcome = runner::run_full_cluster(&plan, mutant, true);
         print_full_run(&plan, &outcome);
         return exit_code(u64::from(outcome.violation.is_some()));
@@ -51,6 +56,7 @@ pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
         if let Some(violation) = &outcome.violation {
             report_failure(seed, &outcome, violation, mutant);
         }
+        // Whether to continue with the remaining seeds.
         outcome.violation.is_none() || arguments.keep_going
     });
     totals.print(started_at.elapsed());

@@ -130,7 +130,8 @@ impl History {
             .collect()
     }
 
-    /// Groups reads and writes by object, as spans for the register model.
+    /// Groups reads and writes by object, so that each object can be checked as a read/write
+    /// register. A `Span` is an operation with the interval in which it may have taken effect.
     pub fn registers(&self) -> BTreeMap<Object, Vec<Span<RegisterStep>>> {
         let mut registers: BTreeMap<Object, Vec<Span<RegisterStep>>> = BTreeMap::new();
         for operation in &self.operations {
@@ -141,6 +142,7 @@ impl History {
             }
         }
         for (object, spans) in &mut registers {
+            // A new incarnation removes the routes that the node's earlier ones added.
             if let Object::Route(_, node) = object {
                 spans.extend(self.member_up_operations(*node).filter_map(|operation| {
                     to_span(

@@ -1,5 +1,9 @@
-//! The committed value of every workload object at each revision (Raft log index), built from
-//! applied entries. The simulator's checkers use it as the reference for what a read should return.
+//! The committed value of every object at each revision (Raft log index), built from applied
+//! entries. The simulator's checkers use it as the reference for what a read should return.
+//!
+//! An *object* is an item of replicated state that the simulated clients read and write: a setting,
+//! a retained message, a route (a node's subscription to a topic filter) or the ownership of an
+//! MQTT client ID. Objects, values and client IDs are all represented by numbers.
 //!
 //! The first node to apply a revision records it. Separate invariants check that all other nodes
 //! agree.
@@ -14,7 +18,8 @@ use quorate_checkers::linearizable::claims::Ownership;
 #[derive(Debug, Default)]
 pub struct Journal {
     last_revision: Option<u64>,
-    /// The `(revision, value)` changes of each object, in revision order.
+    /// The `(revision, value)` changes of each object other than a client ID, in revision order.
+    /// `None` means that the object was removed.
     registers: BTreeMap<Object, Vec<(u64, Option<u64>)>>,
     /// The `(revision, owner)` changes of each client ID, in revision order.
     owners: BTreeMap<u32, Vec<(u64, Option<Ownership>)>>,
@@ -36,6 +41,7 @@ impl Journal {
                 Effect::RoutesDropped(node) => self.drop_routes(summary.revision, node),
             }
         }
+        // The summary lists all current owners, so keep only those that changed.
         for (client, owner) in &summary.owners {
             let owners = self.owners.entry(*client).or_default();
             if owners.last().and_then(|(_, owner)| *owner) != *owner {
@@ -84,6 +90,7 @@ impl Journal {
             .push((revision, value));
     }
 
+    /// Records the removal of every route that `node` has.
     fn drop_routes(&mut self, revision: u64, node: u64) {
         let dropped: Vec<Object> = self
             .registers

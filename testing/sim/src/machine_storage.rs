@@ -1,5 +1,8 @@
 //! The persistent storage of one simulated machine: the node identity file and one simulated disk
 //! per Raft store. It survives process restarts.
+//!
+//! A node has a store for each of its Raft groups: the metadata group, which replicates the cluster
+//! state, and each shard of the message log, which holds MQTT messages for persistent sessions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -46,6 +49,7 @@ impl MachineStorage {
         Arc::clone(store.or_insert_with(|| Arc::new(SimDisk::new(name()))))
     }
 
+    /// Whether `node` has a disk for the metadata group.
     pub fn has_store(&self, node: NodeId) -> bool {
         lock(&self.stores).contains_key(&(node, 0))
     }
@@ -56,7 +60,7 @@ impl MachineStorage {
     }
 
     /// Simulates a power loss on every store. Returns `(surviving, total)` counts of the unsynced
-    /// batches.
+    /// write batches.
     pub fn lose_power(&self, rng: &mut Rng) -> (usize, usize) {
         let stores = lock(&self.stores);
         let counts = stores.values().map(|store| store.lose_power(rng));

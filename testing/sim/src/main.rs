@@ -1,7 +1,8 @@
 //! Command line of the simulator. `cargo run -p quorate-sim -- --seeds 1..300` runs one simulated
 //! cluster per seed, and prints a shrunk plan (fault schedule) and a timeline for each failure.
 //!
-//! Cores are the Raft nodes; replicants follow their state and serve MQTT clients.
+//! Cores are the Raft nodes; replicants follow their state and serve MQTT clients. A *mutant* is a
+//! deliberate bug, enabled to verify that the simulator detects it.
 
 #![allow(clippy::print_stdout)] // reports go to stdout
 
@@ -70,8 +71,10 @@ struct Totals {
     failures: u64,
     operations: usize,
     acknowledged: usize,
+    /// The number of Raft log entries applied.
     entries: u64,
     simulated: Duration,
+    /// The longest time from the end of the faults until a cluster had recovered.
     slowest_recovery: Duration,
     coverage: Coverage,
 }
@@ -123,6 +126,7 @@ fn main() -> Result<ExitCode> {
             if let Some(violation) = &outcome.violation {
                 report_failure(seed, &outcome, violation, mutant);
             }
+            // Whether to continue with the next seed.
             outcome.violation.is_none() || arguments.keep_going
         },
     );
@@ -142,6 +146,7 @@ impl tracing_subscriber::fmt::time::FormatTime for SimulatedTime {
 
 /// Runs one plan and prints it with its timeline and outcome.
 fn run_verbose(plan: &Plan, mutant: ActiveMutant) -> ExitCode {
+    // `true` records the timeline.
     let outcome = runner::run(plan, mutant, true);
     print!("{plan}");
     outcome.timeline.iter().for_each(|line| println!("{line}"));

@@ -1,5 +1,8 @@
-//! Command-line driver for the core membership simulation (`--membership`), in which Raft nodes join,
-//! leave and move. Runs a range of seeds, shrinks each failing plan and prints the totals.
+//! Command-line driver for the membership simulation (`--membership`), in which Raft nodes join,
+//! leave and move.
+//!
+//! Each seed generates a *plan*: the faults and load of one run. The driver runs a range of seeds,
+//! shrinks each failing plan to a minimal one and prints the totals.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -36,6 +39,7 @@ pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
     };
     if first == last && arguments.verbose {
         let plan = plan_for_seed(first);
+        // `true` records the events of the run, so that they can be printed.
         let outcome = runner::run_membership(&plan, true);
         print_full_run(&plan, &outcome);
         return exit_code(u64::from(outcome.violation.is_some()));
@@ -46,6 +50,7 @@ pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
         first..=last,
         arguments.jobs.max(1),
         plan_for_seed,
+        // Called after each run; returns whether to continue with further seeds.
         |seed, outcome| {
             totals.add(&outcome);
             if arguments.verbose {
@@ -89,6 +94,7 @@ fn print_outcome(seed: u64, outcome: &MembershipOutcome) {
         outcome.simulated.as_secs_f64(),
     );
     if let Some(violation) = &outcome.violation {
+        // `at` is the simulated time in microseconds.
         let seconds = violation.at as f64 / 1e6;
         println!(
             "  {} at {seconds:.3} s: {}",

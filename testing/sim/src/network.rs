@@ -55,7 +55,7 @@ impl NetworkFaults {
     }
 }
 
-/// The network endpoint of one incarnation of a node.
+/// The network endpoint of one incarnation (run) of a node.
 #[derive(Debug)]
 pub struct Endpoint {
     socket: UdpSocket,
@@ -132,6 +132,7 @@ impl Endpoint {
         let endpoint = self.clone();
         quorate_core::spawn(async move {
             let reply = response.await;
+            // `true` marks the message as a reply.
             endpoint.send(from, true, call_id, &reply);
         });
     }
@@ -157,7 +158,7 @@ impl Endpoint {
     }
 }
 
-/// The `Link` through which a simulated core calls its peers.
+/// The `Link` through which a simulated Raft node calls its peers.
 #[derive(Debug)]
 pub struct SimLink(pub Arc<Endpoint>);
 
@@ -177,6 +178,7 @@ impl Link for SimLink {
                 endpoint: endpoint.clone(),
                 call_id,
             };
+            // `false` marks the message as a request.
             endpoint.send(to, false, call_id, &request);
             match tokio::time::timeout(timeout, receiver).await {
                 Ok(Ok(reply)) => Ok(reply),

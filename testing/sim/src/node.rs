@@ -1,8 +1,10 @@
-//! One simulated machine of the Raft scenario, and the process that runs a core (the production
-//! Raft service) and the workload's clients on it.
+//! One machine of the simulator's Raft scenario, and the process that runs on it: a `Core` (the
+//! production Raft service that replicates the cluster state) and clients that read and write
+//! through it. What the process does is reported to the *oracle*, which checks the invariants.
 //!
-//! The machine (disk, clock, pause gate) outlives its processes. Each process is a new incarnation
-//! with its own RNG, so its random values do not depend on how long the previous one ran.
+//! The machine (disk, clock, and the gate that pauses its tasks) outlives its processes. Each
+//! process is a new *incarnation* with its own RNG, so its random values do not depend on how long
+//! the previous one ran.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -151,6 +153,7 @@ impl Node {
             self.world.plan.seed,
             &[1, process.node, process.incarnation],
         );
+        // The context gives every task of this process its RNG and its pause gate.
         let node = self.clone();
         let context = NodeContext::new(rng, self.gate.clone())
             .after_each_poll(move || node.observe_metrics());
@@ -234,6 +237,7 @@ impl Node {
         let mut config = CoreConfig::new(
             NodeId::new(self.id),
             Incarnation::new(process.incarnation),
+            // The election slot, which staggers the election timeouts. Slots start at 0, IDs at 1.
             self.id as u32 - 1,
         );
         config.propose_timeout = Duration::from_secs(3);
@@ -250,7 +254,8 @@ impl Node {
         config
     }
 
-    /// Delays each sync by a random time of up to `sync_ms`.
+    /// Delays each disk sync by a random time of up to `sync_ms`. In `Paced` mode, the store awaits
+    /// the given hook between a write and its sync.
     fn io_mode(self: &Arc<Self>) -> IoMode {
         let node = self.clone();
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
@@ -275,6 +280,8 @@ impl Node {
         Ok(())
     }
 
+    /// Runs this node's clients for the load phase, then waits until a write and a read succeed
+    /// again and records the node as recovered. Node 1 forms the cluster first.
     async fn run_clients(self: Arc<Self>, core: Core, process: NodeIncarnation) {
         if self.id == 1 && process.incarnation == 1 {
             self.form_cluster(&core).await;
@@ -297,6 +304,7 @@ impl Node {
         lock(&self.world.recovered).insert(self.id);
     }
 
+    /// Initialises the Raft group, then commits the command that creates the cluster state.
     async fn form_cluster(&self, core: &Core) {
         let plan = &self.world.plan;
         let voters = (1..=plan.founders).map(NodeId::new).collect();

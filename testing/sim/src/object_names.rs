@@ -1,5 +1,10 @@
-//! Maps the numbered objects of the Raft scenario's workload to setting keys, topics, filters and
-//! client IDs, and maps cluster state changes back to those objects.
+//! Translates between the simulator's workload and the replicated cluster state.
+//!
+//! In the simulator's Raft scenario, clients read and write numbered *objects* that hold integers.
+//! Each object is stored as a piece of real cluster state: a key-value setting, a retained message,
+//! a *route* (a topic filter paired with a node that subscribes to it) or the owner of a client ID.
+//! This module derives the keys, topics, filters and IDs from the numbers, and maps state changes
+//! back to objects.
 
 use quorate_model::ids::NodeId;
 use quorate_model::retained::{Message, QoS};
@@ -34,6 +39,7 @@ pub fn client_id(number: u32) -> ClientId {
     ClientId::new(id).unwrap_or_else(|error| panic!("invalid workload client ID: {error}"))
 }
 
+/// A retained message whose payload is `value` in decimal.
 pub fn message(value: u64) -> Message {
     Message {
         qos: QoS::AtLeastOnce,
@@ -55,8 +61,9 @@ pub fn parse_value(text: &str) -> Option<u64> {
 /// The effect of a cluster state change on the workload's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
+    /// The object now has this value, or was removed if it is `None`.
     Set(Object, Option<u64>),
-    /// All routes of the node were removed.
+    /// All routes of the node with this ID were removed.
     RoutesDropped(u64),
 }
 
@@ -84,6 +91,7 @@ pub fn effect_of(change: &Change) -> Option<Effect> {
         }
         Change::RouteAdded { origin, filter } => {
             let object = route_object(origin.node, filter)?;
+            // A route's value is the incarnation (restart count) of the node that added it.
             Some(Effect::Set(object, Some(origin.incarnation.get())))
         }
         Change::RouteRemoved { node, filter } => {

@@ -1,5 +1,6 @@
-//! The test oracle of the Raft scenario: receives every event of a run, checks the invariants and
-//! keeps the first violation.
+//! The test oracle of the simulator's Raft scenario, which runs Raft nodes and clients under
+//! injected faults. It receives every event of a run, checks the invariants and keeps the first
+//! violation.
 
 use std::time::Duration;
 
@@ -25,15 +26,21 @@ pub struct Violation {
 
 #[derive(Debug)]
 pub struct Oracle {
+    /// The clients' operations and their outcomes, for the linearizability check.
     pub history: History,
+    /// The committed values at each revision (Raft log index): the reference for what reads must
+    /// return.
     pub journal: Journal,
+    /// A running hash of all events, by which two runs can be compared.
     pub trace: Trace,
+    /// Counts how often the run reached elections, snapshots, crashes and so on.
     pub coverage: CoverageTracker,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
     /// Human-readable process and fault events, if recording is enabled.
     timeline: Option<Vec<String>>,
-    next_value: u64,
+    /// The last value returned by `unique_value`.
+    last_unique_value: u64,
     /// The time to report between simulation steps, when turmoil's clock is unavailable.
     driver_time: Micros,
 }
@@ -48,11 +55,12 @@ impl Oracle {
             invariants: invariants::all(),
             violation: None,
             timeline: record_timeline.then(Vec::new),
-            next_value: 0,
+            last_unique_value: 0,
             driver_time: 0,
         }
     }
 
+    /// Records an event on `node` (0 for the whole cluster) and checks the invariants against it.
     pub fn observe(&mut self, node: u64, observation: Observation) {
         let event = Event {
             at: self.now(),
@@ -79,6 +87,8 @@ impl Oracle {
         }
     }
 
+    /// Records the start of a client operation. `process` is the node and its incarnation (restart
+    /// count).
     pub fn invoke(&mut self, process: NodeIncarnation, action: Action) -> OperationId {
         let now = self.now();
         let id = self.history.invoke(process, now, action);
@@ -103,8 +113,8 @@ impl Oracle {
 
     /// Returns a value that is unique within this run.
     pub fn unique_value(&mut self) -> u64 {
-        self.next_value += 1;
-        self.next_value
+        self.last_unique_value += 1;
+        self.last_unique_value
     }
 
     pub fn violation(&self) -> Option<&Violation> {
@@ -124,7 +134,8 @@ impl Oracle {
         });
     }
 
-    /// Runs the end-of-run checks.
+    /// Runs the end-of-run checks. `recovery` is the time from the end of the faults until the
+    /// cluster had recovered, or `None` if it did not.
     pub fn finish(&mut self, final_states: &[FinalState], recovery: Option<Duration>) {
         let at = self.now();
         let record = RunRecord {

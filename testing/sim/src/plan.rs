@@ -1,5 +1,6 @@
-//! Generates the plan of a Raft scenario run from a seed: cluster size, client load and fault
-//! schedule. A plan is plain data, so it can be printed, shrunk and replayed.
+//! Generates the plan for one run of the simulator's Raft scenario from a seed: cluster size,
+//! client load and fault schedule. A plan is plain data, so it can be printed, replayed, and shrunk
+//! by dropping the faults that a failure does not need.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -143,6 +144,8 @@ impl FaultPlanner {
     /// Adds one random failure episode, which may combine several overlapping faults.
     fn add_episode(&mut self) {
         let start_ms = self.rng.between(FIRST_FAULT_MS, self.load_ms - 2_000);
+        // Each of the 17 values is equally likely, so an episode with two values is twice as
+        // common.
         match self.rng.below(17) {
             0 | 1 => self.crash(start_ms),
             2 | 16 => self.full_outage(start_ms),
@@ -159,6 +162,8 @@ impl FaultPlanner {
         }
     }
 
+    /// Schedules a fault, cut short at the end of the load phase. Instantaneous faults, such as
+    /// clock jumps and membership changes, are given a duration of 1 ms.
     fn add(&mut self, from_ms: u64, duration_ms: u64, kind: FaultKind) {
         let to_ms = (from_ms + duration_ms).min(self.load_ms);
         if from_ms < to_ms {
@@ -315,6 +320,7 @@ impl FaultPlanner {
         self.add(start_ms, duration_ms, FaultKind::BrokenDisk { node });
     }
 
+    /// Moves a node's clock by up to a day, plus a few seconds, in either direction.
     fn clock_jump(&mut self, start_ms: u64) {
         let node = self.random_node();
         let hours = self.rng.between(0, 48) as i64 - 24;

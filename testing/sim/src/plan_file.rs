@@ -1,5 +1,6 @@
-//! The text format for plans of the Raft scenario. Unlike a seed, a saved plan still describes the
-//! same faults after the plan generator changes.
+//! The text format for plans of the simulator's Raft scenario. A plan fixes the cluster size,
+//! client load and faults of one run, and is normally generated from a seed. Unlike a seed, a saved
+//! plan still describes the same faults after the plan generator changes.
 //!
 //! ```text
 //! # description of the failure
@@ -10,7 +11,7 @@
 //! ```
 //!
 //! A fault line gives the start and end in milliseconds, the kind and its arguments. Pairs of nodes
-//! are flattened into one list.
+//! are flattened into one list. Every other line sets one field of the plan.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -132,13 +133,13 @@ fn parse_fault(from: &str, to: &str, name: &str, args: &[&str]) -> Result<Fault>
         .iter()
         .map(|arg| arg.parse())
         .collect::<Result<_, _>>()?;
-    let nodes: Vec<u64> = args.iter().map(|arg| *arg as u64).collect();
-    let pairs = || nodes.chunks_exact(2).map(|pair| (pair[0], pair[1]));
-    let kind = match (name, &nodes[..]) {
-        ("kill", _) => FaultKind::Kill(nodes),
-        ("power-loss", _) => FaultKind::PowerLoss(nodes),
-        ("pause", _) => FaultKind::Pause(nodes),
-        ("isolate", _) => FaultKind::Isolate(nodes),
+    let unsigned_args: Vec<u64> = args.iter().map(|arg| *arg as u64).collect();
+    let pairs = || unsigned_args.chunks_exact(2).map(|pair| (pair[0], pair[1]));
+    let kind = match (name, &unsigned_args[..]) {
+        ("kill", _) => FaultKind::Kill(unsigned_args),
+        ("power-loss", _) => FaultKind::PowerLoss(unsigned_args),
+        ("pause", _) => FaultKind::Pause(unsigned_args),
+        ("isolate", _) => FaultKind::Isolate(unsigned_args),
         ("cut", _) => FaultKind::Partition(pairs().collect()),
         ("cut-one-way", _) => FaultKind::PartitionOneWay(pairs().collect()),
         ("delay", &[max_ms]) => FaultKind::Delay { max_ms },
@@ -154,10 +155,13 @@ fn parse_fault(from: &str, to: &str, name: &str, args: &[&str]) -> Result<Fault>
         },
         ("add-learner", &[node]) => FaultKind::AddLearner { node },
         ("change-voters", _) => FaultKind::ChangeVoters {
-            voters: nodes.into_iter().collect(),
+            voters: unsigned_args.into_iter().collect(),
         },
         ("remove-learner", &[node]) => FaultKind::RemoveLearner { node },
-        _ => bail!("unknown fault `{name}` with {} arguments", nodes.len()),
+        _ => bail!(
+            "unknown fault `{name}` with {} arguments",
+            unsigned_args.len()
+        ),
     };
     Ok(Fault {
         from_ms: from.parse()?,

@@ -22,6 +22,8 @@ pub trait DiskInterceptor: Send + Sync + 'static {
     ) -> Result<(), StoreError>;
 }
 
+/// A simulated disk as one node process sees it. `Engine` is the key-value interface beneath the
+/// Raft store.
 pub struct ProcessDisk<I> {
     disk: Arc<SimDisk>,
     interceptor: Arc<I>,
@@ -78,6 +80,7 @@ impl<I: DiskInterceptor> Engine for ProcessDisk<I> {
 /// Reports disk errors, and any write or sync that follows one, to the invariant checks.
 pub struct DiskMonitor {
     node: u64,
+    /// The simulation's shared state, whose `oracle` receives all events and checks the invariants.
     world: Arc<World>,
     has_failed: AtomicBool,
 }

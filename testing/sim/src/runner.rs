@@ -1,9 +1,10 @@
-//! Entry points for the simulator's Raft, membership and full-cluster scenarios:
-//! run one plan (load and fault schedule), run a range of seeds in parallel, or shrink a failing
-//! plan.
+//! Entry points for the simulator's Raft, membership and full-cluster scenarios: run one *plan* (a
+//! schedule of load and faults, generated from a seed), run a range of seeds in parallel, or shrink
+//! a failing plan.
 //!
 //! Panics are reported as invariant violations. `mutant` selects a deliberate bug to inject, if
-//! any.
+//! any. `record_timeline` keeps a readable log of the run's events; it is `true` only where the
+//! outcome is meant to be printed.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -35,7 +36,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     })
 }
 
-/// Runs one plan of the core membership scenario.
+/// Runs one plan of the membership scenario, in which Raft nodes join, leave and move.
 pub fn run_membership(plan: &MembershipPlan, record_timeline: bool) -> MembershipOutcome {
     let run = || membership::cluster::run(plan, record_timeline);
     catching_panics(run).unwrap_or_else(|violation| MembershipOutcome {
@@ -90,7 +91,7 @@ pub fn shrink(plan: &Plan, invariant: &str, mutant: ActiveMutant) -> (Plan, RunO
     (smallest, outcome)
 }
 
-/// Like `shrink`, for a plan of the core membership scenario.
+/// Like `shrink`, for a plan of the membership scenario.
 pub fn shrink_membership(
     plan: &MembershipPlan,
     invariant: &str,

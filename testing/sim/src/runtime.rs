@@ -44,6 +44,7 @@ pub struct NodeContext {
 
 impl NodeContext {
     pub fn new(rng: Rng, gate: Arc<PauseGate>) -> Self {
+        // Make `quorate_core::spawn` attach the spawning task's context to each new task.
         set_context_provider(|| Box::new(Self::current()));
         Self {
             rng: Arc::new(Mutex::new(rng)),

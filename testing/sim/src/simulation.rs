@@ -1,5 +1,5 @@
-//! Turmoil setup shared by the scenarios: the simulation's tick and latency, and how network faults
-//! are applied to it.
+//! Setup of turmoil, the deterministic network simulator, shared by all scenarios: the simulation's
+//! tick and latency, and how network faults are applied to it.
 
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
@@ -28,8 +28,9 @@ pub fn build(rng: &mut Rng) -> turmoil::Sim<'static> {
         .build()
 }
 
-/// Applies the network differences between two fault conditions. `paths` returns all address pairs
-/// that lead from one machine to another.
+/// Changes the network from the `previous` set of active faults to the `next`. `paths` returns all
+/// address pairs that lead from one machine ID to another. Loss and duplication rates are stored in
+/// `faults`, which all simulated nodes consult when they send.
 pub fn apply_network_conditions<P: IntoIterator<Item = (IpAddr, IpAddr)>>(
     sim: &turmoil::Sim<'_>,
     faults: &NetworkFaults,

@@ -1,8 +1,11 @@
 //! Client workload of the simulator's Raft scenario: tasks that issue random reads, writes and
-//! claims to their local core (Raft node) and record them in the history.
+//! claims to their local core (Raft node). The *oracle* records each operation in a history and
+//! checks it.
 //!
-//! A *claim* makes a node the owner of an MQTT client ID, and its Raft log index is the owner's
-//! *epoch*. A node's *incarnation* increases with every restart.
+//! Reads and writes target numbered *objects* in the cluster state: settings, retained messages and
+//! routes (a node's subscription to a topic filter). A *claim* makes a node the owner of an MQTT
+//! client ID, and its revision (Raft log index) is the owner's *epoch*. A node's *incarnation*
+//! increases with every restart.
 //!
 //! Clients move to fresh objects every few seconds, which keeps each linearizability search short.
 
@@ -33,6 +36,7 @@ const CLIENT_IDS_PER_WINDOW: u64 = 2;
 
 /// A workload client, bound to one incarnation of a node.
 pub struct Client {
+    /// State shared by the whole run, including its plan and the oracle.
     world: Arc<World>,
     core: Core,
     process: NodeIncarnation,
@@ -78,6 +82,7 @@ impl Client {
 
     /// Retries until a write and a read both succeed, which shows that the node has recovered.
     pub async fn probe_until_available(&mut self) {
+        // A setting of this node's own, numbered far above those of the regular workload.
         let object = Object::Setting(u32::MAX - self.process.node as u32);
         loop {
             let value = lock(&self.world.oracle).unique_value();
@@ -113,6 +118,8 @@ impl Client {
         if self.rng.percent(10) {
             return Action::Write(object, None);
         }
+        // A node can write only its own routes, and a route's value is the incarnation that added
+        // it.
         let value = match object {
             Object::Route(_, node) if node != self.process.node => return Action::Read(object),
             Object::Route(..) => self.process.incarnation,
@@ -121,6 +128,7 @@ impl Client {
         Action::Write(object, Some(value))
     }
 
+    /// Picks a read, release or claim of one of the current window's MQTT client IDs.
     fn choose_claim(&mut self) -> Action {
         let slot = self.rng.below(CLIENT_IDS_PER_WINDOW);
         let client = self.object_number(slot);
@@ -142,9 +150,9 @@ impl Client {
     /// Picks an object. Clients with adjacent indices share objects, about four clients per object.
     fn choose_object(&mut self) -> Object {
         let plan = &self.world.plan;
-        let groups = (plan.nodes().len() as u64 * plan.load.clients_per_node / 2).max(2);
+        let slot_count = (plan.nodes().len() as u64 * plan.load.clients_per_node / 2).max(2);
         let nodes = plan.nodes();
-        let slot = (self.index + self.rng.below(2)) % groups;
+        let slot = (self.index + self.rng.below(2)) % slot_count;
         let number = self.object_number(slot);
         match self.rng.below(4) {
             0 | 1 => Object::Setting(number),

@@ -16,6 +16,8 @@ const FILE_NAME: &str = "clippy.toml";
 /// Maps each key to its entries: the item paths of a list, or the single value of a scalar.
 type Config = BTreeMap<String, Vec<String>>;
 
+/// Checks the repository's files in `tree`. Each of `layers` describes one crate; those with a
+/// `pure_allowlist` are pure. Findings have line 0, which stands for the whole file.
 pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let root = tree.text(FILE_NAME).map(parse).unwrap_or_default();

@@ -6,6 +6,7 @@ use crate::tree::{TextFile, Tree};
 
 const CI_SCRIPTS: [&str; 2] = [".ci/run", ".ci/full"];
 
+/// Returns a finding for each violation in `tree`, the repository's files.
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let scripts = CI_SCRIPTS.into_iter().filter_map(|path| tree.text(path));
     let filters: Vec<String> = scripts.flat_map(ignored_filters).collect();
@@ -34,7 +35,8 @@ fn check_file(file: &TextFile, filters: &[String]) -> Vec<Finding> {
         let Some(rest) = after_attribute(&line.code) else {
             continue;
         };
-        // The scanner blanks strings, so the reason is read from the source.
+        // `line.code` has its string literals blanked out, so read the reason from the original
+        // line.
         let source = file.text.lines().nth(index).unwrap_or_default();
         if !rest.starts_with('=')
             || ignore_reason(source).is_none_or(|reason| reason.trim().is_empty())

@@ -1,12 +1,14 @@
-//! Checks the dependencies between workspace crates, and the external dependencies of pure crates
-//! (those without clocks, randomness, I/O or tasks).
+//! Checks that each workspace crate depends only on the workspace crates that `LAYERS` allows, and
+//! that *pure* crates (those without clocks, randomness, I/O or tasks) use only approved external
+//! crates. Arrows point from a crate to its dependency:
 //!
 //! ```text
 //! model <- raft-store <- core <- sim      model <- mqtt <- broker
 //! model <- transport <- core, broker, replicant      node -> all
 //! ```
 //!
-//! `broker`, `core` and `replicant` never depend on each other; `wiring` connects them.
+//! The crates `broker` (MQTT), `core` (Raft member) and `replicant` (replica outside Raft) never
+//! depend on each other; `wiring` connects them.
 
 use crate::finding::Finding;
 use crate::manifest::{self, Dependency};
@@ -141,7 +143,7 @@ pub const LAYERS: &[Layer] = &[
     .tested_with(&["faults"]),
     layer("node", SERVER_CRATES).tested_with(&["faults"]),
     layer("benches", ALL_CRATES),
-    // The harness spawns a `quorate` binary and must not link the server.
+    // The fault-injection harness spawns a `quorate` binary and must not link the server.
     layer("jepsen", &["admin", "checkers", "faults", "model"]),
     layer("testing/fuzz", ALL_CRATES),
     layer("testing/tidy", &[]),
@@ -149,7 +151,8 @@ pub const LAYERS: &[Layer] = &[
 
 const PACKAGE_PREFIX: &str = "quorate-";
 
-/// Checks every crate's dependencies, package name and lint inheritance.
+/// Checks every crate's dependencies, package name and lint inheritance. A finding at line 0
+/// applies to the whole manifest.
 pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in &tree.files {

@@ -31,6 +31,7 @@ struct Scanner {
     lines: Vec<Line>,
 }
 
+/// Splits each line of `source` into its code and its comment.
 pub fn lines(source: &str) -> Vec<Line> {
     let mut scanner = Scanner {
         characters: source.chars().collect(),
@@ -127,6 +128,7 @@ impl Scanner {
 
     fn step_string(&mut self, character: char) {
         match character {
+            // Blank an escape as a whole, unless it escapes a newline, which `step` must still see.
             '\\' if self.characters.get(self.position + 1) != Some(&'\n') => self.blank(2),
             '"' => {
                 self.take_code(1);
@@ -178,6 +180,8 @@ impl Scanner {
         let rest = &self.characters[self.position..];
         match rest {
             ['\\', ..] => {
+                // Look for the closing quote after the backslash and the escaped character, which
+                // may be a quote itself.
                 let length = rest
                     .iter()
                     .skip(2)

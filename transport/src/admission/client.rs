@@ -70,6 +70,7 @@ pub struct AdmissionGrant {
     /// Determines when a core may start a Raft election. `None` if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
+    /// The last known addresses of the cluster's cores.
     pub peers: Vec<PeerHint>,
 }
 
@@ -164,6 +165,8 @@ impl<'a> AdmissionClient<'a> {
         if target.addresses.iter().any(is_ours) {
             return Err(AdmissionError::SelfConnection { core });
         }
+        // A token names the cluster's CA. Without one, any CA is accepted for now, and
+        // `check_cookie` authenticates the core later.
         let trust = applicant
             .token
             .map_or(Trust::AnyCa, |token| Trust::PinnedCa(token.ca_fingerprint));
@@ -342,6 +345,8 @@ impl<'a> AdmissionClient<'a> {
     }
 }
 
+/// Builds the proofs that the node holds a token or the cookie, and its private key. Each covers
+/// `connection.binding()`, a value unique to this TLS session, so it cannot be replayed.
 fn build_application(
     applicant: &Applicant<'_>,
     connection: &JoinConnection,

@@ -1,8 +1,10 @@
 //! Join connections: QUIC connections from nodes that are not members yet and present no client
 //! certificate. Contains the client, [`JoinConnection`], and the server loop.
 //!
-//! Such a connection may only use the admission service, with small messages and for a limited
-//! time.
+//! Such a connection may only be used for *admission*, with small messages and for a limited time.
+//! In admission, the joining node proves that it knows a secret, such as a join token. The proof
+//! covers the *session binding*, a value that only the two ends of this TLS session can derive, so
+//! it cannot be replayed on another connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +83,7 @@ impl JoinConnection {
         endpoint_config.rng_seed(environment.quic_seed);
         let endpoint = Endpoint::new_with_abstract_socket(
             endpoint_config,
+            // No server configuration: this endpoint only dials.
             None,
             socket,
             Arc::clone(&environment.runtime),
@@ -107,6 +110,7 @@ impl JoinConnection {
             |error: quinn::ConnectionError| JoinConnectionError::Closed(error.to_string());
         let stream = quic.open_bi().await.map_err(closed_error)?;
         let tasks = TaskGroup::new(Arc::clone(&environment.runtime));
+        // The first bytes of a stream name the service that it addresses.
         let preface = Preface {
             service: Service::Admission,
         };
@@ -184,6 +188,9 @@ impl Drop for JoinConnection {
 
 /// Serves admission requests on an unauthenticated connection until it closes or
 /// `MAX_CONNECTION_LIFETIME` elapses.
+///
+/// `slot` is the connection's place among the limited number of join connections, and is freed on
+/// return. `TrackedHandler` records the connection's requests in it.
 pub(crate) async fn serve(
     quic: quinn::Connection,
     slot: AdmissionSlot,

@@ -97,7 +97,7 @@ pub struct Prober<'a> {
 pub enum ProbeError {
     #[error("{0}")]
     Connection(#[from] JoinConnectionError),
-    /// The node is not a core, so it takes no part in bootstrap.
+    /// The node is a replicant (it only serves clients), so it takes no part in bootstrap.
     #[error("it is a replicant")]
     Replicant,
     /// The node may still be reachable at another of its addresses.
@@ -143,6 +143,8 @@ impl Prober<'_> {
         if is_v6 && socket.local_addr().is_ok_and(|local| local.is_ipv4()) {
             return Err(ProbeError::AddressFamilyMismatch);
         }
+        // There is no cluster CA to trust yet. The cookie proof in the reply authenticates the
+        // server.
         let connection = JoinConnection::connect(
             self.environment,
             self.transport,
@@ -158,6 +160,7 @@ impl Prober<'_> {
             Some(credentials) => connection
                 .verify_server(credentials, self.now)
                 .map_err(ProbeError::UntrustedCertificate)?,
+            // Only certificates from an external CA identify a node by name.
             None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
                 return Err(ProbeError::ExternalCertificateRequired);
             }
@@ -203,7 +206,7 @@ impl ProbeRequest {
     }
 
     /// Checks the sender's protocol versions, cluster name and cookie proof. Returns this node's
-    /// cookie proof for the reply.
+    /// cookie proof for the reply. Both proofs are valid only for the TLS session `session`.
     pub fn authenticate(
         &self,
         protocols: ProtocolRange,

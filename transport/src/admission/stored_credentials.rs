@@ -1,4 +1,5 @@
-//! The on-disk form of a member's TLS credentials.
+//! The on-disk form of the TLS credentials with which a node authenticates to the other nodes of
+//! its cluster.
 
 use std::fmt;
 

@@ -27,6 +27,8 @@ const PROOF_CONTEXT: &[u8] = b"quorate admission by token v1";
 #[derive(Clone)]
 pub struct JoinToken {
     pub id: TokenId,
+    /// The kind of node that the token admits: a core (Raft member) or a replicant (a node outside
+    /// Raft).
     pub role: TokenRole,
     pub ca_fingerprint: CaFingerprint,
     /// The seed of the Ed25519 key pair: the token's secret.

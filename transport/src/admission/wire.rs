@@ -60,7 +60,8 @@ pub struct KnownCores {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub cores: Vec<PeerHint>,
-    /// Proves that the core knows the cookie too. Needed when no token pins the CA.
+    /// Proves that the core knows the cookie too. A node without a token needs this to authenticate
+    /// the core, since only a token identifies the cluster's certificate authority (CA).
     pub cookie_proof: Option<Vec<u8>>,
 }
 
@@ -69,7 +70,8 @@ pub struct KnownCores {
 pub struct Admitted {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Determines when a core may start a Raft election. `None` if the admitted node is not a core.
+    /// Staggers Raft election timeouts: a core with a lower slot starts an election sooner. `None`
+    /// if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
     /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
@@ -86,6 +88,8 @@ pub enum AdmissionRefusal {
     InvalidProof,
     #[error("that node has a different cookie, or none")]
     WrongCookie,
+    /// The credentials are valid, but the cluster state machine rejected the command to add the
+    /// member.
     #[error("{0}")]
     Rejected(Rejection),
     #[error("the cluster is unavailable: {detail}")]

@@ -1,5 +1,6 @@
-//! Accepts incoming QUIC connections. Authenticated nodes become peers; nodes that ask to join are
-//! limited to the admission service.
+//! Accepts incoming QUIC connections from other nodes. Authenticated cluster members become
+//! *peers*. A node that asks to join gets a *join connection*, which can reach only the admission
+//! service that verifies its credentials.
 //!
 //! The number of concurrent handshakes is bounded, so a flood of them cannot lock out members.
 
@@ -24,6 +25,7 @@ const HANDSHAKE_TIMED_OUT: &str = "the handshake timed out";
 #[derive(Debug, Default)]
 pub(crate) struct PendingPeers {
     handshakes: Arc<Handshakes>,
+    /// Bounds the number of join connections.
     join_slots: Arc<AdmissionSlots>,
 }
 
@@ -102,6 +104,7 @@ impl Drop for HandshakeGuard {
 }
 
 impl TransportInner {
+    /// Completes one handshake and starts serving the connection, or logs why it was refused.
     async fn accept_one(self: Arc<Self>, incoming: Incoming) {
         let address = incoming.remote_address();
         let accepted = tokio::time::timeout(self.config.timing.handshake_timeout, async {
@@ -111,9 +114,12 @@ impl TransportInner {
                 }
                 other => other.into(),
             })?;
+            // The dialler selects the peer protocol or the admission protocol through ALPN.
             if !handshake::uses_peer_protocol(&quic) {
                 return Ok(Accepted::Unauthenticated(quic));
             }
+            // `hello` identifies this node and its incarnation, which increases when it restarts or
+            // rejoins. If that changes during the handshake, the peer would keep the outdated one.
             let hello = self.hello();
             let peer = handshake::respond(&quic, &hello, &self.directory).await?;
             self.check_incarnation_unchanged(&hello)?;
@@ -152,6 +158,7 @@ impl TransportInner {
             let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);
         };
+        // Without a request handler, nothing can be served and the connection is dropped.
         if let Some(handler) = self.lock_handler().clone() {
             let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
             self.tasks

@@ -113,8 +113,8 @@ impl PeerDirectory {
         state.peers.get(&node).cloned()
     }
 
-    /// Records the contents of a peer's `Hello`. Refuses removed nodes, superseded incarnations and
-    /// nodes that use a member's ID under another name.
+    /// Records the contents of a peer's `Hello`, its handshake message. Refuses removed nodes,
+    /// superseded incarnations and nodes that use a member's ID under another name.
     pub(crate) fn register_hello(&self, hello: &Hello) -> Result<(), Refusal> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let node = hello.node;

@@ -1,6 +1,9 @@
-//! The handshake that follows TLS on a connection between nodes. The two sides exchange `Hello`
-//! messages on the first stream, and each checks the other's against its certificate and the peer
-//! directory.
+//! The handshake that follows TLS on a connection between nodes.
+//!
+//! On the first stream, each side sends a `Hello` that states its cluster, ID, name, roles and
+//! incarnation (a counter that increases when the node restarts or rejoins). Each checks the
+//! other's `Hello` against the other's certificate and against the `PeerDirectory`, this node's
+//! record of the known nodes, which refuses removed nodes and superseded incarnations.
 
 use quinn::{ConnectionError, TransportErrorCode};
 use quorate_model::ids::NodeId;
@@ -13,7 +16,7 @@ use crate::pki::credentials::PEER_PROTOCOL;
 use crate::pki::identity::{IdentityError, PeerIdentity, Subject};
 use crate::rpc::service::KnownPeer;
 
-/// Why a connection to a node could not be established.
+/// Why a connection to a node could not be established. In the messages, "it" is the other node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HandshakeError {
     /// This node refused the other.
@@ -148,7 +151,8 @@ pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDi
     })
 }
 
-/// Whether ALPN selected the protocol between members rather than the admission protocol.
+/// Whether ALPN selected the protocol between members, rather than the one with which a new node
+/// asks to join.
 pub(crate) fn uses_peer_protocol(quic: &quinn::Connection) -> bool {
     let data = quic.handshake_data();
     let data = data.and_then(|boxed| {

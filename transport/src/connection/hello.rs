@@ -53,6 +53,7 @@ pub struct Hello {
     /// Increases whenever the node restarts or rejoins the cluster.
     pub incarnation: Incarnation,
     pub name: NodeName,
+    /// Whether the node is a core (a Raft member), a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
     /// The addresses at which this incarnation of the node can be reached.
     pub addresses: Vec<String>,
@@ -148,6 +149,8 @@ impl Hello {
         Ok(())
     }
 
+    /// Whether the certificate confirms this `Hello`. The cluster's own CA identifies a node by ID,
+    /// and an external CA by name.
     fn matches_identity(&self, identity: &PeerIdentity) -> bool {
         let subject_matches = match &identity.subject {
             Subject::Node { cluster, node } => (*cluster, *node) == (self.cluster, self.node),

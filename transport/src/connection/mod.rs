@@ -1,5 +1,9 @@
 //! Connections between cluster nodes. This file defines `Connection`, an authenticated QUIC
-//! connection with one shared RPC channel per service.
+//! connection to one node.
+//!
+//! Each stream starts with a *preface* that names the *service* it addresses, such as Raft. An RPC
+//! *channel* is a bidirectional stream that carries requests and responses; small requests to a
+//! service share one channel. A *one-way* stream carries frames that get no response.
 //!
 //! - `accept`, `dial`: incoming and outgoing connection attempts.
 //! - `hello`, `handshake`: the identity exchange that follows the TLS handshake.

@@ -24,7 +24,8 @@ use crate::stream::one_way::OneWaySender;
 
 /// How long dialling continues after a call last needed a connection.
 const KEEP_DIALING_FOR: Duration = Duration::from_secs(10);
-/// Both sides may have dialled at once, and one of them again after a partition.
+/// Maximum open connections to the node: both sides may have dialled at once, and one of them again
+/// after a partition.
 const MAX_CONNECTIONS: usize = 3;
 /// Maximum number of distinct failure reasons to warn about until the next successful connection.
 const MAX_WARNINGS: usize = 8;
@@ -43,10 +44,12 @@ struct State {
     connections: Vec<Arc<Connection>>,
     is_dialing: bool,
     backoff: Backoff,
+    /// When the dial task gives up, unless another call needs a connection first.
     dial_until: Option<Instant>,
     last_failure: Option<DialFailure>,
     /// Start of the current run of persistent failures, whatever their reasons.
     refusing_since: Option<Instant>,
+    /// The failure reasons already logged as warnings since the last successful connection.
     warned_reasons: BTreeSet<String>,
 }
 
@@ -54,7 +57,8 @@ struct State {
 #[derive(Debug, Clone)]
 pub(crate) struct DialFailure {
     pub(crate) detail: String,
-    /// Whether a prompt retry would probably fail in the same way.
+    /// Whether a prompt retry would probably fail in the same way, because the handshake was
+    /// refused or a certificate was rejected. Such a failure is also called a *refusal*.
     pub(crate) is_persistent: bool,
 }
 
@@ -99,9 +103,11 @@ impl PeerLink {
                 if self.has_newer_connection(&connection) {
                     return Err(self.unreachable("the connection went silent and was replaced"));
                 }
+                // Force a dial, although the silent connection is still open.
                 self.ensure_dialing(transport, true);
             }
         }
+        // The call has timed out. Replace a silent connection for the sake of later calls.
         if connection.is_silent_for(timing.redial_after_silence) {
             self.ensure_dialing(transport, true);
         }
@@ -307,6 +313,7 @@ impl PeerLink {
         }
     }
 
+    /// Returns why the last dial failed, if that failure was persistent.
     pub(crate) fn persistent_refusal(&self) -> Option<String> {
         let state = self.lock();
         let failure = state

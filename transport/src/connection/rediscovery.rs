@@ -18,7 +18,8 @@ use crate::pki::verifier::Trust;
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// Connects to each address in `candidates`, and adds those that lead to members of `cluster` to
-/// `directory`.
+/// `directory`, this node's table of peer addresses. It connects as a joining node would, only to
+/// read the identity in the server's certificate.
 ///
 /// The certificates read here are not verified. That is safe because the addresses are only hints:
 /// a later peer connection verifies the certificate.
@@ -53,6 +54,7 @@ pub async fn find_members(
             )) if peer_cluster == cluster => {
                 directory.add_address(node, address);
             }
+            // A certificate from an external CA carries only the node's name.
             Some((address, Subject::Name(name))) => {
                 if let Some(node) = directory.find_by_name(&name) {
                     directory.add_address(node, address);

@@ -128,6 +128,7 @@ impl State {
             entry.has_warned = true;
             return;
         }
+        // Bound the memory. At worst, a forgotten refusal is logged again.
         if self.logged.len() >= MAX_TRACKED_REFUSALS {
             self.logged.clear();
         }

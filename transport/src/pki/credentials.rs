@@ -120,6 +120,7 @@ impl Credentials {
             .with_single_cert(self.chain(), self.key.clone_key())
             .map_err(tls_error)?;
         config.alpn_protocols = vec![PEER_PROTOCOL.to_vec(), ADMISSION_PROTOCOL.to_vec()];
+        // Nodes never resume TLS sessions, so issue no tickets.
         config.send_tls13_tickets = 0;
         let config = QuicServerConfig::try_from(config).map_err(tls_error)?;
         Ok(Arc::new(config))
@@ -130,6 +131,8 @@ impl Credentials {
         &self,
         time: Arc<dyn TimeProvider>,
     ) -> Result<Arc<QuicClientConfig>, CredentialsError> {
+        // A node is identified by the URI in its certificate rather than by a host name, so the
+        // verifier checks the chain but no server name.
         let verifier = ChainVerifier::for_member(self.roots()?, &provider());
         let mut config = ClientConfig::builder_with_details(provider(), time)
             .with_protocol_versions(&[&TLS13])
@@ -236,6 +239,7 @@ mod tests {
             verify(&other_ca, issued_at),
             Err(UntrustedReason::UnknownCa)
         );
+        // Node certificates are valid for 90 days.
         let expired = after(Duration::from_secs(91 * 24 * 3600));
         assert_eq!(verify(&ca, expired), Err(UntrustedReason::Expired));
         let early = Timestamp::new(0);

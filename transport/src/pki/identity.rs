@@ -21,6 +21,7 @@ const EXTERNAL_CA_MARKER: &str = "pki";
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
+    /// Whether the node is a core (a Raft member), a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
     pub subject: Subject,
 }

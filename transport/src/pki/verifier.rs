@@ -26,7 +26,8 @@ pub struct CaFingerprint([u8; 32]);
 /// How a node that is not a member yet verifies the server's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// The chain must end in the CA with this fingerprint, which comes from a join token.
+    /// The chain must end in the CA with this fingerprint, which comes from the join token that an
+    /// operator gave the node.
     PinnedCa(CaFingerprint),
     /// Accepts the CA that the server presents. The server is unauthenticated until it proves that
     /// it knows the cluster's shared secret (the cookie).
@@ -127,6 +128,7 @@ enum Roots {
 }
 
 impl ChainVerifier {
+    /// Verifies against `roots`, the CAs that a cluster member already trusts.
     pub(crate) fn for_member(roots: RootCertStore, provider: &CryptoProvider) -> Self {
         Self {
             roots: Roots::Configured(roots),
@@ -134,6 +136,7 @@ impl ChainVerifier {
         }
     }
 
+    /// For a joining node, which has no CA yet and so takes one from the server's chain.
     pub(crate) fn for_joiner(trust: Trust, provider: &CryptoProvider) -> Self {
         Self {
             roots: Roots::Presented(trust),

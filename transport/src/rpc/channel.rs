@@ -67,6 +67,7 @@ struct CallGuard<'a> {
 
 impl RpcChannel {
     /// Spawns the writer and reader tasks for a newly opened stream. They end with the stream.
+    /// `preface` is sent first and tells the server which service the stream is for.
     pub(crate) fn open(
         tasks: &TaskGroup,
         context: &ConnectionContext,
@@ -145,6 +146,7 @@ impl InFlightCalls {
         max_frame_bytes: usize,
     ) -> Result<(), FrameError> {
         let mut reader = FrameReader::new(FrameKind::Response, max_frame_bytes);
+        // `true` requests the chunks in stream order.
         while let Ok(Some(chunk)) = receive.read_chunk(usize::MAX, true).await {
             reader.push(chunk.bytes);
             while let Some(frame) = reader.next_frame()? {
@@ -184,7 +186,8 @@ impl Drop for CallGuard<'_> {
     }
 }
 
-/// Reads a stream's preface. Returns `None` if the stream ends or fails first.
+/// Reads a stream's preface, the first bytes that select its service. Returns `None` if the stream
+/// ends or fails first.
 pub(crate) async fn read_preface(receive: &mut RecvStream) -> Option<Result<Preface, FrameError>> {
     let mut bytes = [0; PREFACE_BYTES];
     receive.read_exact(&mut bytes).await.ok()?;
@@ -257,6 +260,7 @@ async fn respond(call_id: u64, response: impl Future<Output = Bytes>) -> Frame {
     }
 }
 
+/// Waits for the running handlers and writes their responses.
 async fn drain_handlers(
     responses: mpsc::Sender<Frame>,
     mut handlers: FuturesUnordered<impl Future<Output = Result<Frame, Aborted>>>,

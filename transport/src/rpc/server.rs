@@ -1,5 +1,8 @@
-//! Accepts the streams that the remote side of a connection opens, checks that it may use the
-//! requested service, and passes them to the request handler.
+//! Accepts the streams that the remote side of a node-to-node QUIC connection opens, checks that it
+//! may use the requested service, and passes them to the request handler.
+//!
+//! Each stream starts with a *preface*, a few bytes that name the service. A bidirectional stream
+//! carries RPCs; a unidirectional (*one-way*) stream carries frames that get no response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +64,8 @@ impl StreamServer {
         );
         tokio::select! {
             biased;
-            // At its concurrency limit the stream is not read, so it would not notice the close.
+            // At its limit of concurrent calls, `serve_stream` stops reading the stream and would
+            // not notice that the connection has closed.
             _ = self.context.quic.closed() => {}
             result = serving => if let Err(error) = result {
                 self.context.close_on_violation(&error);

@@ -32,7 +32,7 @@ pub enum Service {
     Relay = 6,
     /// Second hop of relayed MQTT messages: from the core to the destination.
     Relayed = 7,
-    /// Raft traffic of the message log's shards. Cores only.
+    /// Raft traffic of the message log (see `Log`), whose shards are each a Raft group. Cores only.
     Shard = 8,
     /// Appends to and reads from the message log, which stores messages for persistent sessions.
     Log = 9,
@@ -57,6 +57,7 @@ pub struct KnownPeer {
 }
 
 impl KnownPeer {
+    /// The node ID and incarnation, which together identify this run of the node.
     pub const fn origin(&self) -> Origin {
         Origin {
             node: self.node,

@@ -18,7 +18,7 @@ use crate::stream::relay::read_origin;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRoute {
     Direct,
-    /// Relayed by a core node, because the sender cannot reach this node.
+    /// Relayed by a core (a node that runs Raft), because the sender cannot reach this node.
     Relayed,
 }
 
@@ -28,7 +28,8 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Makes the handler use `transport`, replacing any previous one.
     fn set_transport(&self, transport: &Transport);
 
-    /// Consumes a stream of messages sent by `from`. Completes when the stream ends.
+    /// Consumes a stream of messages sent by `from`, one run of another node. Completes when the
+    /// stream ends.
     fn receive(
         &self,
         from: Origin,

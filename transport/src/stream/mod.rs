@@ -2,7 +2,8 @@
 //!
 //! - `forward`: the interface through which the broker receives forwarded messages.
 //! - `one_way`: the sending and receiving ends of a stream.
-//! - `relay`: routing a stream through a core when two nodes cannot reach each other.
+//! - `relay`: routing a stream through a core node (a Raft member) when two nodes cannot reach each
+//!   other.
 
 pub(crate) mod forward;
 pub(crate) mod one_way;

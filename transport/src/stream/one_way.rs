@@ -31,6 +31,7 @@ pub struct OneWaySender {
 
 /// The receiving end of a one-way stream.
 pub struct OneWayReceiver {
+    /// Used to close the whole connection if the sender violates the protocol.
     server: StreamServer,
     stream: RecvStream,
     reader: FrameReader,
@@ -47,6 +48,7 @@ pub enum OneWayError {
 }
 
 impl OneWaySender {
+    /// Opens a stream on `quic` and writes `preface`, which selects the service that receives it.
     pub(crate) async fn open(
         to: NodeId,
         quic: Connection,

@@ -68,6 +68,7 @@ impl Transport {
     }
 }
 
+/// Encodes the sender's node ID and incarnation, which increases on every restart or rejoin.
 fn encode_origin(from: &KnownPeer) -> Bytes {
     let (node, incarnation) = (from.node.get(), from.incarnation.get());
     let bytes = [node.to_le_bytes(), incarnation.to_le_bytes()];

@@ -1,8 +1,9 @@
-//! RPCs between mutually trusted nodes over loopback: message sizes, addressing, reconnection and
-//! access control.
+//! Tests of RPCs between mutually trusted nodes over loopback: message sizes, addressing,
+//! reconnection and access control.
 //!
 //! A test node echoes requests that start with `<`. It responds to all others with the caller's
-//! name, the service and the request length.
+//! name, the service and the request length. `Node::call` takes that length as its last argument. A
+//! node's incarnation is its restart counter.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -52,6 +53,7 @@ async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
             .transport
             .call(node2.id, Service::Raft, request.clone(), HANG_TIMEOUT);
         let response = call.await.unwrap();
+        // An empty request does not start with `<`, so it is not echoed.
         assert!(size == 0 || response == request, "{size}");
     }
     let calls = (0..5_000).map(|number: u32| {
@@ -66,6 +68,7 @@ async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
         }
     });
     futures::future::join_all(calls).await;
+    // One byte over the limit of 24 MiB.
     let too_large = Bytes::from(vec![0; (24 << 20) + 1]);
     let call = node1
         .transport
@@ -154,6 +157,7 @@ async fn dial_override_is_used_and_bad_addresses_are_skipped() {
         ..NodeBuilder::new(1, &ca)
     }
     .start();
+    // Nothing answers at this address, so the call can succeed only through the override.
     node1.add_peer_at(&node2, "192.0.2.1:1");
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 
@@ -193,6 +197,7 @@ async fn call_succeeds_over_ipv6() {
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 }
 
+/// A core is a Raft member and a replicant is not. `Control` is the cluster management service.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_may_call_control_but_not_raft() {
     let ca = new_ca(1);
@@ -237,6 +242,8 @@ fn start_udp_proxy(to: &str) -> (String, Arc<AtomicBool>) {
 async fn call_on_a_silent_connection_fails_before_its_timeout() {
     let ca = new_ca(1);
     let mut config = test_config();
+    // Far longer than the call's timeout, so that QUIC's idle timeout cannot be what fails the
+    // call.
     config.timing.idle_timeout = 600 * SECOND;
     let node1 = NodeBuilder {
         config: config.clone(),
@@ -263,5 +270,6 @@ async fn call_on_a_silent_connection_fails_before_its_timeout() {
         matches!(error, Err(LinkError::Unreachable { .. })),
         "{error:?}"
     );
+    // The retry succeeds on a new connection, which bypasses the proxy.
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 }

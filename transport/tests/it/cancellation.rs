@@ -36,9 +36,13 @@ impl Serve for HangingHandler {
     }
 }
 
-/// Starts `calls` calls, abandons all of them once `started` handlers run, and checks that the
-/// handlers stop and the connection still works.
-async fn assert_abandoned_calls_are_cancelled(calls: usize, started: usize, request_bytes: usize) {
+/// Starts `call_count` calls, abandons all of them once `min_running` handlers run, and checks that
+/// the handlers stop and the connection still works.
+async fn assert_abandoned_calls_are_cancelled(
+    call_count: usize,
+    min_running: usize,
+    request_bytes: usize,
+) {
     let ca = new_ca(1);
     let (count, mut running) = watch::channel(0);
     let mut server = NodeBuilder::new(2, &ca);
@@ -53,9 +57,10 @@ async fn assert_abandoned_calls_are_cancelled(calls: usize, started: usize, requ
     };
     call(0).await.unwrap();
 
+    // Leaving the `select!` drops the futures of the calls, which abandons them.
     tokio::select! {
-        results = join_all((0..calls).map(|_| call(request_bytes))) => panic!("{:?}", results[0]),
-        _ = running.wait_for(|count| *count >= started) => {}
+        results = join_all((0..call_count).map(|_| call(request_bytes))) => panic!("{:?}", results[0]),
+        _ = running.wait_for(|count| *count >= min_running) => {}
     }
 
     let stopped = timeout(30 * SECOND, running.wait_for(|count| *count == 0));
@@ -71,6 +76,7 @@ async fn abandoned_call_is_cancelled() {
     assert_abandoned_calls_are_cancelled(1, 1, 10).await;
 }
 
+/// Requests above 16 KiB get a stream of their own instead of sharing one.
 #[tokio::test]
 async fn abandoned_call_on_a_dedicated_stream_is_cancelled() {
     assert_abandoned_calls_are_cancelled(1, 1, 100_000).await;

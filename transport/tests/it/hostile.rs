@@ -1,5 +1,10 @@
-//! Attacks on a node's UDP port: garbage, connection floods and protocol violations. None of them
-//! may disrupt traffic between members.
+//! Attacks on the UDP port on which a node accepts QUIC connections from other nodes: garbage,
+//! connection floods and protocol violations. None of them may disrupt traffic between members.
+//!
+//! The attacker uses join connections, which need no certificate because a new node uses one to ask
+//! for admission to the cluster. The test node answers a request with the caller, the service and
+//! the request's length, as in `unauthenticated Admission 1`. Every stream starts with a preface:
+//! the magic bytes `QRST`, a version and the service.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -34,6 +39,7 @@ impl Pair {
         connect_as_joiner(&self.target).await
     }
 
+    /// Checks that a one-byte request from the peer to the target succeeds.
     async fn assert_peer_can_call(&self) {
         self.peer
             .call(&self.target, Service::Raft, 1)
@@ -55,6 +61,7 @@ async fn connect_as_joiner(node: &Node) -> Result<JoinConnection, JoinConnection
 async fn garbage_datagrams_are_ignored() {
     let pair = Pair::start();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    // A linear congruential generator, so that every run sends the same garbage.
     let mut rng_state = 1_u64;
     for _ in 0..20_000 {
         let datagram: Vec<u8> = (0..(rng_state % 1400) as usize + 1)
@@ -101,6 +108,7 @@ async fn join_connection_is_closed_after_too_many_requests() {
     let pair = Pair::start();
     let connection = pair.connect_as_joiner().await.unwrap();
     let call = || connection.call(Bytes::from_static(b"?"), HANG_TIMEOUT);
+    // A join connection may make four requests.
     for _ in 0..4 {
         assert_eq!(call().await.unwrap(), "unauthenticated Admission 1");
     }
@@ -156,6 +164,7 @@ async fn closing_a_join_connection_cancels_its_request() {
         () = started.notified() => {}
         result = connection.call(Bytes::from_static(b"?"), HANG_TIMEOUT) => panic!("{result:?}"),
     }
+    // The first request is still being served, so a second one times out.
     let second_result = connection.call(Bytes::from_static(b"?"), SECOND / 5).await;
     assert!(matches!(
         second_result,

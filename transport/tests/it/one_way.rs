@@ -1,4 +1,8 @@
-//! One-way streams over loopback sockets: ordering, backpressure, size limits and termination.
+//! Tests of one-way streams between nodes, over loopback sockets: ordering, backpressure, size
+//! limits and termination.
+//!
+//! Unlike a call, a one-way stream carries frames that get no response. Each node has a certificate
+//! from a test CA, which states its role: a core is a Raft member, and a replicant is not.
 
 use std::sync::Arc;
 use std::time::Duration;

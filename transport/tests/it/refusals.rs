@@ -1,5 +1,10 @@
-//! Connections that must be refused or must fail, the reasons reported for them, and how a joining
-//! node verifies the server.
+//! Node-to-node connections that must be refused or must fail, the reasons reported for them, and
+//! how a joining node verifies the server.
+//!
+//! After the TLS handshake, each node sends a `hello` with its protocol versions, cluster, node ID
+//! and incarnation (restart counter). The receiver checks it against the sender's certificate and
+//! against its own `directory` of members. A joiner has no certificate yet; it can verify the
+//! server by the CA fingerprint in its join token.
 
 use std::sync::Arc;
 
@@ -70,6 +75,7 @@ async fn identity_that_differs_from_the_certificate_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_from_another_ca_is_refused() {
+    // Two unrelated CAs for the same cluster ID.
     let (our_ca, other_ca) = (new_ca(1), new_ca(1));
     let node1 = NodeBuilder::new(1, &our_ca).start();
     let node2 = NodeBuilder::new(2, &other_ca).start();
@@ -143,6 +149,7 @@ async fn joiner_verifies_the_pinned_ca_when_connecting() {
     let response = connection
         .call(Bytes::from_static(b"x"), HANG_TIMEOUT)
         .await;
+    // The test server replies with the caller, the service and the request length.
     assert_eq!(response.unwrap(), "unauthenticated Admission 1");
 
     let wrong_fingerprint = CaFingerprint::new([0; 32]);
@@ -156,6 +163,8 @@ async fn joiner_verifies_the_pinned_ca_when_connecting() {
     connect_as_joiner(&node1, Trust::AnyCa).await.unwrap();
 }
 
+/// The binding is a value derived from the TLS session. It ties a joiner's proof of its credentials
+/// to that connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_join_connection_has_its_own_session_binding() {
     let ca = new_ca(1);

@@ -1,4 +1,8 @@
-//! One-way streams relayed through a core between two nodes that cannot reach each other.
+//! Tests of one-way streams relayed between two nodes that cannot reach each other.
+//!
+//! The source opens a stream to a core (a Raft member), which opens a second one to the destination
+//! and names the origin: the source's node ID and incarnation (restart counter). Only cores are
+//! trusted to do so, not replicants, the nodes that merely serve MQTT clients.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,7 +21,8 @@ use tokio::sync::mpsc;
 
 use crate::support::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca};
 
-/// A core's handler that relays every incoming stream.
+/// A core's handler that relays every incoming stream. It is given the core's transport once that
+/// has started.
 #[derive(Default)]
 struct RelayHandler(OnceLock<Transport>);
 
@@ -155,10 +160,12 @@ async fn replicant_cannot_act_as_a_relay() {
     };
     let destination = destination.start();
     source.add_peer(&destination);
+    // `Service::Relayed` is the second hop, so this replicant poses as a relay.
     let opening = source
         .transport
         .open_one_way(destination.id, Service::Relayed, HANG_TIMEOUT);
     let mut stream = opening.await.unwrap();
+    // A forged origin, then a payload frame. The send fails if the stream is already closed.
     let _ = stream.send(&[vec![1; 16].into(), vec![2].into()]).await;
     assert_closes(&stream).await;
     assert!(received.try_recv().is_err());

@@ -99,6 +99,7 @@ impl Backlog {
             resuming.first_message_latency(),
             resuming.last_message_latency(),
         );
+        // Percentiles are given per mille: 500 is the median and 1,000 the maximum.
         let key = "connack_p50_us";
         report.add_percentile(
             key,
@@ -128,7 +129,8 @@ impl Backlog {
         Ok(report)
     }
 
-    /// Runs the publishing phase and adds its metrics to `report`.
+    /// Runs the publishing phase and adds its metrics to `report`. Percentiles are given per mille,
+    /// and the last argument of `add_number` is the number of decimal places.
     fn publish(
         &self,
         target: &Target,
@@ -181,12 +183,14 @@ fn create_offline_sessions(
     };
     let mut group = ClientGroup::new(target, name, count, options);
     for client in 0..count {
+        // One filter per SUBSCRIBE packet.
         let subscriptions = SubscribeQueue::new(vec![filter.to_owned()], QoS::AtLeastOnce, 1);
         group.set_subscriptions(client, subscriptions);
     }
     group.connect_all(pool, target.concurrent)?;
     group.subscribe_all(pool)?;
-    // Close without DISCONNECT, which in MQTT 5 would also end these sessions.
+    // Close without DISCONNECT: in MQTT 5 the group sends it with a session expiry of 0, which
+    // would end these sessions.
     group.close_all(pool, false)?;
     Ok(group)
 }
@@ -199,5 +203,6 @@ fn delete_sessions(
 ) -> Result<()> {
     group.set_options(ClientOptions::DEFAULT);
     group.connect_all(pool, concurrent)?;
+    // `true`: send DISCONNECT first.
     group.close_all(pool, true)
 }

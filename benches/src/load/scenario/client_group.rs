@@ -145,6 +145,8 @@ impl ClientGroup {
                 pool.open(next_client)?;
                 next_client += 1;
             }
+            // One iteration of the pool's event loop, which calls the `ClientHandler` methods
+            // below.
             pool.turn(self, Some(POLL_TIMEOUT))?;
             self.close_overdue(pool);
             watchdog.check(self.connected + self.disconnected, &self.counters)?;
@@ -214,6 +216,7 @@ impl ClientGroup {
         Ok(())
     }
 
+    /// Sends one PINGREQ per index. Indices wrap around the clients.
     fn ping(&self, pool: &mut ConnectionPool, indices: Range<usize>) {
         for index in indices {
             if let Some(out) = pool.output_buffer(index % self.clients.len()) {

@@ -43,6 +43,8 @@ impl Connect {
         let cpu_after = broker_cpu_s()?;
 
         let mut report = Report::new("connect");
+        // Each metric has a machine-readable key and a label. The last argument of `add_number` is
+        // the number of decimal places.
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count("connects", "connects", group.connected as u64);
         report.add_number("seconds", "duration, s", seconds, 2);

@@ -17,7 +17,9 @@ pub(super) struct FaultySubscribers {
     target: Target,
     clients: Vec<Client>,
     slow_count: usize,
+    /// Round-robin counter that selects the next flapping subscriber.
     next_flap: usize,
+    /// Number of times that a flapping subscriber was picked to disconnect.
     pub(super) flap_count: u64,
     /// Number of times that the broker closed a slow subscriber's connection.
     pub(super) slow_closed: u64,
@@ -40,6 +42,7 @@ impl FaultySubscribers {
         let pid = std::process::id();
         let clients = (0..slow_count + flapping_count).map(|index| Client {
             client_id: format!("quorate-bench-{pid}-faulty-{index}"),
+            // One filter per SUBSCRIBE packet.
             subscriptions: SubscribeQueue::new(vec![filter.to_owned()], QoS::AtLeastOnce, 1),
             is_closed: false,
         });

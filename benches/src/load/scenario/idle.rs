@@ -62,6 +62,7 @@ impl Idle {
         if self.subscribe {
             for client in 0..self.connections {
                 let filter = format!("quorate-bench/idle/{client}");
+                // One filter per SUBSCRIBE packet.
                 let subscriptions = SubscribeQueue::new(vec![filter], QoS::AtMostOnce, 1);
                 group.set_subscriptions(client, subscriptions);
             }
@@ -99,6 +100,7 @@ impl Idle {
             let key = "broker_cpu_s";
             report.add_number(key, "broker CPU time while idle, s", after - before, 2);
         }
+        // `true`: send DISCONNECT before closing.
         group.close_all(&mut pool, true)?;
         Ok(report)
     }

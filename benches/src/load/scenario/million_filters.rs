@@ -50,7 +50,8 @@ impl MillionFilters {
         );
         let mut plan =
             TrafficPlan::new("million", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        // All clients share one flow-control window, flow 0.
+        // All clients belong to flow 0: they share one window that limits how far the publishers
+        // run ahead. `PerMessage` means that each message has its own number of receivers.
         plan.add_flow(DeliveryMode::PerMessage, self.connections, self.publishers);
         let mut mix = FilterMix::new(SEED);
         let filters = mix.filters(self.filters);
@@ -62,6 +63,8 @@ impl MillionFilters {
         for index in 0..self.connections {
             let client_filters = filters.iter().skip(index).step_by(self.connections);
             let client_filters = client_filters.cloned().collect();
+            // A subscriber gets only some messages of each publisher (numbered from 0), so its
+            // check must tolerate gaps in their sequence numbers.
             plan.add_subscriber(
                 0,
                 index,
@@ -97,6 +100,7 @@ impl MillionFilters {
         let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
         let mut pool = plan.create_pool()?;
         let mut traffic = plan.into_traffic();
+        // The broker's memory and CPU time, before and after subscribing.
         let before = (broker_memory()?, broker_cpu_s()?);
         traffic.set_up(&mut pool)?;
         let after = (broker_memory()?, broker_cpu_s()?);
@@ -138,6 +142,7 @@ impl MillionFilters {
         for (filter_index, filter) in filters.iter().enumerate() {
             index.insert(filter, filter_index % self.connections);
         }
+        // Generate twice as many as needed, because some are filtered out.
         let topics = mix.topics(filters, 2 * self.topics);
         let usable_topics = topics.into_iter().filter_map(|topic| {
             let mut match_count = 0;

@@ -59,6 +59,7 @@ impl OfflineSessions {
             for client in 0..count {
                 let topics = (0..self.topics)
                     .map(|topic| format!("offline/{}/{topic}", first_client + client));
+                // The last argument, the filters per packet, puts them all in one SUBSCRIBE.
                 let subscriptions =
                     SubscribeQueue::new(topics.collect(), QoS::AtLeastOnce, self.topics);
                 group.set_subscriptions(client, subscriptions);
@@ -72,6 +73,7 @@ impl OfflineSessions {
         std::thread::sleep(SETTLE_TIME);
         let memory_after = broker_memory()?;
 
+        // Resume on `--publish-port`, which may belong to another node of the cluster.
         let mut pool = ConnectionPool::new(target.publish_address()?, version)?;
         let (mut seconds, mut resumed) = (0.0, 0);
         let mut report = Report::new("offline-sessions");

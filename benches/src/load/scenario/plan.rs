@@ -18,6 +18,7 @@ use super::super::traffic::{
 pub(super) const DEFAULT_INFLIGHT: u16 = 5;
 /// Default for `--inflight` in scenarios with one subscriber per publisher.
 pub(super) const PAIRS_INFLIGHT: u16 = 10;
+/// Maximum number of topic filters in one SUBSCRIBE.
 const FILTERS_PER_PACKET: usize = 50;
 
 /// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`, a group
@@ -59,6 +60,8 @@ impl<'a> TrafficPlan<'a> {
         self
     }
 
+    /// Adds a flow for this many clients. `delivery` says whether each message goes to all of its
+    /// subscribers or to exactly one.
     pub(super) fn add_flow(
         &mut self,
         delivery: DeliveryMode,
@@ -69,6 +72,8 @@ impl<'a> TrafficPlan<'a> {
         self.flows.push(Flow::new(delivery, subscribers, window));
     }
 
+    /// Adds a subscriber to the flow with index `flow`. `check` verifies the sequence numbers of
+    /// the messages that it receives.
     pub(super) fn add_subscriber(
         &mut self,
         flow: usize,
@@ -91,6 +96,8 @@ impl<'a> TrafficPlan<'a> {
         for pair in 0..count {
             self.add_flow(DeliveryMode::AllSubscribers, 1, 1);
             let filter = format!("{}/pair/{pair}", self.prefix);
+            // The flow's only subscriber expects every message of one publisher, whose ID is
+            // `pair`.
             self.add_subscriber(
                 pair,
                 0,
@@ -176,6 +183,7 @@ impl<'a> TrafficPlan<'a> {
         Ok(pool)
     }
 
+    /// Converts the plan into the running state of its clients.
     pub(super) fn into_traffic(self) -> Traffic {
         Traffic::new(self.target, self.subscribers, self.publishers, self.flows)
     }
@@ -190,6 +198,7 @@ pub(super) fn add_traffic_metrics(
 ) {
     let per_second = |count: u64| count as f64 / measurement.seconds;
     let counters = traffic.counters();
+    // The last argument of `add_number` is the number of decimal places.
     report.add_number("seconds", "duration, s", measurement.seconds, 2);
     report.add_count("published", "published", measurement.published);
     report.add_count("delivered", "delivered", measurement.delivered);

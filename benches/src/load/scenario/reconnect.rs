@@ -41,6 +41,7 @@ impl Reconnect {
         let mut group = ClientGroup::new(target, "reconnect", self.clients, options);
         for client in 0..self.clients {
             let filter = format!("quorate-bench/reconnect/{client}");
+            // One filter per SUBSCRIBE packet.
             let subscriptions = SubscribeQueue::new(vec![filter], QoS::AtLeastOnce, 1);
             group.set_subscriptions(client, subscriptions);
         }
@@ -50,13 +51,14 @@ impl Reconnect {
 
         let cpu_before = broker_cpu_s()?;
         let start = Instant::now();
-        // Close without DISCONNECT, as in a network outage.
+        // Close without DISCONNECT (`false`), as in a network outage.
         group.close_all(&mut pool, false)?;
         group.connect_latency.clear();
         group.connect_all(&mut pool, self.at_once)?;
         let seconds = start.elapsed().as_secs_f64();
         let cpu_after = broker_cpu_s()?;
 
+        // `resumed` counts the CONNACKs with Session Present set.
         let lost = self.clients - group.resumed;
         let mut report = Report::new("reconnect");
         report.add_text("mqtt", "MQTT", target.version().to_string());
@@ -78,7 +80,8 @@ impl Reconnect {
         Ok(report)
     }
 
-    /// Deletes the sessions from the broker by reconnecting with Clean Start.
+    /// Deletes the sessions from the broker by reconnecting with Clean Start. Connections are
+    /// closed with DISCONNECT (`true`).
     fn delete_sessions(&self, pool: &mut ConnectionPool, group: &mut ClientGroup) -> Result<()> {
         group.close_all(pool, true)?;
         group.set_options(ClientOptions::DEFAULT);

@@ -60,6 +60,7 @@ pub struct Soak {
 /// first, then the slow subscribers, then the flapping ones.
 struct SoakClients {
     traffic: Traffic,
+    /// The slow and flapping subscribers.
     faulty: FaultySubscribers,
 }
 
@@ -84,6 +85,7 @@ impl Soak {
         let filter = format!("{}/#", plan.prefix);
         plan.qos = QoS::ExactlyOnce;
         for index in 0..self.subscribers {
+            // Expect every message of all publishers, starting at publisher 0.
             let check = SequenceCheck::complete(0, self.publishers);
             plan.add_subscriber(0, index, vec![filter.clone()], check);
         }
@@ -266,6 +268,7 @@ impl SoakClients {
     fn drain(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let start = Instant::now();
         while !self.traffic.is_complete() && !self.has_failed() && start.elapsed() < DRAIN_TIMEOUT {
+            // Send what is already queued, but schedule no new messages.
             self.traffic.publish_pending(pool, 0);
             pool.turn(self, Some(Duration::from_millis(1)))?;
         }

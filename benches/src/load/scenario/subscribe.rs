@@ -50,6 +50,7 @@ impl Subscribe {
             let subscriptions = SubscribeQueue::new(filters, QoS::AtMostOnce, self.per_packet);
             group.set_subscriptions(client, subscriptions);
         }
+        // Both return `None` unless the broker's processes were given with `--broker-pid`.
         let broker_memory = || {
             target
                 .broker_processes()
@@ -59,6 +60,7 @@ impl Subscribe {
         let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
 
         group.connect_all(&mut pool, target.concurrent)?;
+        // Broker memory (`.0`), broker CPU time (`.1`) and this load generator's CPU time (`.2`).
         let before = (
             broker_memory()?,
             broker_cpu_s()?,
@@ -103,6 +105,7 @@ impl Subscribe {
         }
         let generator_cpu = after.2 - before.2;
         report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
+        // `true` sends a DISCONNECT first.
         group.close_all(&mut pool, true)?;
         Ok(report)
     }

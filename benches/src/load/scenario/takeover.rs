@@ -1,5 +1,6 @@
-//! The `takeover` scenario: connects each client ID a second time, optionally to another node,
-//! measures the CONNACK latency, and checks that the broker closes the first connection.
+//! The load generator's `takeover` scenario: connects each client ID a second time, optionally to
+//! another node, measures the CONNACK latency, and checks that the broker closes the first
+//! connection.
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -45,6 +46,7 @@ impl Takeover {
         ensure!(self.at_once > 0, "--at-once must be at least 1");
         raise_fd_limit(2 * self.clients)?;
         let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        // The second connections go to the `--publish-port` address, which may be another node's.
         pool.set_alternate_target(self.clients, target.publish_address()?);
         let mut state = TakeoverClients {
             target,
@@ -55,7 +57,10 @@ impl Takeover {
             takeover_latency: Histogram::default(),
             counters: Counters::default(),
         };
+        // The watchdog fails the run if a connection fails or the count passed to it stops growing.
         let mut watchdog = Watchdog::start();
+        // Two phases, each a range of connection indices and a limit on concurrent connection
+        // attempts.
         let originals = (0..self.clients, target.concurrent.max(1));
         let takeovers = (self.clients..2 * self.clients, self.at_once);
         for (mut unopened, max_concurrent) in [originals, takeovers] {

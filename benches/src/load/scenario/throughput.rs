@@ -72,6 +72,8 @@ impl FanIn {
         );
         let filter = format!("{}/#", plan.prefix);
         for index in 0..self.subscribers {
+            // In flow 0. The subscriber must receive every message of all publishers, whose IDs
+            // start at 0.
             plan.add_subscriber(
                 0,
                 index,
@@ -92,6 +94,8 @@ impl FanOut {
         plan.add_flow(DeliveryMode::AllSubscribers, self.subscribers, 1);
         let filter = format!("{}/news", plan.prefix);
         for index in 0..self.subscribers {
+            // In flow 0. The subscriber must receive every message of the only publisher, whose ID
+            // is 0.
             plan.add_subscriber(
                 0,
                 index,
@@ -118,6 +122,7 @@ impl Shared {
         ensure!(self.publishers > 0, "--publishers must be at least 1");
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("shared", target, &self.publish_options, DEFAULT_INFLIGHT)?;
+        // `seen` records which messages of each publisher have reached any subscriber.
         let delivery = DeliveryMode::SharedSubscription {
             first_publisher: 0,
             seen: vec![SequenceSet::default(); self.publishers],
@@ -125,6 +130,7 @@ impl Shared {
         plan.add_flow(delivery, self.subscribers, self.publishers);
         let filter = format!("$share/group/{}/#", plan.prefix);
         for index in 0..self.subscribers {
+            // In flow 0. Each subscriber gets only some of the messages, so its check allows gaps.
             plan.add_subscriber(
                 0,
                 index,

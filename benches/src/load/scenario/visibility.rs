@@ -60,8 +60,10 @@ impl Visibility {
         );
         raise_fd_limit(2 * self.pairs)?;
         let mut pool = ConnectionPool::new(target.address()?, target.version())?;
+        // The publishers, from index `pairs` on, connect to the publish address.
         pool.set_alternate_target(self.pairs, target.publish_address()?);
         let mut clients = PairedClients::new(target, self);
+        // Fails the run if progress stalls or a connection fails.
         let mut watchdog = Watchdog::start();
         for client in 0..2 * self.pairs {
             pool.open(client)?;
@@ -96,6 +98,7 @@ impl Visibility {
         report.add_count("filters", "filters", filters);
         let rate = filters as f64 / seconds;
         report.add_number("filters_per_s", "filters per second", rate, 0);
+        // Percentiles are given in thousandths.
         report.add_percentile(
             "suback_p50_us",
             "SUBACK p50, µs",
@@ -136,6 +139,7 @@ impl<'a> PairedClients<'a> {
             let topics = indices.map(|index| format!("quorate-bench/visible/{index}"));
             let topics: Vec<String> = topics.collect();
             Subscriber {
+                // One filter per SUBSCRIBE.
                 subscriptions: SubscribeQueue::new(topics.clone(), QoS::AtMostOnce, 1),
                 topics,
                 subscribe_sent_ns: 0,

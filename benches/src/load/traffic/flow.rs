@@ -17,7 +17,9 @@ pub struct Flow {
     /// the broker may not have read the PUBREC, and its pending state could grow without bound.
     completed: Vec<u64>,
     completed_total: u64,
+    /// Deliveries that have arrived, whether completed or not. Excludes duplicates.
     arrived_total: u64,
+    /// The room left in the window. Each publish lowers it; only `update_credit` raises it.
     credit: u64,
 }
 
@@ -49,6 +51,8 @@ impl Flow {
         }
     }
 
+    /// Records a published message. `deliveries`, its number of receivers, matters only in
+    /// `PerMessage` mode.
     pub fn on_publish(&mut self, deliveries: u32) {
         let added = match self.mode {
             DeliveryMode::AllSubscribers | DeliveryMode::SharedSubscription { .. } => 1,
@@ -58,8 +62,9 @@ impl Flow {
         self.credit = self.credit.saturating_sub(added);
     }
 
-    /// Records a received message and returns its final classification. In a shared subscription, a
-    /// message that another subscriber already received is a duplicate.
+    /// Records a received message and returns its final classification. `arrival` is how the
+    /// receiving subscriber classified the message by itself. In a shared subscription, a message
+    /// that another subscriber already received becomes a duplicate.
     #[inline]
     pub fn on_arrival(&mut self, header: PayloadHeader, arrival: Arrival) -> Arrival {
         if let DeliveryMode::SharedSubscription {

@@ -1,5 +1,8 @@
 //! The load generator's publishers and the subscribers that verify their messages.
 //!
+//! A `Flow` is a set of publishers and their subscribers. Its *window* limits the number of
+//! outstanding deliveries, and its *credit* is the part of the window that is still free.
+//!
 //! ```text
 //! Publisher --PUBLISH--> broker --PUBLISH--> Subscriber --> Counters, latency
 //!     ^                                          |
@@ -46,6 +49,7 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// indexed from 0 and the publishers follow them.
 #[derive(Debug)]
 pub struct Traffic {
+    /// The broker under test and how to connect to it.
     target: Target,
     version: Version,
     subscribers: Vec<Subscriber>,
@@ -122,7 +126,8 @@ impl Traffic {
         &self.latency
     }
 
-    /// Returns the number of expected deliveries that have not arrived.
+    /// Returns the number of expected deliveries that have not arrived. Depending on the scenario,
+    /// either each subscriber or its flow counts the losses; the other reports 0.
     pub fn lost(&self) -> u64 {
         let subscribers = self.subscribers.iter();
         let lost_by_subscribers: u64 = subscribers
@@ -145,6 +150,8 @@ impl Traffic {
         self.connect(pool, subscriber_count..self.client_count(), &mut progress)
     }
 
+    /// Connects the clients with these pool indices, at most `target.concurrent` at a time, and
+    /// waits until they are ready.
     fn connect(
         &mut self,
         pool: &mut ConnectionPool,
@@ -264,6 +271,8 @@ impl Traffic {
         self.publishers.iter().all(Publisher::is_idle) && self.flows.iter().all(Flow::is_complete)
     }
 
+    /// Verifies, counts and acknowledges a message that the subscriber `client` has received. A QoS
+    /// 2 delivery returns its credit only on PUBREL.
     fn on_message(
         &mut self,
         client: usize,

@@ -1,5 +1,9 @@
 //! A publishing client of the load generator: numbers its messages and runs the sender's side of
 //! the QoS 1 and QoS 2 handshakes.
+//!
+//! Each publisher belongs to a `Flow`, a set of publishers and their subscribers. The flow's
+//! *window* limits how far the subscribers may lag, and its *credit* is how many more messages fit
+//! in the window.
 
 use std::collections::VecDeque;
 
@@ -39,6 +43,8 @@ pub struct Message {
 }
 
 impl Publisher {
+    /// `inflight` is the maximum number of unacknowledged QoS 1 or 2 messages.
+    ///
     /// # Panics
     /// If `messages` is empty or its messages differ in QoS.
     pub fn new(
@@ -130,6 +136,8 @@ impl Publisher {
         Ok(())
     }
 
+    /// Moves the acknowledged packet ID from state `from` to `to`. A state names the packet that
+    /// the ID is waiting for.
     fn on_ack(
         &mut self,
         ack: &Acknowledgement<'_>,

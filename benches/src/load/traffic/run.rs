@@ -1,5 +1,9 @@
-//! Runs the phases of a message load (warm-up, measurement, draining) and returns the message
-//! counts and CPU time of the measured interval.
+//! Runs the phases of a benchmark's message load (warm-up, measurement, draining) and returns the
+//! message counts and CPU time of the measured interval.
+//!
+//! The load generator is this process. Its `ConnectionPool` holds the client sockets, `Traffic`
+//! decides what the clients publish and counts what they receive, and `Target` describes the broker
+//! under test.
 
 use std::time::{Duration, Instant};
 
@@ -29,6 +33,7 @@ pub struct RunLimits {
 struct Snapshot {
     time: Instant,
     counters: Counters,
+    /// `None` if the broker's processes are not known.
     broker_cpu_s: Option<f64>,
     generator_cpu_s: f64,
 }
@@ -60,6 +65,7 @@ pub fn measure(
     target: &Target,
     limits: RunLimits,
 ) -> Result<Measurement> {
+    // What the progress bar counts towards.
     let goal = match limits.messages {
         Some(messages) => Goal::Count(messages),
         None => Goal::Time(limits.warm_up + limits.duration),
@@ -97,6 +103,8 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(pool: &'a mut ConnectionPool, traffic: &'a mut Traffic, goal: Goal) -> Self {
+        // A fixed rate needs frequent wake-ups to publish on schedule. Windowed publishers can only
+        // continue when a packet arrives.
         let poll_timeout = match traffic.pacing {
             Pacing::FixedRate {
                 busy_poll: true, ..
@@ -139,6 +147,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
+    /// Runs one iteration of the event loop and updates the progress bar, labelled with `phase`.
     fn turn(&mut self, phase: &str) -> Result<()> {
         self.pool.turn(self.traffic, Some(self.poll_timeout))?;
         let delivered = self.traffic.counters.delivered;

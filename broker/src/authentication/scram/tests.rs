@@ -245,6 +245,8 @@ fn refuses_invalid_client_final() {
             format!("c=biws,r={nonce},p={short_proof}"),
             Malformed("proof is not 32 bytes long"),
         ),
+        // `biws` is the base64 of the GS2 header `n,,` that the client sent; `eSws` is that of
+        // `y,,`.
         (format!("c=eSws,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=biws,r={CLIENT_NONCE},p={proof}"), nonce_mismatch),

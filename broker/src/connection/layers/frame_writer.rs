@@ -11,6 +11,7 @@ use crate::websocket::writer::{server_header, write_close, write_pong};
 #[derive(Debug, Default)]
 pub(super) struct FrameWriter {
     prefix: Prefix,
+    /// How many bytes of `prefix` have been sent.
     prefix_sent: usize,
     /// Bytes of output that still belong to the current binary frame.
     frame_remaining: usize,
@@ -76,6 +77,8 @@ impl FrameWriter {
             || matches!(self.close, CloseState::Requested(_))
     }
 
+    /// Writes `output`, the connection's pending MQTT bytes, as frames until done or `writer` would
+    /// block.
     pub(super) fn write(
         &mut self,
         output: &mut Output,
@@ -125,6 +128,7 @@ impl FrameWriter {
         false
     }
 
+    /// Accounts for `sent` written bytes: first those of the prefix, then those of `output`.
     fn advance(&mut self, sent: usize, output: &mut Output) {
         let from_prefix = sent.min(self.prefix().len() - self.prefix_sent);
         self.prefix_sent += from_prefix;

@@ -1,4 +1,7 @@
 //! Tests of outgoing WebSocket framing with partial writes, pings and closing.
+//!
+//! `FrameWriter` drains an `Output`, a connection's queue of encoded MQTT packets, into a socket as
+//! binary frames.
 
 use std::io::IoSlice;
 use std::num::NonZeroU32;
@@ -49,6 +52,7 @@ impl Write for LimitedSocket {
     }
 }
 
+/// Queues a QoS 0 PUBLISH on topic `a`, encoded as the broker would for a client.
 fn push_publish(output: &mut Output, payload: &[u8]) {
     let meta = MessageMeta {
         qos: QoS::AtMostOnce,

@@ -106,6 +106,7 @@ impl Layers {
             if let Some(reason) = tls.decrypt(bytes, plaintext) {
                 self.close_reason.get_or_insert(reason);
             }
+            // The handshake has just completed, and the client presented a certificate.
             if let Some(Some(names)) = tls.poll_established() {
                 self.client_names = Some(Box::new(names));
             }
@@ -142,6 +143,7 @@ impl Layers {
         if let Some(source) = header.source {
             *peer = source;
         }
+        // A proxy that terminates TLS reports the client's certificate in the header.
         let tls = header.tls.filter(|tls| tls.verified_client_certificate);
         self.client_names = tls.map(|tls| {
             Box::new(ClientNames {
@@ -189,7 +191,8 @@ impl Layers {
         }
     }
 
-    /// Sends the layers' own output and `output`, until done or the socket is full.
+    /// Sends the layers' own output and `output`, the pending MQTT packets, until done or the
+    /// socket is full.
     pub(crate) fn write(
         &mut self,
         output: Option<&mut Output>,
@@ -241,6 +244,7 @@ impl Layers {
         })
     }
 
+    /// Counts the PUBLISH packets in `processed` against the message rate limit.
     pub(crate) fn charge_messages(&mut self, processed: &[u8]) {
         if let Some(rate_limiter) = &mut self.rate_limiter {
             rate_limiter.charge_messages(processed);

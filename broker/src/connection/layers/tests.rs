@@ -1,5 +1,5 @@
-//! Tests of the stacked PROXY, TLS and WebSocket layers, using in-memory buffers instead of
-//! sockets.
+//! Tests of the layers between a client's socket and the MQTT codec (PROXY protocol, TLS and
+//! WebSocket), using in-memory buffers instead of sockets.
 
 use std::num::NonZeroU32;
 
@@ -33,7 +33,8 @@ fn build_layers(builder: LayersBuilder) -> Layers {
     *builder.build().unwrap().unwrap()
 }
 
-/// An upgrade request followed by `data` in many small masked frames, interleaved with pings.
+/// An upgrade request, with `[1; 16]` as its Sec-WebSocket-Key, followed by `data` in many small
+/// masked frames, interleaved with pings.
 fn websocket_input(data: &[u8]) -> Vec<u8> {
     let mut bytes = request("broker", "/mqtt", [1; 16]).unwrap();
     for (index, chunk) in data.chunks(3).enumerate() {
@@ -50,7 +51,8 @@ fn websocket_input(data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Feeds the chunks to the layers and returns the decoded bytes.
+/// Feeds the chunks to the layers and returns the decoded bytes. A PROXY header overwrites `peer`
+/// with the client's real address.
 fn decode_chunks(layers: &mut Layers, chunks: &[&[u8]], peer: &mut SocketAddr) -> Vec<u8> {
     let mut plaintext = Vec::new();
     let mut decoded = Vec::new();

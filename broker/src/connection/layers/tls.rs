@@ -61,6 +61,8 @@ impl TlsLayer {
             match processed {
                 Err(error) => return Some(error.into()),
                 Ok(state) if state.peer_has_closed() => return Some(LayerCloseReason::Closed),
+                // New plaintext or a pending response means that rustls has consumed its buffered
+                // input.
                 Ok(state)
                     if plaintext.len() > plaintext_before || state.tls_bytes_to_write() > 0 =>
                 {

@@ -20,7 +20,7 @@ pub(super) struct WebSocketLayer {
 
 #[derive(Debug)]
 enum State {
-    /// Waiting for the complete HTTP upgrade request.
+    /// Waiting for the complete HTTP upgrade request, and buffering the part received so far.
     Handshaking(PreambleBuffer, Arc<WebSocketConfig>),
     Open(Box<Reader>),
     /// The upgrade request was refused.
@@ -107,7 +107,8 @@ impl WebSocketLayer {
         }
     }
 
-    /// Moves the payloads of all frames directly behind the first one, and returns their range.
+    /// Strips the frame headers in place: moves each later payload up to the end of the first, and
+    /// returns the range of the joined payloads.
     fn unframe(
         &mut self,
         bytes: &mut [u8],
@@ -129,6 +130,7 @@ impl WebSocketLayer {
             };
             offset += consumed;
             match outcome {
+                // The first payload stays where it is.
                 ReadOutcome::Payload(length) if payload.is_empty() => {
                     payload = offset - length..offset;
                 }

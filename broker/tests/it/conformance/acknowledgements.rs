@@ -37,6 +37,8 @@ fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
             client = broker.client(Version::V5, "client");
             continue;
         }
+        // A PUBREL always gets a PUBCOMP, but a PUBREC gets a PUBREL only if its code is not an
+        // error.
         let expects_response = first_byte == PUBREL || first_byte == PUBREC && code < 0x80;
         // 0x92 is Packet Identifier not found.
         if expects_response {
@@ -66,6 +68,7 @@ fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
             client.send_bytes(&acknowledgement(PUBREL, 9));
             assert_eq!(client.receive().first_byte, PUBCOMP);
         }
+        // The reason code follows the packet ID, and may be omitted for Success.
         received.body.get(2).copied().unwrap_or(0)
     };
     let plain_publish = |flags, topic| publish(Version::V5, flags, topic, Some(9), &[], b"x");
@@ -131,6 +134,8 @@ fn pubcomp_uses_only_valid_reason_codes() {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
     client.publish(&message("t", QoS::ExactlyOnce, b"x"));
+    // The exchange for packet ID 1 is complete, so a second PUBREL gets Packet Identifier not
+    // found.
     client.send_bytes(&acknowledgement(PUBREL, 1));
     assert_eq!(client.receive().body, [0, 1, 0x92]);
 }

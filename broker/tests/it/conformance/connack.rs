@@ -2,8 +2,11 @@
 //! advertises.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
+//! tests use to make the cluster unavailable.
+//!
+//! A CONNACK's first byte is 0x20, and its body starts with Session Present and the reason code.
+//! The last argument of `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -92,6 +95,7 @@ fn queued_messages_follow_connack() {
         for number in 0..3 {
             client.expect_message("t", &[number]);
         }
+        // A clean start discards the session before the next version is tested.
         broker.client(version, "client").disconnect();
     }
 }
@@ -130,6 +134,7 @@ fn refusal_clears_session_present_and_closes() {
         client.expect_closed();
         broker.control_plane.set_unavailable(false);
         let mut client = broker.open_socket(version);
+        // The session has survived the refusal. MQTT 3.1 has no Session Present flag.
         let session_present = u8::from(version != Version::V3_1);
         assert_eq!(client.connect(&connect).body[0], session_present);
     }
@@ -181,6 +186,7 @@ fn retained_will_is_refused_if_retain_is_unavailable() {
     let mut connect = connect_with_retained_will(Version::V5);
     let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(connect.clone()));
+    // 0x9a is Retain Not Supported.
     assert_eq!(client.expect_any_refusal(), Some(0x9a));
     // Accepted clients learn from the CONNACK that retain is unavailable.
     connect.will = None;
@@ -215,6 +221,7 @@ fn maximum_qos_is_advertised_and_enforced() {
             client.send(&Packet::Connect(with_will));
             if requested_qos > max_qos {
                 publisher.expect_disconnect(ReasonCode::QoSNotSupported);
+                // 0x9b is QoS Not Supported.
                 assert_eq!(client.expect_any_refusal(), Some(0x9b));
             } else {
                 watcher.expect_and_ack("t", b"x");
@@ -263,6 +270,7 @@ fn connack_omits_properties_to_fit() {
     let mut client = broker.open_socket(Version::V5);
     client.send_bytes(&connect_with_max_size(1000).encode());
     let full_connack = client.receive();
+    // Add the two bytes of the fixed header. The smallest possible CONNACK has five bytes.
     let size = full_connack.body.len() as u32 + 2;
     for smaller_size in 5..size {
         let mut client = broker.open_socket(Version::V5);

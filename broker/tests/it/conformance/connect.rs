@@ -120,6 +120,7 @@ fn unknown_protocol_level_is_refused() {
         client.send_bytes(&connect.encode());
         let connack = client.receive();
         assert_eq!(connack.first_byte, 0x20, "level {level}");
+        // Return code 1 is Unacceptable protocol version, in the MQTT 3.1.1 format.
         assert_eq!(connack.body, [0, 1], "level {level}");
         client.expect_closed();
     }
@@ -205,6 +206,7 @@ fn missing_session_is_created() {
         let mut client = broker.open_socket(version);
         let connack = client.connect(&persistent_connect(version, "client", false));
         assert_session_present(&connack, version, true);
+        // Discard the session, so that the next version starts without one.
         let mut connect = Connect::new(version, "client");
         connect.clean_start = true;
         broker.connect(&connect).disconnect();
@@ -334,6 +336,7 @@ fn bad_credentials_are_refused() {
     let broker = TestBroker::with_authentication(users.auth_config(false));
     for version in VERSIONS {
         let with_credentials = |name: &str, password: &str| {
+            // The User Name, Password and Clean Start flags.
             RawConnect::new(version, "client")
                 .flags(0b1100_0010)
                 .payload_field(&length_prefixed(name))
@@ -382,6 +385,7 @@ fn packets_after_refused_connect_are_ignored() {
     watcher.subscribe_to("#", QoS::AtMostOnce);
     for version in VERSIONS {
         let mut malformed = RawConnect::new(version, "id");
+        // Set the reserved connect flag.
         malformed.flags |= 1;
         let mut unknown_level = RawConnect::new(version, "id");
         unknown_level.protocol_level = 9;
@@ -414,6 +418,7 @@ fn alphanumeric_ids_up_to_23_bytes_are_accepted() {
     let alphabet: Vec<char> = ('0'..='9').chain('a'..='z').chain('A'..='Z').collect();
     for version in VERSIONS {
         for length in 1..=23 {
+            // Start at a different character for each length, to vary the IDs.
             let id: String = alphabet
                 .iter()
                 .cycle()
@@ -487,6 +492,7 @@ fn assigned_client_id_can_resume_session() {
 
 fn v3_empty_client_id_requires_clean_session() {
     let broker = TestBroker::start();
+    // No flags, so Clean Session is 0. Return code 2 is Identifier rejected.
     let connect = RawConnect::new(Version::V3_1_1, "").flags(0);
     let mut client = broker.open_socket(Version::V3_1_1);
     client.send_bytes(&connect.encode());

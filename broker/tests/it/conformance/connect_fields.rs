@@ -50,6 +50,7 @@ fn expect_malformed(broker: &TestBroker, connect: &RawConnect) {
     client.expect_refused_as_malformed();
 }
 
+/// Sends `connect` and expects a CONNACK with Session Present clear and a success code.
 fn expect_accepted(broker: &TestBroker, connect: &RawConnect) -> Client {
     let mut client = broker.open_socket(connect.version);
     client.send_bytes(&connect.encode());
@@ -60,6 +61,7 @@ fn expect_accepted(broker: &TestBroker, connect: &RawConnect) -> Client {
 fn reserved_connect_flag_must_be_zero() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // Bit 0 of the flags is reserved.
         expect_accepted(&broker, &raw_connect(version, CLEAN_START));
         expect_malformed(&broker, &raw_connect(version, CLEAN_START | 1));
         expect_accepted(&broker, &connect_with_will(version, WILL));
@@ -91,6 +93,7 @@ fn will_flag_requires_will_fields() {
 fn will_qos_requires_will_flag() {
     let broker = TestBroker::start();
     for version in STRICT_VERSIONS {
+        // Will QoS 1, 2 and 3, in bits 3 and 4 of the flags.
         for qos in [0b0000_1000, 0b0001_0000, 0b0001_1000] {
             expect_malformed(&broker, &raw_connect(version, CLEAN_START | qos));
         }
@@ -114,6 +117,7 @@ fn will_fields_require_will_flag() {
 fn will_qos_3_is_refused() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // Will QoS 3, without and then with Will Retain.
         expect_malformed(&broker, &connect_with_will(version, WILL | 0b0001_1000));
         expect_malformed(&broker, &connect_with_will(version, WILL | 0b0011_1000));
     }
@@ -218,6 +222,7 @@ fn connect_without_client_id_is_refused() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut connect = RawConnect::new(version, "");
+        // No client ID at all, half of its length prefix, then fewer bytes than the prefix says.
         connect.payload.clear();
         expect_malformed(&broker, &connect);
         connect.payload = vec![0];

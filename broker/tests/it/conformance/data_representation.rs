@@ -58,6 +58,7 @@ fn invalid_utf8_topic_closes_connection() {
 /// the user name respectively.
 fn connect_variants(version: Version, text: &[u8]) -> Vec<Vec<u8>> {
     let build_connect = |client_id: &[u8], topic: &[u8], user_name: &[u8]| {
+        // The flags are User Name, Will Flag and Clean Start.
         let mut connect = RawConnect::new(version, "").flags(0b1000_0110);
         connect.payload = length_prefixed(client_id);
         let connect = connect.will_properties(&[]);
@@ -151,6 +152,7 @@ fn invalid_utf8_property_closes_connection() {
     }
 }
 
+/// Builds a packet body: `prefix`, then the properties with their one-byte length.
 fn with_properties(prefix: &[u8], property_bytes: &[u8]) -> Vec<u8> {
     join(&[prefix, &[property_bytes.len() as u8], property_bytes])
 }
@@ -225,6 +227,8 @@ fn broker_encodes_variable_integers_minimally() {
     ));
     assert_eq!(subscriber.receive().first_byte, 0x90);
     let mut publisher = broker.client(Version::V5, "publisher");
+    // The rest of the body takes 7 bytes, so these straddle the remaining lengths 128 and 16,384,
+    // at which the encoding gains a byte.
     for payload_len in [0, 119, 120, 121, 16_376, 16_377, 200_000] {
         let payload = vec![7; payload_len];
         publisher.send_bytes(&publish(Version::V5, 0, "t", None, &[], &payload));

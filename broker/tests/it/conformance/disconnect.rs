@@ -23,14 +23,17 @@ conformance! {
 
 fn no_disconnect_before_connack() {
     let broker = TestBroker::start();
+    // Set the reserved flag.
     let mut malformed = RawConnect::new(Version::V5, "id");
     malformed.flags |= 1;
+    // Receive Maximum (0x21), twice.
     let duplicate_property = RawConnect::new(Version::V5, "id").property(&[0x21, 0, 1, 0x21, 0, 1]);
     let overlong_id = RawConnect::new(Version::V5, &"x".repeat(2_000));
     let mut unknown_level = RawConnect::new(Version::V5, "id");
     unknown_level.protocol_level = 6;
     let mut client = broker.open_socket(Version::V3_1_1);
     client.send_bytes(&unknown_level.encode());
+    // Return code 1 is Unacceptable Protocol Version.
     assert_eq!(client.expect_any_refusal(), Some(1));
     let auth_method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
     for bytes in [
@@ -64,6 +67,7 @@ fn decode_disconnect(received: &crate::support::ReceivedPacket) -> Disconnect<'_
 /// DISCONNECT that it must cause.
 fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
     let v5 = Version::V5;
+    // `flags` holds the DUP, QoS and RETAIN bits. A packet ID is added if the QoS is above 0.
     let publish = |flags, topic: &str, property_bytes: &[u8]| {
         publish(
             v5,
@@ -105,6 +109,7 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
             subscribe(v5, 1, &[], &[(b"a#", 0)]),
             ReasonCode::TopicFilterInvalid,
         ),
+        // A SUBSCRIBE without filters, then a second CONNECT.
         (subscribe(v5, 1, &[], &[]), ReasonCode::ProtocolError),
         (
             RawConnect::new(v5, "id").encode(),
@@ -177,6 +182,7 @@ fn broker_disconnect_has_no_session_expiry() {
     let broker = TestBroker::start();
     for expiry in [None, Some(60), Some(u32::MAX)] {
         for (bytes, _) in protocol_violations() {
+            // `true` sets Clean Start.
             let mut connect = persistent_connect(Version::V5, "hostile", true);
             connect.session_expiry_s = expiry;
             let mut client = broker.connect(&connect);
@@ -212,6 +218,7 @@ fn packets_after_client_disconnect_are_ignored() {
     let broker = TestBroker::start();
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("#", QoS::AtMostOnce);
+    // Valid DISCONNECTs: empty, normal, with will (0x04), and normal with empty properties.
     for disconnect_bytes in [
         &[0xe0, 0][..],
         &[0xe0, 1, 0],

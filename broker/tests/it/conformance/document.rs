@@ -74,11 +74,13 @@ fn statements() -> Vec<Statement> {
     lines.map(parse_line).collect()
 }
 
+/// The tests for each pair of MQTT version and statement ID.
 type TestsByStatement = BTreeMap<(&'static str, &'static str), Vec<&'static TestCoverage>>;
 
 /// Groups the registered tests by MQTT version and statement ID.
 fn tests_by_statement() -> TestsByStatement {
     let mut tests = TestsByStatement::new();
+    // `COVERED` lists, for each module, the tests that it registered with `conformance!`.
     for test in super::COVERED.iter().copied().flatten() {
         for (version, ids) in test.statements {
             for id in *ids {

@@ -34,6 +34,7 @@ fn expect_connack_without_auth_method(client: &mut Client, reason: ReasonCode) {
 
 fn client_without_auth_method_gets_no_auth() {
     let broker = TestBroker::start();
+    // Connect without credentials, then with the User Name, Password and Clean Start flags set.
     for connect in [
         RawConnect::new(Version::V5, "client"),
         RawConnect::new(Version::V5, "client")
@@ -45,7 +46,7 @@ fn client_without_auth_method_gets_no_auth() {
         expect_connack_without_auth_method(&mut client, ReasonCode::Success);
         client.expect_nothing_pending();
     }
-    // The same holds when the broker checks passwords.
+    // The same holds when the broker checks passwords and refuses anonymous clients.
     let users = UserFile::new("conformance-no-method", &[("user", "secret")]);
     let broker_with_auth = TestBroker::with_authentication(users.auth_config(false));
     for (password, reason) in [

@@ -28,6 +28,7 @@ conformance! {
 /// Returns packets that are malformed in every MQTT version, encoded for `version`.
 fn malformed_packets(version: Version) -> Vec<Vec<u8>> {
     let mut truncated = subscribe(version, 1, &[], &[(b"t", 0)]);
+    // Cut off the end of the SUBSCRIBE, and shorten its Remaining Length to match.
     truncated.truncate(truncated.len() - 2);
     truncated[1] -= 2;
     vec![
@@ -140,6 +141,7 @@ fn transient_error_closes_v3_connection() {
     let mut watcher = broker.client(Version::V5, "watcher");
     watcher.subscribe_to("t", QoS::AtMostOnce);
     for version in [Version::V3_1, Version::V3_1_1] {
+        // A retained PUBLISH at QoS 1, then at QoS 2. The retry adds the DUP flag, `0b1000`.
         for flags in [0b0011, 0b0101] {
             let connect = persistent_connect(version, "client", false);
             let mut client = broker.connect(&connect);
@@ -159,6 +161,7 @@ fn transient_error_closes_v3_connection() {
                 watcher.expect_message("t", b"x");
             }
             watcher.expect_nothing_pending();
+            // Discard the persistent session by connecting with a clean start.
             broker.client(version, "client").disconnect();
             let mut late_subscriber = broker.client(version, "late");
             late_subscriber.subscribe_to("t", QoS::AtMostOnce);

@@ -3,6 +3,10 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The high four bits of a packet's first byte are its type: 2 CONNACK, 3 PUBLISH, 4 PUBACK, 5
+//! PUBREC, 6 PUBREL, 7 PUBCOMP, 8 SUBSCRIBE, 9 SUBACK, a UNSUBSCRIBE, b UNSUBACK, c PINGREQ, e
+//! DISCONNECT and f AUTH. The low four bits are its flags.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -81,6 +85,7 @@ fn connect_with_reserved_flags_is_refused() {
 fn reserved_packet_types_close_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // Type 0 is always reserved, and type 15 is reserved before MQTT 5.
         let mut first_bytes = vec![0x00, 0x0f];
         if !version.is_v5() {
             first_bytes.push(0xf0);
@@ -121,6 +126,7 @@ fn wrong_disconnect_flags_close_connection_and_publish_will() {
     for version in VERSIONS {
         let mut watcher = broker.client(Version::V5, "watcher");
         watcher.subscribe_to("will", QoS::AtMostOnce);
+        // The Will and Clean Start flags.
         let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
         let connect = connect.will_properties(&[]);
         let connect = connect.payload_field(&join(&[&[0, 4], b"will", &[0, 3], b"bye"]));

@@ -1,9 +1,10 @@
 //! Conformance tests for MQTT 5 flow control: Receive Maximum limits the QoS 1 and 2 messages in
-//! flight in each direction.
+//! flight in each direction. Here the *window* is the client's limit on the broker, with one *slot*
+//! per message, and the *quota* is the broker's limit on the client.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
+//! tests use to delay commits to the cluster state.
 
 use std::num::NonZeroU16;
 
@@ -150,6 +151,7 @@ fn resent_messages_count_against_window() {
     for sequence in 0..5 {
         let id = receive_packet_id(&mut client, sequence);
         assert_eq!(id, ids[usize::from(sequence)]);
+        // With a window of two, each further message needs an acknowledgement of an earlier one.
         if sequence > 0 {
             client.expect_nothing_pending();
             client.send_bytes(&acknowledgement(PUBACK, ids[usize::from(sequence) - 1]));
@@ -202,6 +204,7 @@ fn exceeding_receive_maximum_closes_connection() {
 /// keeps them unacknowledged.
 fn unacked_qos1_publishes_count_against_quota() {
     let broker = start_broker_with_receive_maximum(3);
+    // The flags are QoS 1 and RETAIN.
     let retained_publish = |id| publish(Version::V5, 0b0011, "t", Some(id), &[], b"x");
     let mut compliant = broker.client(Version::V5, "compliant");
     let mut violator = broker.client(Version::V5, "violator");
@@ -236,6 +239,7 @@ fn unacked_qos1_publishes_count_against_quota() {
 fn acks_restore_client_quota() {
     let broker = start_broker_with_receive_maximum(2);
     let mut client = broker.client(Version::V5, "client");
+    // This message is never released, so it holds one of the two units of quota throughout.
     client.send_bytes(&qos2_publish(1));
     assert_eq!(client.receive().first_byte, PUBREC);
     for _ in 0..10 {
@@ -245,6 +249,7 @@ fn acks_restore_client_quota() {
             publish.packet_id = Some(to_packet_id(2));
             client.publish(&publish);
         }
+        // A QoS 2 payload that is wrongly declared as UTF-8 gets Payload Format Invalid (0x99).
         let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(2), &[0x01, 1], b"\xff");
         client.send_bytes(&invalid_utf8);
         assert_eq!(client.receive().body, [0, 2, 0x99]);

@@ -45,6 +45,7 @@ fn server_keep_alive(connack: &ReceivedPacket) -> Option<u16> {
 fn assert_keep_alive_elapsed(since: Instant) {
     let idle_time = since.elapsed();
     assert!(
+        // 1.5 times `KEEP_ALIVE_S`, less 10 ms.
         idle_time >= Duration::from_millis(5_990),
         "disconnected too early, after {idle_time:?}"
     );
@@ -141,6 +142,7 @@ fn any_client_packet_extends_keep_alive() {
                     sleep(send_interval);
                     client.send_bytes(&bytes);
                 }
+                // The PUBCOMP for the PUBREL; the other two packets get no response.
                 assert_eq!(client.receive().first_byte, 0x70);
                 sleep(send_interval);
                 client.expect_nothing_pending();

@@ -31,6 +31,7 @@ fn expiring_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8], expiry_s: u
 /// message.
 fn expired_message_is_not_delivered() {
     let broker = TestBroker::start();
+    // `false` clears Clean Start, so each connection resumes the session.
     let connect = persistent_connect(Version::V5, "subscriber", false);
     let mut subscriber = broker.connect(&connect);
     subscriber.subscribe_to("t", QoS::ExactlyOnce);
@@ -93,6 +94,7 @@ fn delivered_message_carries_remaining_expiry() {
     retained.retain = true;
     publisher.publish(&retained);
     sleep(Duration::from_millis(2_100));
+    // The messages have now waited for at least two seconds, so at most 98 of their 100 remain.
     let mut subscriber = broker.connect(&connect);
     let received = subscriber.expect_and_ack("t", b"queued");
     let remaining_s = received.as_publish().properties.expiry_s.unwrap();
@@ -160,6 +162,7 @@ fn qos2_handshake_completes_after_expiry() {
     let mut publisher = broker.client(Version::V5, "publisher");
     let publish = expiring_message("t", QoS::ExactlyOnce, b"x", 1);
     publisher.send(&Packet::Publish(publish.clone()));
+    // A successful PUBREC for packet ID 1.
     assert_eq!(publisher.receive().body, [0, 1]);
     sleep(Duration::from_millis(1_200));
     let mut subscriber = broker.connect(&connect);

@@ -2,7 +2,8 @@
 //! arrive in publish order.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). Raw packets are identified by their first byte: 0x30 is PUBLISH, 0x40
+//! PUBACK and 0x50 PUBREC. The last argument of `persistent_connect` is Clean Start.
 
 use std::num::NonZeroU16;
 
@@ -40,6 +41,7 @@ fn order_is_preserved_per_qos() {
         let mut publisher = broker.client(version, "publisher");
         // Publish everything without waiting for acknowledgements.
         for sequence in 0..MESSAGE_COUNT {
+            // Cycle through QoS 0, 1 and 2, which occupy bits 1 and 2 of the flags.
             let flags = (sequence % 3 * 2) as u8;
             let id = (flags > 0).then_some(sequence + 1);
             publisher.send_bytes(&publish(
@@ -51,6 +53,7 @@ fn order_is_preserved_per_qos() {
                 &sequence_payload(sequence),
             ));
         }
+        // The next sequence number expected at each QoS.
         let mut next_by_qos = [0, 1, 2];
         for _ in 0..MESSAGE_COUNT {
             let received = loop {

@@ -2,7 +2,8 @@
 //! requests.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). The raw `publish` encoder takes the fixed header flags after the
+//! version: `0b0010` is QoS 1 and `0b0100` is QoS 2.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -105,7 +106,8 @@ fn broker_assigns_unused_packet_ids() {
 /// awaiting PUBACK and one awaiting PUBCOMP.
 fn ids_in_use_are_skipped_on_wraparound() {
     const BATCH_SIZE: u32 = 500;
-    /// Higher IDs are reserved for messages read from the message log for persistent sessions.
+    /// The broker wraps around after this ID. It reserves higher ones for the messages that the
+    /// cluster stores for persistent sessions.
     const MAX_SEQUENTIAL_ID: u32 = 32_767;
     let limits = Limits {
         max_inflight: NonZeroU16::new(1000).unwrap(),
@@ -196,6 +198,7 @@ fn broker_pubrel_echoes_packet_id() {
                 received.as_publish().packet_id.unwrap().get()
             })
             .collect();
+        // Acknowledge out of order, so that only the packet ID identifies each PUBREL.
         for id in [ids[1], ids[2], ids[0]] {
             subscriber.send_bytes(&acknowledgement(PUBREC, id));
             let pubrel = subscriber.receive();
@@ -213,7 +216,7 @@ fn suback_and_unsuback_echo_packet_id() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // Pipeline all requests, so that only the packet ID identifies each SUBACK.
+        // Pipeline all requests, so that only the packet ID identifies each SUBACK (0x90).
         for id in SAMPLE_IDS {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 0)]));
         }
@@ -223,7 +226,7 @@ fn suback_and_unsuback_echo_packet_id() {
         suback_ids.sort_unstable();
         assert_eq!(suback_ids, SAMPLE_IDS);
         for id in SAMPLE_IDS {
-            // Only the first UNSUBSCRIBE matches a subscription.
+            // Only the first UNSUBSCRIBE matches a subscription, but each gets an UNSUBACK (0xb0).
             client.send_bytes(&unsubscribe(version, id, &[b"t"]));
             assert_eq!(receive_response_id(&mut client, 0xb0), id);
         }

@@ -2,8 +2,13 @@
 //! which limit what the broker may send.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which stands in for the
+//! cluster. While that is unavailable, subscriptions and retained messages cannot be committed and
+//! fail with Unspecified error (0x80).
+//!
+//! Other reason codes used here are No matching subscribers (0x10), No subscription existed (0x11)
+//! and Packet Identifier not found (0x92). In the flags of a raw PUBLISH, `0b0010` is QoS 1,
+//! `0b0100` is QoS 2 and the lowest bit is RETAIN.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -36,6 +41,8 @@ conformance! {
     problem_information_is_omitted_on_request: v5 ["3.1.2-29"];
 }
 
+/// A CONNECT with Clean Start and a Maximum Packet Size of `size`. The session outlives the
+/// connection.
 fn connect_with_max_size(size: u32) -> Connect<'static> {
     let mut connect = persistent_connect(Version::V5, "client", true);
     connect.maximum_packet_size = NonZeroU32::new(size);
@@ -50,6 +57,7 @@ fn connack_size(broker: &TestBroker) -> u32 {
     connack.body.len() as u32 + 2
 }
 
+/// The size of a short packet, whose fixed header takes two bytes.
 fn packet_size(received: &ReceivedPacket) -> u32 {
     received.body.len() as u32 + 2
 }
@@ -57,6 +65,7 @@ fn packet_size(received: &ReceivedPacket) -> u32 {
 /// Returns a payload that makes a PUBLISH to `t` without properties exactly `size` bytes long.
 /// Valid up to 129 bytes, above which the remaining length needs a second byte.
 fn payload_for_packet_size(size: u32, qos: QoS) -> Vec<u8> {
+    // Fixed header (2), topic (3) and property length (1), plus the packet ID above QoS 0.
     let header_len = 6 + if qos == QoS::AtMostOnce { 0 } else { 2 };
     vec![b'x'; size as usize - header_len]
 }
@@ -242,7 +251,7 @@ fn suback_fits_client_limit() {
     let broker = TestBroker::start();
     let (mut client, limit) = connect_with_small_limit(&broker);
     broker.control_plane.set_unavailable(true);
-    // Use as many filters as the SUBACK has space for reason codes.
+    // Use as many filters as the SUBACK has space for reason codes; its other fields take 5 bytes.
     let filters: Vec<String> = (5..limit).map(|number| format!("t/{number}")).collect();
     let filters: Vec<_> = filters
         .iter()

@@ -2,8 +2,12 @@
 //! deliveries.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker's `control_plane` is a fake of the cluster, which stores
+//! retained messages.
+//!
+//! `publish` encodes a raw packet, valid or not. Its `flags` are the low four bits of the first
+//! byte: DUP, two QoS bits, then RETAIN. The high bits give the packet type: 0x30 is PUBLISH, 0x40
+//! PUBACK, 0x50 PUBREC and 0x70 PUBCOMP.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -132,6 +136,7 @@ fn wildcard_in_response_topic_closes_connection() {
     let broker = TestBroker::start();
     for topic in ["#", "+", "a/+", "a#b"] {
         let mut client = broker.client(Version::V5, "hostile");
+        // 0x08 is the Response Topic property.
         let property = string_property(0x08, topic);
         client.send_bytes(&publish(Version::V5, 0, "t", None, &property, b"x"));
         client.expect_disconnect(ReasonCode::TopicNameInvalid);

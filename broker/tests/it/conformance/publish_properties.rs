@@ -3,6 +3,10 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! Properties are encoded by hand, and `join` concatenates the bytes. Their identifiers are Payload
+//! Format Indicator (0x01), Message Expiry Interval (0x02), Content Type (0x03), Response Topic
+//! (0x08) and Correlation Data (0x09).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -39,6 +43,7 @@ fn check_all_delivery_paths(
         receiver.subscribe_to(filter, QoS::AtLeastOnce);
         receiver
     });
+    // Publish twice with QoS 1 and RETAIN (flags `0b0011`), expecting a PUBACK (0x40) each time.
     let mut publisher = broker.client(Version::V5, "publisher");
     for _ in 0..2 {
         publisher.send_bytes(&publish(
@@ -149,6 +154,7 @@ fn will_properties_are_forwarded() {
         &[0x02, 0, 0, 0, 100],
         &user_property("key", "value"),
     ]);
+    // The flags are Will Flag and Clean Start.
     let connect = RawConnect::new(Version::V5, "with-will").flags(0b0000_0110);
     let connect = connect.will_properties(&property_bytes);
     let connect =

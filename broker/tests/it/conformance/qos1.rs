@@ -2,7 +2,8 @@
 //! receiver.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). The last argument of `persistent_connect` is Clean Start. `publish`
+//! encodes a raw packet, whose flags are 0b0010 for QoS 1 and 0b1010 for QoS 1 with DUP.
 
 use quorate_model::retained::QoS;
 
@@ -44,6 +45,7 @@ fn first_qos1_delivery_has_no_dup_flag() {
                 .first_byte,
             0x32
         );
+        // A clean start discards the session, so that the next version starts without one.
         broker.client(version, "offline").disconnect();
     }
 }

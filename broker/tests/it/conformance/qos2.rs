@@ -2,8 +2,12 @@
 //! sender and as receiver.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
+//! tests use to fail commits to the cluster state.
+//!
+//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
+//! payload. The flags `0b0100` mean QoS 2, and `0b1100` adds DUP. The last argument of
+//! `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -43,6 +47,7 @@ fn first_qos2_delivery_has_no_dup_flag() {
         publisher.publish(&message("t", QoS::ExactlyOnce, b"queued"));
         let mut client = broker.connect(&connect);
         assert_eq!(client.expect_and_ack("t", b"queued").first_byte, 0x34);
+        // A clean start discards the session before the next version is tested.
         broker.client(version, "client").disconnect();
     }
 }
@@ -167,7 +172,7 @@ fn packet_id_reused_after_error_is_new_message() {
     let mut client = broker.client(Version::V5, "client");
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
-    // The payload is declared as UTF-8 but is invalid.
+    // The payload is declared as UTF-8 but is invalid, so it gets Payload Format Invalid (0x99).
     let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(9), &[0x01, 1], b"\xff");
     publisher.send_bytes(&invalid_utf8);
     let pubrec = publisher.receive();
@@ -182,7 +187,8 @@ fn packet_id_reused_after_error_is_new_message() {
         publisher.send_bytes(&acknowledgement(PUBREL, 9));
         assert_eq!(publisher.receive().body, [0, 9]);
     }
-    // The same holds when the error comes from an unreachable cluster.
+    // The same holds when the error comes from an unreachable cluster. This message has RETAIN set,
+    // so it needs a commit.
     broker.control_plane.set_unavailable(true);
     publisher.send_bytes(&publish(Version::V5, 0b0101, "u", Some(9), &[], b"x"));
     let pubrec = publisher.receive();

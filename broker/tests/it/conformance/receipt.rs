@@ -2,7 +2,7 @@
 //! session with a matching subscription.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). The last argument of `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -53,7 +53,8 @@ fn publish_is_acked_regardless_of_subscribers() {
         let mut unresponsive = broker.client(version, "silent");
         unresponsive.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
-        // Publish more messages than the subscriber's in-flight window holds.
+        // Publish more messages than the subscriber's in-flight window holds. The flags 0b0010 and
+        // 0b0100 are QoS 1 and QoS 2; 0x40, 0x50 and 0x70 are PUBACK, PUBREC and PUBCOMP.
         for id in 1..100 {
             publisher.send_bytes(&publish(version, 0b0010, "t", Some(id), &[], b"x"));
             assert_eq!(publisher.receive().first_byte, 0x40);

@@ -60,7 +60,8 @@ fn resent_publish_keeps_packet_id_and_sets_dup() {
         client.close_without_disconnect();
         for round in 0..3 {
             let mut client = broker.connect(&connect);
-            // 0x3a and 0x3c are PUBLISH with the DUP flag, at QoS 1 and QoS 2.
+            // 0x3a and 0x3c are PUBLISH with the DUP flag, at QoS 1 and QoS 2. The packet ID
+            // follows the three bytes that encode the topic.
             let resent = client.receive();
             assert_eq!(
                 (resent.first_byte, &resent.body[3..5]),
@@ -131,6 +132,7 @@ fn acked_messages_are_not_resent() {
         client.send_bytes(&acknowledgement(PUBACK, ids[2]));
         client.send_bytes(&acknowledgement(PUBREC, ids[1]));
         assert_eq!(client.receive().first_byte, PUBREL);
+        // 0x70 is PUBCOMP.
         client.send_bytes(&acknowledgement(0x70, ids[1]));
         client.close_without_disconnect();
         let mut client = broker.connect(&connect);
@@ -148,6 +150,7 @@ fn rejected_messages_are_not_resent() {
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::ExactlyOnce);
     for (qos, first_byte) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
+        // Every failure reason code that PUBACK and PUBREC may carry.
         for reason in [0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99] {
             let ids = publish_and_receive(
                 &broker,

@@ -102,6 +102,7 @@ fn resumed_subscription_is_not_new() {
     client.expect_nothing_pending();
     subscribe_and_check_retained(&mut client, RetainHandling::IfNew, false);
     client.disconnect();
+    // With Clean Start (`true`) the old session is discarded, so the subscription is new again.
     let mut client = broker.connect(&persistent_connect(Version::V5, "client", true));
     subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
 }

@@ -27,6 +27,8 @@ conformance! {
 
 const NONCE: &str = "fyko+d2lbbFgONRv9qkx";
 
+/// Starts a broker that knows the user `alice` and refuses anonymous clients. The user file must be
+/// kept for as long as the broker runs.
 fn start_broker_with_auth(test_name: &str) -> (TestBroker, UserFile) {
     let users = UserFile::new(&format!("conformance-{test_name}"), &[("alice", "pencil")]);
     (
@@ -79,6 +81,7 @@ fn min_challenge_size(broker: &TestBroker, scram: &ScramClient<'_>) -> u32 {
     let (_client, server_first) = start_exchange(broker, scram, Some(10_000));
     // Reason code, property length, then method and data with 3 bytes of overhead each.
     let body_len = 1 + 1 + 3 + METHOD.len() + 3 + challenge_data(&server_first).len();
+    // Add the fixed header, whose Remaining Length needs a second byte above 127.
     (2 + body_len + usize::from(body_len > 127)) as u32
 }
 
@@ -262,6 +265,7 @@ fn oversized_challenge_refuses_connect() {
     let (broker, _users) = start_broker_with_auth("size-limit");
     let min_size = min_challenge_size(&broker, &alice_scram_client());
     let mut client = send_connect(&broker, &alice_scram_client(), Some(min_size - 1));
+    // 0x83 is Implementation specific error.
     assert_eq!(client.expect_any_refusal(), Some(0x83));
 }
 

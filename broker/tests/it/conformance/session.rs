@@ -1,7 +1,8 @@
 //! Conformance tests for session state and the Session Expiry Interval.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). `connect` on a socket returns the CONNACK, whose `body[0]` is the
+//! Session Present flag. The last argument of `persistent_connect` is the Clean Start flag.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -61,6 +62,7 @@ fn session_with_expiry_outlives_connection() {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"subscribed"));
         subscriber.expect_and_ack("t", b"subscribed");
         subscriber.expect_nothing_pending();
+        // Discard the session with a clean start, so that the next version starts without one.
         broker.client(version, "subscriber").disconnect();
     }
 }
@@ -85,6 +87,7 @@ fn watch_session_ends(broker: &TestBroker) -> Client {
     watcher
 }
 
+/// Waits for the session to end, and asserts that it lasted `SHORT_TIMEOUT` from `since`.
 fn expect_session_expiry(watcher: &mut Client, since: Instant) {
     watcher.expect_message("session-ended", b"x");
     let elapsed = since.elapsed();

@@ -18,6 +18,8 @@ conformance! {
     rejected_message_is_not_sent_to_another_member: v5 ["4.8.2-6", "4.4.0-2"];
 }
 
+/// Connects a client with a persistent session and Clean Start unset, and subscribes it to the
+/// group.
 fn join_group(broker: &TestBroker, id: &str, qos: QoS) -> Client {
     let mut member = broker.connect(&persistent_connect(Version::V5, id, false));
     member.subscribe_to("$share/g/t", qos);
@@ -72,6 +74,7 @@ fn qos2_delivery_completes_with_same_member() {
                 (pubrel.first_byte, &pubrel.body[..]),
                 (PUBREL, &id.to_be_bytes()[..])
             );
+            // 0x70 is PUBCOMP.
             first.send_bytes(&acknowledgement(0x70, id));
         } else {
             let resent = first.expect_message("t", b"x");
@@ -101,6 +104,7 @@ fn qos2_message_is_dropped_with_member_session() {
 fn rejected_message_is_not_sent_to_another_member() {
     let broker = TestBroker::start();
     for (qos, first_byte) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
+        // A sample of the failure reason codes that PUBACK and PUBREC may carry.
         for reason in [0x80, 0x83, 0x87, 0x97, 0x99] {
             let mut first = join_group(&broker, "first", qos);
             let mut publisher = broker.client(Version::V5, "publisher");

@@ -2,8 +2,9 @@
 //! request order.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker must register each new filter with the cluster before
+//! granting it. Here `control_plane` stands in for the cluster, so that tests can make it
+//! unreachable.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
@@ -48,6 +49,7 @@ fn suback_codes_follow_filter_order() {
         for _ in 0..2 {
             client.send_bytes(&subscribe(version, 1, &[], &filters));
             let suback = client.receive();
+            // The codes follow the packet ID and, in MQTT 5, the property length.
             let header_len = if version.is_v5() { 3 } else { 2 };
             assert_eq!(suback.body[header_len..], codes);
         }
@@ -84,6 +86,7 @@ fn unsuback_codes_follow_filter_order() {
     client.send_bytes(&unsubscribe(Version::V5, 7, &filters));
     let unsuback = client.receive();
     let (not_found, success) = (0x11, 0);
+    // Packet ID 7 and an empty property list, then one code per filter. 0xb0 is UNSUBACK.
     let expected = [
         0, 7, 0, not_found, success, not_found, success, not_found, not_found, success, not_found,
     ];
@@ -111,6 +114,7 @@ fn v3_unsuback_has_no_codes() {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtMostOnce);
         client.send_bytes(&unsubscribe(version, 0x0708, &[b"x", b"t", b"y"]));
+        // An UNSUBACK (0xb0) that holds only the packet ID.
         let unsuback = client.receive();
         assert_eq!(
             (unsuback.first_byte, &unsuback.body[..]),

@@ -2,8 +2,12 @@
 //! the granted QoS.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
+//! tests use to delay or fail commits to the cluster state.
+//!
+//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
+//! filter and its options byte. In that byte, bits 0 and 1 are the QoS and bit 2 is No Local. A
+//! packet that starts with 0x90 is a SUBACK.
 
 use std::thread;
 
@@ -280,11 +284,13 @@ fn suback_waits_for_commit() {
         subscribe_without_suback(&mut first, 1);
         subscribe_without_suback(&mut first, 2);
         subscribe_without_suback(&mut second, 1);
+        // Commit one proposal for each SUBSCRIBE.
         for _ in 0..3 {
             broker.control_plane.wait_for_pending_proposals(1);
             broker.control_plane.commit_next();
         }
         let subacks = [first.receive(), first.receive(), second.receive()];
+        // The second byte of the body is the low byte of the packet ID.
         let subacks = subacks.map(|suback| (suback.first_byte, suback.body[1]));
         assert_eq!(subacks, [(0x90, 1), (0x90, 2), (0x90, 1)]);
     }
@@ -305,6 +311,7 @@ fn granted_subscription_survives_earlier_failure() {
         assert_eq!(client.receive().body.last(), Some(&0x80));
         broker.control_plane.commit_next();
         assert_eq!(client.receive().body.last(), Some(&1));
+        // Commits are still paused, and a CONNECT needs one to register its client ID.
         let mut publisher = broker.open_socket(version);
         publisher.send(&Packet::Connect(Connect::new(version, "publisher")));
         broker.control_plane.wait_for_pending_proposals(1);

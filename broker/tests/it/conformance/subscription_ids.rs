@@ -25,6 +25,7 @@ fn subscription_id_property(subscription_id: u32) -> Vec<u8> {
     join(&[&[0x0b], &variable_integer(subscription_id as usize)])
 }
 
+/// Subscribes at QoS 1 and expects a SUBACK that grants it.
 fn subscribe_with_id(client: &mut Client, filter: &str, subscription_id: Option<u32>) {
     let property_bytes = subscription_id
         .map(subscription_id_property)
@@ -35,6 +36,7 @@ fn subscribe_with_id(client: &mut Client, filter: &str, subscription_id: Option<
         &property_bytes,
         &[(filter.as_bytes(), 1)],
     ));
+    // Packet ID 1, no properties, and QoS 1 granted.
     assert_eq!(client.receive().body, [0, 1, 0, 1]);
 }
 
@@ -61,6 +63,7 @@ fn message_carries_all_matching_subscription_ids() {
     subscribe_with_id(&mut client, "a/b", Some(1));
     expect_ids(&mut client, "a/b", &[1]);
     subscribe_with_id(&mut client, "a/+", Some(128));
+    // The largest possible identifier.
     subscribe_with_id(&mut client, "a/#", Some(268_435_455));
     subscribe_with_id(&mut client, "+/b", None);
     expect_ids(&mut client, "a/b", &[1, 128, 268_435_455]);
@@ -96,6 +99,7 @@ fn each_copy_carries_its_own_subscription_id() {
 
 fn subscription_id_in_client_publish_closes_connection() {
     let broker = TestBroker::start();
+    // The PUBLISH flags for QoS 0, 1 and 2.
     for (flags, packet_id) in [(0, None), (0b0010, Some(1)), (0b0100, Some(1))] {
         let mut client = broker.client(Version::V5, "hostile");
         client.send_bytes(&publish(
@@ -123,6 +127,7 @@ fn zero_or_repeated_subscription_id_closes_connection() {
 /// A queued message carries the identifiers of the subscriptions that matched at publish time.
 fn queued_messages_keep_subscription_ids() {
     let broker = TestBroker::start();
+    // `false` clears Clean Start, so each connection resumes the session.
     let connect = persistent_connect(Version::V5, "client", false);
     let mut client = broker.connect(&connect);
     for (filter, subscription_id) in [("t", 1), ("+", 2), ("#", 3)] {

@@ -28,11 +28,14 @@ conformance! {
     client_without_alias_support_gets_no_aliases: v5 ["3.1.2-27"];
 }
 
+/// Encodes a Topic Alias property.
 fn alias_property(alias: u16) -> Vec<u8> {
     let [high, low] = alias.to_be_bytes();
     vec![0x23, high, low]
 }
 
+/// Encodes a PUBLISH with a topic alias. `flags` is 0 for QoS 0 or `0b0010` for QoS 1, in which
+/// case the alias doubles as the packet ID and the broker answers with a PUBACK (0x40).
 fn publish_with_alias(flags: u8, topic: &str, alias: u16, payload: &[u8]) -> Vec<u8> {
     let id = (flags > 0).then_some(alias);
     publish(
@@ -108,6 +111,8 @@ fn alias_zero_closes_connection() {
 
 fn unmapped_alias_closes_connection() {
     let broker = TestBroker::start();
+    // An alias that was never set, one that differs from the alias set, and neither topic nor
+    // alias.
     for bytes in [
         publish_with_alias(0, "", 1, b"x"),
         [
@@ -240,6 +245,7 @@ fn outbound_aliases_are_per_connection() {
 
 fn client_without_alias_support_gets_no_aliases() {
     let broker = TestBroker::start();
+    // Topic Alias Maximum (0x22) is either absent or 0.
     for property in [&[][..], &[0x22, 0, 0]] {
         let mut client = broker.open_socket(Version::V5);
         let connect = RawConnect::new(Version::V5, "client").property(property);

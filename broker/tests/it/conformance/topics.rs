@@ -26,6 +26,7 @@ conformance! {
     share_name_forbids_wildcards_and_requires_filter: v5 ["4.8.2-2"];
 }
 
+/// Expects a SUBSCRIBE or UNSUBSCRIBE with any of `filters` to close the connection with `reason`.
 fn expect_filters_refused(filters: &[&str], reason: ReasonCode, versions: &[Version]) {
     let broker = TestBroker::start();
     for version in versions {
@@ -71,6 +72,7 @@ fn wildcards_are_rejected_in_topic_names() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for topic in ["#", "+", "a/+", "a/#", "a+b"] {
+            // The flags are Will Flag and Clean Start.
             let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
             let connect = connect.will_properties(&[]);
             let connect =
@@ -111,6 +113,7 @@ fn leading_wildcard_does_not_match_dollar_topics() {
         wildcard_subscriber.unsubscribe(&["$share/g/#", "$share/g/+/x", "+/x", "+/#", "+/+"]);
         publisher.publish(&message("a/$own", QoS::AtLeastOnce, b"x"));
         wildcard_subscriber.expect_message("a/$own", b"x");
+        // Delete the retained message before testing the next version.
         publish.payload = b"";
         publisher.publish(&publish);
     }
@@ -123,11 +126,13 @@ fn empty_filter_closes_connection() {
 fn empty_topic_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // The PUBLISH flags and packet ID for QoS 0 and QoS 1.
         for (flags, id) in [(0, None), (0b0010, Some(1))] {
             let mut client = broker.client(version, "hostile");
             client.send_bytes(&publish(version, flags, "", id, &[], b"x"));
             client.expect_disconnect(ReasonCode::ProtocolError);
         }
+        // An empty will topic. The flags are Will Flag and Clean Start.
         let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
         let connect = connect.will_properties(&[]);
         let connect =
@@ -137,6 +142,7 @@ fn empty_topic_closes_connection() {
         client.expect_refused_as_malformed();
     }
     let mut client = broker.client(Version::V5, "hostile");
+    // An empty Response Topic (property 0x08).
     let response_topic = [0x08, 0, 0];
     client.send_bytes(&publish(Version::V5, 0, "t", None, &response_topic, b"x"));
     client.expect_disconnect(ReasonCode::TopicNameInvalid);

@@ -82,6 +82,7 @@ fn no_new_messages_after_unsubscribe() {
         client.disconnect();
         publisher.publish(&message("t", QoS::AtLeastOnce, b"no match"));
         broker.connect(&connect).expect_nothing_pending();
+        // Discard the session with a clean start, so that the next version starts without one.
         broker.client(version, "client").disconnect();
     }
 }
@@ -122,6 +123,7 @@ fn unsubscribe_stops_pending_retained_messages() {
                 other => panic!("expected an UNSUBACK, got {other:?}"),
             }
         }
+        // Acknowledge messages until a ping round trip brings no more.
         let mut received_count = 0;
         while !in_flight.is_empty() {
             received_count += in_flight.len();

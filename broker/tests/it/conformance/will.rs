@@ -1,8 +1,8 @@
 //! Conformance tests for will messages: when they are published, delayed or discarded.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The last argument of `persistent_connect` is Clean Start, and
+//! `broker.client` always connects with a clean start.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -90,6 +90,7 @@ fn will_is_published_on_protocol_error() {
         client.send_bytes(&[0x36, 5, 0, 1, b't', 0, 1]);
         client.expect_disconnect(ReasonCode::MalformedPacket);
         watcher.expect_and_ack("will", b"bye");
+        // A second CONNECT on the same connection.
         let mut client = broker.connect(&connect_with_will(version, "with-will"));
         client.send_bytes(&RawConnect::new(version, "with-will").encode());
         client.expect_disconnect(ReasonCode::ProtocolError);
@@ -156,6 +157,8 @@ fn reconnect_racing_disconnect_discards_will() {
         let mut new_connection = broker.open_socket(version);
         // Once this client is connected, the broker has also accepted the earlier socket.
         let mut other = broker.client(version, "other");
+        // The control plane is the test's stand-in for Raft. Holding its lock blocks the broker
+        // when it proposes the subscription below.
         let (proposals, stall_guard) = (control_plane.proposal_count(), control_plane.lock_state());
         other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
         // The broker's only thread now blocks on the stalled control plane and reads no sockets.
@@ -265,6 +268,7 @@ fn connect_with_delayed_will(id: &str, delay_s: u32, session_expiry_s: u32) -> C
 fn expect_will_after_one_second(watcher: &mut Client, since: Instant) {
     watcher.expect_and_ack("will", b"bye");
     let waited = since.elapsed();
+    // Allow 10 ms of tolerance.
     assert!(
         waited >= Duration::from_millis(990),
         "will published too early, after {waited:?}"

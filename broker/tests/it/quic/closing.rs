@@ -1,7 +1,8 @@
-//! Tests of closing QUIC connections and streams.
+//! Tests of closing the connections and streams of MQTT over QUIC.
 //!
-//! Closing the control stream (the one that carried CONNECT) ends the MQTT connection. Closing a
-//! data stream normally does not.
+//! Closing the control stream (the one that carried CONNECT) ends the MQTT connection. Closing any
+//! other stream, a data stream, normally does not. A client closes a stream with `finish` (FIN),
+//! `reset` (RESET_STREAM) or `stop` (STOP_SENDING).
 
 use std::io::Read;
 

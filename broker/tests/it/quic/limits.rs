@@ -1,5 +1,9 @@
-//! Tests of a QUIC listener's resource limits: the first-packet timeout, connection and stream
-//! counts, rates and output buffering.
+//! Tests of an MQTT-over-QUIC listener's resource limits: the timeout for CONNECT, connection and
+//! stream counts, rates and output buffering.
+//!
+//! A client's first stream is its control stream, which carries CONNECT; further streams are data
+//! streams. `fixture.open` only opens a QUIC connection, while `fixture.client` also connects over
+//! MQTT and returns the connection and its control stream.
 
 use std::io::Read;
 use std::num::NonZeroU32;
@@ -47,6 +51,7 @@ fn idle_connections_do_not_block_new_clients() {
     let silent: Vec<_> = (0..100).map(|_| fixture.open()).collect();
     let (_connection, mut client) = fixture.client(Version::V5, "active");
     client.expect_nothing_pending();
+    // Only the connection that sent CONNECT is counted.
     assert_eq!(fixture.connection_count(), 1);
     // Each close waits out the QUIC draining period.
     std::thread::scope(|scope| {
@@ -104,6 +109,7 @@ fn message_rate_limit_spans_all_streams() {
         control.publish(&message("a", QoS::AtLeastOnce, b"x"));
         data.publish(&message("a", QoS::AtLeastOnce, b"x"));
     }
+    // The first 50 of the 120 messages pass as a burst; the other 70 take 1.4 seconds.
     assert!(
         start.elapsed() >= Duration::from_millis(1300),
         "{:?}",

@@ -52,6 +52,7 @@ fn disconnect_on_data_stream_publishes_will() {
     connect.will = Some(super::closing::will());
     let mut control = connection.connect(&connect);
     let mut data = connection.client_on_new_stream(Version::V5);
+    // A normal DISCONNECT, which on the control stream would discard the will.
     data.send_bytes(&[0xe0, 0]);
     watcher.expect_message("will", b"gone");
     control.expect_disconnect(ReasonCode::ProtocolError);

@@ -152,6 +152,7 @@ impl Client {
     pub(crate) fn send_unsubscribe(&mut self, filters: &[&str]) {
         let mut body = vec![0, 2];
         if self.version.is_v5() {
+            // The length of the (empty) properties.
             body.push(0);
         }
         UnsubscribeFilters::write(filters.iter().copied(), &mut body);

@@ -1,9 +1,12 @@
 //! An in-memory, single-node `ControlPlane` that stands in for the Raft cluster in broker tests.
 //!
 //! The broker changes the replicated cluster state by proposing commands, and reads it through
-//! `view`. Each commit gets the next revision. Proposals commit immediately by default. Tests can
-//! pause commits and then commit, fail or reject proposals one by one to force a particular
-//! interleaving.
+//! `view`. Each commit gets the next revision (Raft index). Proposals commit immediately by
+//! default. Tests can pause commits and then commit, fail or reject proposals one by one to force a
+//! particular interleaving.
+//!
+//! The control plane also gives access to the message log, which stores messages for persistent
+//! sessions. A real one is split into shards, each replicated by Raft; here it is one `LocalLog`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -47,12 +50,14 @@ pub(crate) struct LocalControlPlane {
     proposal_count: AtomicUsize,
     /// The broker's requests to wait until a revision is visible on all nodes.
     visibility_waits: Mutex<Vec<(Revision, VisibilityWait)>>,
+    /// The in-memory message log.
     pub(crate) log: Arc<LocalLog>,
 }
 
 impl LocalControlPlane {
     pub(crate) fn new() -> Self {
         let control_plane = Self {
+            // The hash seed (7) is arbitrary, and no request has been applied yet.
             state: Mutex::new((ClusterState::new(7), 0)),
             is_unavailable: AtomicBool::new(false),
             is_view_hidden: AtomicBool::new(false),
@@ -84,7 +89,8 @@ impl LocalControlPlane {
         assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
     }
 
-    /// Returns how many QoS 2 packet IDs the broker has released in the message log.
+    /// Returns how many QoS 2 packet IDs the broker has told the message log to forget, because
+    /// their messages will not be resent.
     pub(crate) fn released_id_count(&self) -> usize {
         self.log.released_id_count()
     }
@@ -102,7 +108,9 @@ impl LocalControlPlane {
         loop {
             let log_ranges = [Offset::default()..self.log.next_offset()];
             let sessions = self.state.lock().unwrap().0.sessions_snapshot();
+            // The report need not list any topic filters, hence 0.
             let report = sessions.report(&client, &log_ranges, 0).unwrap();
+            // A session has an expiry time only while its client is offline.
             if report.expires.is_some() {
                 return report;
             }
@@ -155,6 +163,7 @@ impl LocalControlPlane {
         wait_for_count(count, || self.pending_proposals());
     }
 
+    /// Returns the number of routes: topic filters registered in the cluster state.
     pub(crate) fn route_count(&self) -> usize {
         self.state.lock().unwrap().0.view().route_count()
     }
@@ -230,6 +239,7 @@ impl LocalControlPlane {
             version: String::new(),
         };
         let offer = Command::OfferWills { to: node };
+        // The state machine emits one notice for each will that it offers.
         self.apply_as_incarnation(2, vec![member_up, offer])
             .notices
             .len()
@@ -244,6 +254,7 @@ impl LocalControlPlane {
         }
     }
 
+    /// Applies `commands` as the next Raft entry, on behalf of node 1 in the given incarnation.
     fn apply_as_incarnation(&self, incarnation: u64, commands: Vec<Command>) -> Applied {
         let mut state = self.state.lock().unwrap();
         let (state, sequence) = &mut *state;
@@ -319,6 +330,7 @@ impl ControlPlane for LocalControlPlane {
         done: Box<dyn FnOnce(bool) + Send>,
     ) {
         self.visibility_waits.lock().unwrap().push((revision, wait));
+        // There is no other node to wait for, so the revision is visible at once.
         done(true);
     }
 
@@ -326,6 +338,7 @@ impl ControlPlane for LocalControlPlane {
         self.log.write(commands, done);
     }
 
+    /// Fetches messages from the message log for a shared subscription group.
     fn fetch_for_group(&self, request: GroupFetch, done: AssignmentCallback) {
         let log = Arc::clone(&self.log);
         // The broker fetches again after an empty result; the delay prevents a busy loop.

@@ -1,7 +1,8 @@
 //! An in-memory stand-in for the replicated log that stores messages for persistent sessions. The
 //! real log is split into shards; this one has a single shard.
 //!
-//! Writes commit immediately. A read that finds no messages waits for the next write.
+//! An offset is the position of a message in the shard, and a revision is the index of a Raft
+//! entry. Writes commit immediately. A read that finds no messages waits for the next write.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -21,6 +22,7 @@ pub(crate) struct LocalLog(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// The real state machine of a shard, which assigns offsets and detects duplicates.
     shard: ShardState,
     /// Sequence number of the last write request.
     sequence: u64,
@@ -84,6 +86,8 @@ impl LocalLog {
             }
         }
         let assignment = Assignment {
+            // The leader never changes here, and the group's cursor (`committed`) stays at the
+            // start.
             leader_term: 1,
             committed: Offset::default(),
             is_redelivery: false,
@@ -96,6 +100,7 @@ impl LocalLog {
     pub(crate) fn read(&self, read: LogRead, done: ReadCallback) {
         let mut state = self.0.lock().unwrap();
         let batch = state.read_batch(&read);
+        // A read from `LogRead::END` asks only for the end offset, so it never waits.
         if (state.is_stalled || batch.is_empty()) && read.from != LogRead::END {
             return state.pending_reads.push((read, done));
         }
@@ -150,6 +155,7 @@ impl State {
                 _ => continue,
             };
             for message in read_messages(messages).flatten() {
+                // Duplicate and rejected messages use up an offset, but are not delivered.
                 if !applied.discarded.contains(&offset) {
                     self.messages.push(StoredMessage {
                         offset,

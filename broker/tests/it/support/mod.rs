@@ -5,7 +5,8 @@
 //!
 //! - `client`: a blocking MQTT client that sends exactly the packets a test gives it.
 //! - `connector`, `web_socket`, `quic`: the client side of each listener transport.
-//! - `local_control_plane`, `local_log`: the in-memory cluster state and message log.
+//! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
+//! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
 //! - `test_ca`, `users`, `scram_client`: certificates, user files and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
@@ -65,6 +66,7 @@ pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
 pub(crate) struct TestBroker {
     /// `None` once drained.
     broker: Option<Broker>,
+    /// The broker's interface to the cluster, through which tests delay or fail commits.
     pub(crate) control_plane: Arc<LocalControlPlane>,
     /// The address of the first listener.
     pub(crate) address: SocketAddr,
@@ -117,6 +119,7 @@ impl TestBroker {
             server_reference: None,
             hash_seed: 7,
             drain_timeout: Duration::from_secs(5),
+            // No deliberate bug is enabled.
             mutant: ActiveMutant::NONE,
         }
     }

@@ -43,6 +43,7 @@ impl QuicClient {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let handle = runtime.handle().clone();
         let (driver_stop, stopped) = oneshot::channel::<()>();
+        // This thread drives quinn's background tasks until `driver_stop` is dropped.
         std::thread::spawn(move || runtime.block_on(stopped));
         let crypto = QuicClientConfig::try_from(Arc::clone(tls)).unwrap();
         let mut config = ClientConfig::new(Arc::new(crypto));
@@ -128,6 +129,7 @@ impl QuicStream {
         self.send.lock().unwrap().finish().unwrap();
     }
 
+    /// Aborts the sending half with RESET_STREAM and an arbitrary error code.
     pub(crate) fn reset(&self) {
         self.send
             .lock()

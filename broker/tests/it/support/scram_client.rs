@@ -38,6 +38,7 @@ impl<'a> ScramClient<'a> {
 
     pub(crate) fn client_final(&mut self, server_first: &[u8]) -> Vec<u8> {
         let server_first = str::from_utf8(server_first).unwrap();
+        // The message is `r=<nonce>,s=<salt>,i=<iterations>`; strip the two-character prefixes.
         let mut attributes = server_first.split(',').map(|attribute| &attribute[2..]);
         let nonce = attributes.next().unwrap();
         let salt = BASE64

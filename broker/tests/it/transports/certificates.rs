@@ -44,6 +44,8 @@ fn tls_connector(tls: std::sync::Arc<rustls::ClientConfig>) -> Connector {
 fn handshake_error(broker: &TestBroker, connector: &Connector) -> String {
     let tls = connector.tls.as_ref().unwrap();
     let mut stream = wrap_tls(connect(broker.address), tls);
+    // With TLS 1.3, the client learns that its certificate was rejected only when it reads, so send
+    // an arbitrary byte and read.
     let write_result = stream.write_all(&[0xc0]).and_then(|()| stream.flush());
     let read_result = write_result.and_then(|()| stream.read(&mut [0; 10]));
     read_result
@@ -54,6 +56,7 @@ fn handshake_error(broker: &TestBroker, connector: &Connector) -> String {
 #[test]
 fn min_tls_version_and_alpn_are_enforced() {
     let ca = TestCa::generate();
+    // The arguments are the TLS versions, the client certificate and the ALPN protocols.
     let tls_1_2 = tls_connector(ca.client_config_with(&[&TLS12], None, &[]));
     let tls_1_3 = tls_connector(ca.client_config_with(&[&TLS13], None, &["mqtt"]));
     let mut tls = ca.server_config();
@@ -152,6 +155,7 @@ fn certificate_reload_affects_only_new_connections() {
     let mut existing_client =
         broker.client_via(&tls_connector(ca.client_config()), Version::V5, "old");
     assert_eq!(server_certificate(&broker), first);
+    // Overwriting the files has no effect until the reload.
     ca.issue_server_certificate();
     assert_eq!(server_certificate(&broker), first);
     broker.broker().reload_certificates().unwrap();

@@ -10,8 +10,8 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, Connector, TestBroker, TestCa, listener, message, wait_until};
 
-/// On several transports in parallel, has a client publish a burst to its own subscription. Returns
-/// the shortest time that any client needed to receive its burst.
+/// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
+/// which it has subscribed. Returns the shortest time that any client needed to receive its burst.
 fn fastest_burst(
     configure: impl Fn(&mut quorate_broker::ListenerConfig),
     messages: u32,
@@ -48,6 +48,7 @@ fn fastest_burst(
     fastest
 }
 
+/// Sends all messages in one write and returns the time until they have come back in order.
 fn time_burst(client: &mut Client, topic: &str, messages: u32, payload_bytes: usize) -> Duration {
     let start = Instant::now();
     let mut bytes = Vec::new();
@@ -80,6 +81,8 @@ fn message_rate_is_limited() {
 #[test]
 fn byte_rate_is_limited() {
     let rate = NonZeroU64::new(50_000);
+    // Of the 150 kB, the first 50 kB pass as a burst; the rest take about two seconds, less up to
+    // one message.
     let elapsed = fastest_burst(|listener| listener.max_bytes_rate = rate, 15, 10_000);
     assert!(elapsed >= Duration::from_millis(1700), "{elapsed:?}");
 }
@@ -94,6 +97,8 @@ fn message_and_byte_limits_apply_together() {
         60,
         10,
     );
+    // The message limit is the tighter one: 30 messages pass as a burst, and the other 30 take a
+    // second.
     assert!(elapsed >= Duration::from_millis(900), "{elapsed:?}");
 }
 
@@ -134,6 +139,8 @@ fn max_connections_applies_per_listener() {
     Client::open(addresses[0], Version::V5).expect_closed();
     open(1, "three").expect_nothing_pending();
     drop(second);
+    // Once the broker notices the close, the listener accepts a connection again. 0x10 starts a
+    // CONNECT.
     wait_until(|| {
         let mut client = Client::open(addresses[0], Version::V5);
         client.stream.write_all(&[0x10]).is_ok() && finish_connect(&mut client)

@@ -1,6 +1,7 @@
 //! Tests of WebSocket framing on an MQTT listener: fragmentation, control frames, close codes and
 //! size limits.
 //!
+//! The first argument of `WebSocket::send` is the FIN bit, which marks the last frame of a message.
 //! Raw MQTT packets are identified by their first byte: 0x20 is CONNACK, 0xd0 PINGRESP and 0xe0
 //! DISCONNECT.
 

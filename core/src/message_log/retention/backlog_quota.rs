@@ -1,6 +1,7 @@
-//! Limits the backlog of offline persistent sessions: beyond `sessions.max_backlog_messages` or
-//! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's cursors
-//! (its read offsets in the shards of the message log).
+//! Limits the *backlog* of offline persistent sessions: their unread messages in the message log,
+//! which stores MQTT messages in several shards. Beyond `sessions.max_backlog_messages` or
+//! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's
+//! *cursors*, its read offsets in each shard.
 //!
 //! The cluster leader scans the sessions in turn, and caches its counts so that only new messages
 //! need counting. For each session and shard:
@@ -80,9 +81,10 @@ struct Scanner {
     pass: u64,
 }
 
-/// Enforces the quota while this core is the leader. Runs until the task is cancelled.
+/// Enforces the quota while this node is the cluster leader. Runs until the task is cancelled.
 pub(crate) async fn run(control: Arc<ControlService>) {
     let quota = control.core.config().backlog_quota;
+    // The default sets no limits.
     if quota == BacklogQuota::default() {
         return;
     }
@@ -119,6 +121,7 @@ pub(crate) async fn run(control: Arc<ControlService>) {
         }
         match commit_advances(&control, advances).await {
             true => _ = control.shards.dropped.fetch_add(dropped, Relaxed),
+            // The cached counts assume that the cursors have advanced, so discard them.
             false => scanner = Scanner::new(),
         }
     }
@@ -127,6 +130,7 @@ pub(crate) async fn run(control: Arc<ControlService>) {
 /// Commits the new cursors to the cluster state. Returns `false` if any proposal failed.
 async fn commit_advances(control: &ControlService, advances: CursorAdvances) -> bool {
     for (shard, sessions) in advances {
+        // `true`: the cursors skip messages that the sessions subscribe to.
         if let Err(error) = cursor_advance::advance_cursors(control, shard, sessions, true).await {
             tracing::debug!(shard, %error, "failed to drop excess backlog; will retry");
             return false;
@@ -146,6 +150,9 @@ impl Scanner {
 
     /// Visits sessions until `deadline` or the end of the pass. Returns the number of excess
     /// messages and the cursor advances that drop them.
+    ///
+    /// `revision` is the Raft index at which `sessions` was read. Counting stops at messages
+    /// published under a later one, which may match subscriptions that `sessions` lacks.
     async fn scan(
         &mut self,
         shards: &[Shard],
@@ -153,17 +160,20 @@ impl Scanner {
         quota: BacklogQuota,
         (revision, deadline): (Revision, Instant),
     ) -> (u64, CursorAdvances) {
-        let retained: Vec<_> = shards.iter().map(Shard::retained).collect();
-        // Without a byte limit, a session whose total lag is within the message limit needs no
-        // counting.
+        let stored_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
+        // A session's lag is the number of messages after its cursors, matching or not. Without a
+        // byte limit, a session whose lag is within the message limit needs no counting.
         let min_lag = match quota.bytes {
             Some(_) => 0,
             None => quota.messages.unwrap_or_default(),
         };
         let (mut dropped, mut advances) = (0, CursorAdvances::new());
         while Instant::now() < deadline {
-            let (offline, next_client) =
-                sessions.scan_offline(&self.next_client, &retained, (min_lag, SCAN_BATCH_SIZE));
+            let (offline, next_client) = sessions.scan_offline(
+                &self.next_client,
+                &stored_offsets,
+                (min_lag, SCAN_BATCH_SIZE),
+            );
             for session in offline {
                 if Instant::now() >= deadline {
                     self.next_client = session.client;
@@ -220,6 +230,7 @@ impl Backlog {
     /// epoch is accepted if the cursors are where the last drop left them.
     fn is_valid_for(&self, session: &OfflineSession) -> bool {
         let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
+        // `need.next` holds the session's committed cursors, one per shard.
         let same_length = self.shards.len() == session.need.next.len();
         let cursors_unchanged = || {
             session
@@ -363,7 +374,8 @@ impl ShardBacklog {
         }
     }
 
-    /// Catches up with the session's committed `cursor` and the shard's `trim_offset`.
+    /// Catches up with the session's committed `cursor` and with `trim_offset`, below which the
+    /// shard has discarded its messages.
     fn sync(&mut self, cursor: Offset, trim_offset: Offset) {
         if trim_offset > self.cursor.max(cursor) {
             // An unknown number of the counted messages has been trimmed, so count again.

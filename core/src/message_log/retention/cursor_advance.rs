@@ -1,5 +1,9 @@
-//! Advances the message log cursors of offline sessions, so that the skipped messages can be
-//! trimmed.
+//! Moves offline sessions forward in the message log, so that old messages can be deleted.
+//!
+//! The message log stores messages for persistent sessions and is divided into shards. A session's
+//! *cursor* is the offset up to which it has consumed a shard, and holds back the deletion of later
+//! messages. Cursors are part of the replicated cluster state, so they are changed by proposing a
+//! command through Raft.
 
 use std::time::Duration;
 
@@ -14,9 +18,9 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Commands are limited by size rather than count, because client IDs can be long.
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
-/// Commits new cursors for `sessions`, in as many commands as needed. `drops_messages` is set if
-/// the skipped messages include some that the sessions subscribe to. On error, some cursors may
-/// have advanced.
+/// Commits a new cursor in `shard` for each of `sessions`, in as many commands as needed. `control`
+/// gives access to this node's Raft service. `drops_messages` is set if the skipped messages
+/// include some that the sessions subscribe to. On error, some cursors may have advanced.
 pub(crate) async fn advance_cursors(
     control: &ControlService,
     shard: u8,

@@ -1,6 +1,7 @@
-//! Monitors free disk space on a core. Below `sessions.min_free_disk`, the core raises a
-//! cluster-wide flag that makes brokers refuse messages for persistent sessions, because a core
-//! cannot run without space for its logs.
+//! Monitors free disk space on a core, a node that stores the Raft logs and the messages for
+//! persistent sessions. Below `sessions.min_free_disk`, the core raises its flag (`FullDisk`) in
+//! the replicated cluster state. Any such flag makes all brokers refuse messages for persistent
+//! sessions, because a core cannot run without space for its logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,6 +77,7 @@ pub(crate) async fn monitor(control: Arc<ControlService>) {
         } else {
             min_free_bytes
         };
+        // Nothing to do if the flag already matches the state of the disk.
         if (free_bytes < threshold) == is_raised {
             continue;
         }

@@ -1,11 +1,16 @@
-//! Retention: frees message log space that persistent sessions no longer need, and enforces the
-//! configured limits.
+//! Retention: frees space in the message log that persistent sessions no longer need, and enforces
+//! the configured limits.
 //!
-//! - `trim`: advances a shard's trim offset, following session cursors and the size and age limits.
+//! The message log stores the messages for those sessions on the *cores* (the nodes that run Raft).
+//! It is split into *shards*, each a Raft group. A session's *cursor* is the offset up to which it
+//! has consumed a shard, and its *backlog* is the messages for it beyond that.
+//!
+//! - `trim`: advances the offset before which a shard's messages are discarded, following session
+//!   cursors and the size and age limits.
 //! - `purge`: deletes trimmed entries from the shard's Raft log.
 //! - `backlog_quota`: limits the backlog of each offline session.
 //! - `cursor_advance`: moves the cursors of offline sessions forward.
-//! - `disk_space`: has new messages refused while a core's disk is nearly full.
+//! - `disk_space`: makes brokers refuse new messages while a core's disk is nearly full.
 
 pub(crate) mod backlog_quota;
 pub(crate) mod cursor_advance;

@@ -1,5 +1,9 @@
-//! Reclaims disk space on each replica of a message log shard by purging its Raft log up to the
-//! *purge point*, before which all messages have been trimmed (are no longer needed).
+//! Reclaims disk space on each replica of a message log shard.
+//!
+//! The message log stores MQTT messages for persistent sessions. Each of its shards is a Raft group
+//! that keeps the messages in its Raft log, so that log may be purged only up to the *purge point*:
+//! the index before which no message is needed any more. The shard's state machine takes its
+//! snapshots at that point.
 
 use std::sync::{Arc, RwLock};
 
@@ -10,6 +14,9 @@ use crate::raft::group::Group;
 
 /// Triggers a snapshot whenever the purge point advances, then purges the log up to that snapshot.
 /// Runs until the node stops.
+///
+/// `group` is the shard's Raft group and `machine` its state machine. `applied` changes whenever
+/// entries are applied, which may move the purge point.
 pub(crate) async fn run(
     group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
@@ -17,18 +24,19 @@ pub(crate) async fn run(
 ) {
     let mut stop = group.watch_stop();
     let mut metrics = group.raft.data_metrics();
-    let mut purged = None;
+    let mut purged_index = None;
     // The snapshot index and purge point when a snapshot was last requested, to avoid repeating the
     // request.
     let mut last_request = None;
     loop {
+        // Mark the value as seen, so that `changed` below waits for a newer one.
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
-        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged) {
+        if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index) {
             if group.raft.trigger().purge_log(index).await.is_err() {
                 return;
             }
-            purged = snapshot_index;
+            purged_index = snapshot_index;
         }
         let purge_point = machine::read(&machine).purge_point().get();
         let request = Some((snapshot_index, purge_point));

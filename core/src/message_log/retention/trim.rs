@@ -1,7 +1,10 @@
-//! Trims a message log shard, on that shard's leader: advances the *trim offset*, before which
-//! messages are discarded. It follows the slowest session's cursor (read offset), unless
-//! `sessions.max_log_bytes` or `sessions.max_message_age` forces it further, in which case sessions
-//! lose messages.
+//! Discards the old messages of one shard of the message log.
+//!
+//! The message log stores the messages of persistent MQTT sessions. Each of its shards is a Raft
+//! group of its own, and the shard's leader advances the *trim offset*, before which messages are
+//! discarded. That offset follows the slowest session's cursor (read offset), which is kept in the
+//! separately replicated cluster state. `sessions.max_log_bytes` or `sessions.max_message_age` can
+//! force it further, in which case sessions lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,15 +41,18 @@ const LOSS_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
 const MAX_BLOCKED_CURSORS: usize = 100_000;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Trims the shard while this core leads it. Runs until the task is cancelled.
+/// Trims the shard while this node leads it. Runs until the task is cancelled. `control.core` is
+/// this node's replica of the cluster state.
 pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let config = control.core.config();
+    // Without a size limit, trimming is disabled.
     let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
         return;
     };
     let (mut blocked, mut last_warning) = (BlockedCursors::new(), None::<Instant>);
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;
+        // A mutant is a deliberate bug, which tests enable to prove that they detect it.
         let never_trims = control.core.mutant().is(Mutant::NeverTrim);
         if never_trims || shard.replica.metrics().role != Role::Leader {
             continue;
@@ -59,8 +65,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             shard.replica.entry_time().minus_millis(age_ms)
         });
         let stats = shard.stats(max_bytes / shard_count, oldest_allowed);
-        // A linearizable read after taking `stats` sees every subscription that precedes those
-        // messages.
+        // A linearizable read after taking `stats` sees every subscription that precedes the
+        // messages that `stats` covers. `revision` is the Raft index of the state that was read.
         let read = control.core.read_with_timeout(READ_TIMEOUT, |state| {
             let members = state.view().members().map(|member| member.id);
             (
@@ -170,6 +176,7 @@ async fn skip_unmatched_messages(
             break;
         }
     }
+    // `false`: the sessions lose no message that they subscribe to.
     if let Err(error) =
         cursor_advance::advance_cursors(control, shard.number, advances, false).await
     {
@@ -184,6 +191,7 @@ struct Requirements {
     slowest_cursor: Option<Offset>,
     /// The QoS 2 publishers known to the shard whose sessions still exist.
     sessions: BTreeSet<SessionId>,
+    /// The nodes that still belong to the cluster.
     members: BTreeSet<NodeId>,
 }
 
@@ -270,6 +278,8 @@ const MAX_ENDED_SESSIONS: usize = 100_000;
 /// ended sessions. Returns `None` if there is nothing to do.
 fn trim_command(stats: &ShardStats, requirements: &Requirements) -> Option<Command> {
     let before = requirements.trim_target(stats);
+    // `stats.nodes` and `stats.publishers` are the nodes and sessions for which the shard holds
+    // deduplication state.
     let nodes = stats.nodes.iter().copied();
     let removed_nodes: Vec<NodeId> = nodes
         .filter(|node| !requirements.members.contains(node))

@@ -1,8 +1,10 @@
-//! The nodes among which a shared subscription's messages are partitioned by affinity key, such as
-//! the publisher's client ID or the topic.
+//! Tracks the *consumers* of a shared subscription: the nodes that poll one shard of the message
+//! log (the replicated store of messages for persistent sessions) for the subscription's messages.
 //!
-//! Each node scans the shard with its own cursor and skips the other nodes' messages, so a slow
-//! node does not delay the rest. Any change of membership reassigns keys and resets all cursors.
+//! Messages are partitioned among the consumers by an *affinity key*, such as the publisher's
+//! client ID or the topic. Each consumer has its own *cursor*, an offset in the shard, and skips
+//! the other consumers' messages, so a slow node does not delay the rest. Adding or removing a
+//! consumer reassigns keys and resets all cursors.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use tokio::time::Instant;
 /// A node that holds no messages loses its keys after this long without a poll.
 const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
 
-/// The consuming nodes of one shared subscription. Empty if its strategy has no affinity.
+/// The consumers of one shared subscription. Empty if its dispatch strategy uses no affinity key.
 #[derive(Default)]
 pub(crate) struct Consumers {
     last_poll: BTreeMap<NodeId, Instant>,
@@ -23,6 +25,7 @@ pub(crate) struct Consumers {
 }
 
 impl Consumers {
+    /// Records a poll by `node`, which becomes a consumer if it was not one.
     pub(crate) fn refresh(&mut self, node: NodeId, now: Instant) {
         if self.last_poll.insert(node, now).is_none() {
             self.cursors.clear();
@@ -53,7 +56,8 @@ impl Consumers {
         self.cursors.values().max().copied().unwrap_or_default()
     }
 
-    /// Whether the polling node may have the message. A node that is not a consumer takes any.
+    /// Whether the node that sent `request` may have the message. A node that is not a consumer, or
+    /// that asks for no affinity, may have any message.
     pub(crate) fn is_assigned(
         &self,
         request: &GroupFetchRequest,
@@ -68,7 +72,8 @@ impl Consumers {
         key.select_node(self.last_poll.keys().copied()) == Some(request.origin.node)
     }
 
-    /// Records a scan up to `end`. Returns an offset before which every message is dispatched.
+    /// Records that the shard has been scanned for `node` up to `end`. Returns an offset before
+    /// which the messages of all consumers have been dispatched.
     pub(crate) fn advance(&mut self, node: NodeId, end: Offset) -> Offset {
         if !self.last_poll.contains_key(&node) {
             return end;

@@ -1,5 +1,8 @@
-//! The shard leader's delivery state for one shared subscription (a *group*): which node holds
-//! which message.
+//! Tracks which node holds which message of one shared subscription (a *group*).
+//!
+//! Messages for persistent sessions are stored in the message log, which is split into *shards*,
+//! each replicated by its own Raft group. Nodes with subscribers in the group *fetch* messages from
+//! a shard's leader, which keeps this state in memory and *scans* the shard for messages to assign.
 //!
 //! ```text
 //! undispatched ── assign ──> in flight ── node acks ──> done
@@ -10,8 +13,8 @@
 //! ```
 //!
 //! Each fetch lists all messages that the node holds, so a new leader rebuilds this state from the
-//! fetches. Only the offset of the oldest unacknowledged message is checkpointed to the cluster
-//! state.
+//! fetches. Only the offset of the oldest unacknowledged message, the group's *cursor*, is
+//! *checkpointed*: committed to the replicated cluster state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -39,7 +42,8 @@ const MAX_DISPATCH_WINDOW: u64 = 500_000;
 /// Tracks the dispatch and acknowledgement of one group's messages in one shard.
 pub(crate) struct GroupDeliveryState {
     filters: FilterSet,
-    /// The cluster revision at which the group was created. Messages routed earlier are skipped.
+    /// The revision (Raft index of the cluster state) at which the group was created. Messages
+    /// routed earlier are skipped.
     created_revision: Revision,
     /// The incarnation (run counter) and sequence number of each node's latest fetch.
     latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
@@ -52,9 +56,11 @@ pub(crate) struct GroupDeliveryState {
     inherited_end: Offset,
     /// Every message before this offset has been dispatched.
     next: Offset,
-    /// The nodes among which messages are partitioned, if the group uses affinity keys.
+    /// The nodes among which messages are partitioned, if the group uses *affinity*: messages with
+    /// the same key, such as the publisher, go to the same node. Each of these nodes scans from its
+    /// own position.
     consumers: Consumers,
-    /// Unacknowledged messages and the nodes that hold them.
+    /// Unacknowledged messages, each with the node and incarnation that holds it.
     in_flight: BTreeMap<Offset, Origin>,
     /// Messages taken back from their nodes, to be assigned again.
     redelivery: BTreeSet<Offset>,
@@ -180,6 +186,8 @@ impl GroupDeliveryState {
                 self.in_flight.entry(offset).or_insert(holder);
             }
         }
+        // A node keeps its share of the affinity keys only while it asks for affinity and can take
+        // or still holds messages.
         if request.fetch.affinity.is_none() {
             self.consumers.remove(holder.node);
         } else if request.fetch.capacity > 0
@@ -311,6 +319,8 @@ impl GroupDeliveryState {
                 }
                 false => !self.acked.contains(&offset) && !self.in_flight.contains_key(&offset),
             };
+            // `view_revision` is the revision that the publisher's node had applied when it routed
+            // the message.
             if message.view_revision < self.created_revision {
                 continue;
             }
@@ -402,6 +412,7 @@ mod tests {
     }
 
     /// State for a group created at revision 3, on a leader whose term began at `term_revision`.
+    /// From 3 upwards, the group is inherited from an earlier leader and starts in recovery.
     fn new_state(term_revision: u64) -> GroupDeliveryState {
         let (dispatcher, group) = (
             SharedDispatcher::default(),

@@ -1,6 +1,10 @@
-//! Holds the delivery state of every shared subscription (*group*) on a shard's leader. The state
-//! is in memory only and valid for one Raft term; the next leader rebuilds it from the nodes' fetch
-//! requests.
+//! Holds the delivery state of every MQTT shared subscription (*group*) on the leader of one shard
+//! of the message log.
+//!
+//! The message log stores MQTT messages for persistent sessions, and each of its shards is
+//! replicated with Raft. Nodes fetch a group's messages from the shard's leader, which tracks which
+//! node got which message. That state is in memory only and valid for one Raft term; the next
+//! leader rebuilds it from the nodes' fetch requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,8 +34,8 @@ pub(crate) struct SharedDispatcher {
 struct TermState {
     term: u64,
     started_at: Instant,
-    /// The cluster revision when the term started. Groups created later had no previous leader and
-    /// need no recovery.
+    /// The revision (version number) of the cluster state when the term started. Groups created
+    /// later had no previous leader and need no recovery.
     start_revision: Revision,
     groups: BTreeMap<TopicFilter, DeliveryStateHandle>,
 }
@@ -57,7 +61,8 @@ impl SharedDispatcher {
         }
     }
 
-    /// Returns the group's delivery state, or `None` if `term` is not the current one.
+    /// Returns the group's delivery state, or `None` if `term` is not the current one. `cursor` is
+    /// the group's stored position in the shard, from which a new state starts.
     pub(crate) fn get_or_create(
         &self,
         term: u64,
@@ -68,6 +73,7 @@ impl SharedDispatcher {
         let current = current.as_mut().filter(|current| current.term == term)?;
         let (started_at, start_revision) = (current.started_at, current.start_revision);
         let state = current.groups.entry(group.clone()).or_insert_with(|| {
+            // `cursor.since` is the revision at which the group was created.
             let recovery_deadline =
                 (cursor.since <= start_revision).then(|| started_at + RECOVERY_TIMEOUT);
             Arc::new(tokio::sync::Mutex::new(GroupDeliveryState::new(

@@ -1,7 +1,15 @@
-//! Serves fetches for shared subscriptions (*groups*) from the message log. The shard's leader
-//! assigns messages to the nodes that have subscribers in a group, and checkpoints each group's
-//! cursor (the offset before which all messages are acknowledged) to the cluster state. Other cores
-//! forward fetches to it.
+//! Serves fetches for shared subscriptions (*groups*) from the message log, which stores MQTT
+//! messages for persistent sessions. Each *shard* of the log is replicated by its own Raft instance
+//! on the cores (the nodes that run Raft).
+//!
+//! A node with subscribers in a group long-polls with *fetches*, which report its acks and ask for
+//! more messages. The shard's leader assigns messages to these nodes, and other cores forward
+//! fetches to it. The leader also checkpoints each group's *cursor*, the offset before which all
+//! messages are acknowledged, to the cluster state (`control.core`).
+//!
+//! Assignments are kept only in memory, in the shard's `dispatcher`. A new leader therefore starts
+//! with a *recovery period*, in which it assigns nothing until the nodes have reported what they
+//! hold, or a deadline passes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -91,6 +99,7 @@ async fn serve_as_leader(
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let (mut shard_applied, mut state_applied) =
         (shard.replica.watch_applied(), control.core.watch_applied());
+    // `applied` counts entries, so `>` means that the entry at index `min_revision` is applied.
     let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
     let caught_up = tokio::time::timeout_at(deadline, caught_up);
     if !matches!(caught_up.await, Ok(Ok(_))) {
@@ -107,6 +116,8 @@ async fn serve_as_leader(
         if state.apply_report(request, shard.end_offset()) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
+        // The fetch echoes the term of the node's previous response. Only once that is this
+        // leader's term has the node reported all of its acks to this leader.
         if request.fetch.leader_term == term {
             state.mark_reported(request.origin.node);
         }
@@ -121,6 +132,8 @@ async fn serve_as_leader(
         }
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
         let expected_nodes = || member_nodes(control, &request.fetch.group);
+        // The offset to scan from and whether the scan is for redeliveries; `None` while dispatch
+        // is paused.
         let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
             true => state.scan_start(request),
             false => None,
@@ -160,6 +173,8 @@ async fn serve_as_leader(
     }
 }
 
+/// Returns this leader's record of which node holds which of the group's messages, creating it from
+/// the checkpointed cursor if needed.
 async fn delivery_state(
     control: &ControlService,
     shard: &Shard,
@@ -208,6 +223,8 @@ fn member_nodes(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
     members.value
 }
 
+/// Searches the shard for the group's messages, starting at `from`, and assigns them to the
+/// fetching node.
 async fn scan_and_assign(
     control: &ControlService,
     shard: &Shard,
@@ -224,6 +241,7 @@ async fn scan_and_assign(
     );
     let candidates = candidates.await.map_err(read_failed)?;
     let assigned = state.assign(&candidates, is_redelivery, request);
+    // A deliberate bug that tests can enable.
     if control.core.mutant().is(Mutant::NoRedispatch) {
         state.forget_in_flight();
     }

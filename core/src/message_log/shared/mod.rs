@@ -1,10 +1,14 @@
-//! Shared subscriptions served from the message log. The leader of each shard assigns the messages
-//! of a *group* (the subscribers of one `$share/GROUP/FILTER`) to the nodes that have members.
+//! Shared subscriptions served from the message log, the replicated store of messages for
+//! persistent sessions.
 //!
-//! - `fetch`: serves the nodes' fetch requests and checkpoints group cursors.
+//! The log is split into shards, each replicated by Raft. The leader of a shard assigns the
+//! messages of a *group* (the subscribers of one `$share/GROUP/FILTER`) to the nodes that host its
+//! members.
+//!
+//! - `fetch`: serves the nodes' fetch requests and saves how far each group has consumed the shard.
 //! - `dispatcher`: holds the groups of a shard for one leader term.
 //! - `delivery_state`: tracks which node holds which message of one group.
-//! - `consumers`: partitions a group's messages among nodes by affinity key.
+//! - `consumers`: splits a group's messages among nodes by a key, to keep related ones together.
 
 pub(crate) mod consumers;
 pub(crate) mod delivery_state;

@@ -1,6 +1,9 @@
 //! Tests of both sides of admission, in which a core (Raft member) verifies a joining node's token
 //! and issues its certificate: which candidates a core admits, and which responses a joining node
 //! accepts.
+//!
+//! The seed is the core that the candidate contacts. The candidate proves that it holds the token
+//! and its own private key by signing the `binding`, a value unique to the TLS session.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -109,6 +112,7 @@ async fn node_id_is_bound_to_its_key() {
         response,
         AdmissionResponse::Refused(AdmissionRefusal::InvalidProof)
     );
+    // Once admitted, the node is recognised by its key, even after its token has been revoked.
     member.revoke_token(first_token.id).await.unwrap();
     assert!(matches!(
         admit(&first_token, &own_key, &own_key).await,
@@ -224,6 +228,7 @@ async fn start_fake_node(
     let options = JoinOptions {
         core: address.to_string(),
         token: Some(token.unwrap()),
+        // The joiner has formed a cluster of its own, whose data it may discard.
         may_wipe: true,
     };
     (transport.unwrap(), options)
@@ -261,6 +266,7 @@ async fn joiner_rejects_invalid_admission_responses() {
         |admitted, _, _| admitted.cluster = ClusterId::new(78),
         |admitted, _, _| admitted.certificate = vec![1, 2, 3],
         |admitted, _, _| admitted.authorities.clear(),
+        // Every core needs a slot, which staggers its Raft election timeout.
         |admitted, _, _| admitted.election_slot = None,
         |admitted, authority, candidate| {
             let other_key = NodeKey::generate().unwrap().public();
@@ -316,6 +322,7 @@ fn valid_admission(authority: &CertificateAuthority, candidate: &Candidate) -> A
         cluster_name: ClusterName::new("fake").unwrap(),
         election_slot: Some(1),
         certificate: issue_certificate(authority, candidate.id, &key),
+        // The trusted CAs, each with its serial number.
         authorities: vec![(1, authority.certificate().to_vec())],
         peers: Vec::new(),
     }

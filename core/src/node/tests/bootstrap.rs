@@ -1,8 +1,10 @@
 //! Tests of bootstrap: new cores (Raft members) discover each other and form exactly one cluster,
 //! or join an existing one.
 //!
-//! One core, the *founder*, proposes a cluster, and the others durably *promise* to join it. The
-//! founder then *claims* the cluster ID with the discovery backend before it forms the cluster.
+//! The cores *probe* each discovered address to learn whether it is already in a cluster. One core,
+//! the *founder* (here always the first machine), proposes a cluster, and the others durably
+//! *promise* to join it. The founder then *claims* the cluster ID with the discovery backend before
+//! it forms the cluster. `init` is the operator's command to form a single-node cluster instead.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +22,8 @@ use crate::{BootstrapDiscovery, FaultPoint, InitError, MembershipState, Phase, P
 /// A discovery backend with a fixed address list and optional claim storage.
 struct FakeDiscovery {
     addresses: watch::Sender<Option<Vec<String>>>,
+    /// How many cores must be found before they form a cluster. With `None`, a core only joins an
+    /// existing one.
     expected_cores: Option<u16>,
     /// The first cluster that was claimed. The outer `None` means that claims are not stored.
     claim_store: Option<Arc<watch::Sender<Option<ClusterId>>>>,
@@ -41,6 +45,7 @@ impl BootstrapDiscovery for FakeDiscovery {
     }
 
     fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>> {
+        // The first claim wins, and may be repeated. Without a store, every claim succeeds.
         let is_winner = self.claim_store.as_ref().is_none_or(|claim_store| {
             claim_store
                 .send_if_modified(|winner| winner.is_none() && winner.replace(cluster).is_none());
@@ -64,6 +69,8 @@ fn fake_discovery(machines: &[Arc<TestMachine>], expected_cores: Option<u16>) ->
     }
 }
 
+/// Creates machines that share a cluster name and a cookie, the secret that admits them to each
+/// other.
 fn create_machines(count: usize) -> Vec<Arc<TestMachine>> {
     let machines: Vec<_> = (1..=count)
         .map(|index| TestMachine::new(&format!("c{index}")))
@@ -179,7 +186,8 @@ async fn cluster_is_not_formed_while_another_is_claimed() {
     stop_all(nodes).await;
 }
 
-/// The backend may have recorded the claim, and then no other cluster could be formed.
+/// The backend may have recorded a claim whose response was lost. No other cluster could then be
+/// formed, so the founder must finish this one.
 #[tokio::test(flavor = "multi_thread")]
 async fn founder_completes_claimed_cluster_when_discovery_is_empty() {
     let machines = create_machines(2);
@@ -269,6 +277,7 @@ async fn promise_survives_restart() {
     for machine in &machines {
         machine.set_discovery(Arc::new(fake_discovery(&machines, Some(2))));
     }
+    // Pause the founder once it has collected enough promises.
     let (reached, resume) = machines[0].pause_at(FaultPoint::FormingAgreed);
     let nodes = start_all(&machines).await;
     reached.await;

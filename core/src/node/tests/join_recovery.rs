@@ -1,5 +1,10 @@
-//! Tests that a node resumes a join after it was admitted but failed to persist that, whatever has
-//! happened to the core that admitted it.
+//! Tests that a node resumes an interrupted join, whatever has happened to the seed: the core (Raft
+//! member) that admitted it to the cluster.
+//!
+//! A `TestMachine` holds a disk and an address, on which a node can be started repeatedly.
+//! `admit_then_fail_disk` gets the joiner admitted, then fails its disk before it can persist its
+//! new identity, which leaves it stopped with the join pending. `wait_for_outcome` waits for a
+//! node's running join or leave to finish.
 
 use quorate_model::state::command::Command;
 
@@ -12,15 +17,15 @@ use crate::{FaultPoint, JoinError, JoinOptions, OperationError, Phase};
 #[tokio::test(flavor = "multi_thread")]
 async fn join_resumes_after_disk_failure_and_token_revocation() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
-    let token = admit_then_fail_disk(&joiner, &seed, &member).await;
-    member.revoke_token(token.id).await.unwrap();
+    let seed_node = start_single_node(&seed).await;
+    let token = admit_then_fail_disk(&joiner, &seed, &seed_node).await;
+    seed_node.revoke_token(token.id).await.unwrap();
     let node = joiner.start().await;
     assert_eq!(node.phase(), Phase::Joining);
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&node).len(), 2);
     node.shutdown().await;
-    member.shutdown().await;
+    seed_node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,12 +48,13 @@ async fn join_resumes_after_the_seed_core_leaves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_accepts_a_new_core_address() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
-    admit_then_fail_disk(&joiner, &seed, &member).await;
-    member.shutdown().await;
+    let seed_node = start_single_node(&seed).await;
+    admit_then_fail_disk(&joiner, &seed, &seed_node).await;
+    seed_node.shutdown().await;
     seed.change_address();
-    let member = seed.start().await;
+    let seed_node = seed.start().await;
     let node = joiner.start().await;
+    // The join must complete with the node ID and key from the first attempt.
     let pending = node.identity().pending_join.unwrap();
     let options = JoinOptions {
         core: seed.address(),
@@ -61,18 +67,19 @@ async fn pending_join_accepts_a_new_core_address() {
     assert_eq!(membership.node, pending.node);
     assert_eq!(membership.credentials.key, pending.key);
     node.shutdown().await;
-    member.shutdown().await;
+    seed_node.shutdown().await;
 }
 
-/// The node is already admitted, so it must not abandon the join. Nor may it discard the data that
-/// was just written to it.
+/// Joining discards a node's own data, which needs the operator's consent (`may_wipe`). If data is
+/// written after the node was admitted, it may neither abandon the join nor discard that data
+/// unasked.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_written_during_join_needs_operator_to_allow_wipe() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let seed_node = start_single_node(&seed).await;
     let node = start_single_node(&joiner).await;
     let (was_admitted, resume) = joiner.pause_at(FaultPoint::JoinAdmitted);
-    let options = join_options(&seed, create_core_token(&member).await);
+    let options = join_options(&seed, create_core_token(&seed_node).await);
     node.join(options.clone()).await.unwrap();
     was_admitted.await;
     let setting = Command::SetSetting {
@@ -98,5 +105,5 @@ async fn data_written_during_join_needs_operator_to_allow_wipe() {
     wait_until("the join completes", || node.phase() == Phase::Member).await;
     assert_eq!(member_names(&node).len(), 2);
     node.shutdown().await;
-    member.shutdown().await;
+    seed_node.shutdown().await;
 }

@@ -13,6 +13,7 @@ use crate::metrics::Role;
 
 const WRITERS: usize = 32;
 
+/// Keeps proposing an arbitrary command through `core`, the node's Raft member.
 async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>) {
     let filter = TopicFilter::new(format!("load/{writer_id}")).unwrap();
     let core = node.core().expect("the node should be in a cluster");

@@ -1,5 +1,11 @@
-//! Tests of a core node's lifecycle edge cases: cancelled and refused joins, lost or restored data,
-//! a changed cluster name, and shutdown. `joiner` is the machine that joins the cluster of `seed`.
+//! Tests of edge cases in the lifecycle of a core (Raft member): cancelled and refused joins, lost
+//! or restored data, a changed cluster name, and shutdown.
+//!
+//! `joiner` is the machine that joins the cluster of `seed`; `node` and `member` are the nodes that
+//! run on them. A machine's *identity* is its stored record of which cluster it belongs to.
+//! `admit_then_fail_disk` has the joiner admitted, fails the write of its new identity and leaves
+//! it stopped. `apply_failed_write` then lets that write take effect, as if the node had crashed
+//! just after it.
 
 use quorate_model::cluster::member::Roles;
 
@@ -18,6 +24,8 @@ async fn leave_cancels_an_unanswered_join() {
     let node = joiner.start().await;
     assert_eq!(node.phase(), Phase::Joining);
     node.leave().await.unwrap();
+    // The cluster may still list the joiner, so the message says how to remove it. The node returns
+    // to its own single-node cluster.
     let message = wait_for_outcome(&node).await.unwrap();
     assert!(
         message.contains("force-leave joiner@127.0.0.1"),
@@ -184,7 +192,8 @@ async fn changed_cluster_name_is_rejected_at_startup() {
     member.shutdown().await;
 }
 
-/// Publishers to the node's clients then need not wait for its lease to expire.
+/// A node with both roles also serves MQTT clients. If it did not mark itself down, publishers to
+/// those clients would have to wait until the leader timed it out.
 #[tokio::test(flavor = "multi_thread")]
 async fn core_with_clients_marks_itself_down_on_shutdown() {
     let [seed, joiner] = ["seed", "joiner"].map(|name| TestMachine::with_roles(name, Roles::Both));

@@ -1,8 +1,10 @@
-//! Lifecycle tests that run complete core nodes in one process, with in-memory disks and real
-//! loopback sockets.
+//! Lifecycle tests that run complete cores (the nodes that are Raft members) in one process, with
+//! in-memory disks and real loopback sockets.
 //!
-//! `support` has the fixtures. The other modules cover bootstrap, admission, joining, leaving,
-//! replicant permissions, clocks and certificates, and the message log.
+//! `support` has the fixtures. The other modules cover forming, joining and leaving a cluster,
+//! leader transfer, clocks and certificates, what a replicant (a node that serves clients but is
+//! not a Raft member) may request, and the shards of the log that stores messages for persistent
+//! sessions.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

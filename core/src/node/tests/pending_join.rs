@@ -1,5 +1,9 @@
 //! Tests of a node whose request to join a cluster is still pending: the operator corrects the
 //! address or disconnects, or the wrong cluster responds.
+//!
+//! A `TestMachine` is a disk and an address on which a core (Raft member) can be started. `node`
+//! runs on `joiner` and joins the cluster of `member`, which runs on `seed`. `join` only starts the
+//! operation; `wait_for_outcome` returns its result.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -65,12 +69,14 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
         machine.use_shared_cookie();
     }
     let member = start_single_node(&seed).await;
+    // Leave the joiner stopped, admitted by the cluster but with its join still pending on disk.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
     impostor_machine.take_address_of(&seed);
     seed.change_address();
     let impostor = start_single_node(&impostor_machine).await;
     let node = joiner.start().await;
+    // Give the joiner time to retry its join, which now reaches the impostor.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(member_names(&impostor).len(), 1);
     assert!(node.identity().pending_join.is_some());

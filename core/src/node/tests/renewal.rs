@@ -1,5 +1,9 @@
 //! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time (the
 //! timestamps of Raft entries) when a node's clock is wrong.
+//!
+//! All nodes are cores (Raft members), each on a `TestMachine` with its own clock. The node on
+//! `seed` forms the cluster, and the one on `joiner` joins it. A node certificate is valid for 90
+//! days and is renewed after 60.
 
 use std::time::Duration;
 
@@ -107,18 +111,21 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     };
     let renewed = tokio::time::timeout(WAIT_TIMEOUT, renewed).await;
     renewed.expect("the seed should switch to the new CA");
+    // Pause the rotation after it has found the old CA unneeded, but before it removes that CA.
     let (was_reached, resume) = seed.pause_at(FaultPoint::AuthorityUnneeded);
     let finish_task = tokio::spawn({
         let member = member.clone();
         async move { member.finish_ca_rotation().await }
     });
     was_reached.await;
+    // The cluster admits the joiner, which stops before it has stored its new certificate.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     resume.send(()).unwrap();
     let result = finish_task.await.unwrap();
     let nodes = joiner.name().to_string();
     assert_eq!(result, Err(QueryError::OldCaStillNeeded { nodes }));
 
+    // Let that write take effect after all, so that the joiner can resume its join.
     joiner.apply_failed_write();
     let node = joiner.start().await;
     wait_until("the join completes", || node.phase() == Phase::Member).await;

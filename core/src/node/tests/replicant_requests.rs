@@ -1,6 +1,10 @@
 //! Tests which requests a core (Raft member) accepts from a replicant (a node that serves MQTT
 //! clients and proposes its changes through a core). A raw transport stands in for the replicant,
-//! so that it can break the rules.
+//! so that it can break the rules. The core is `member`, which runs on the machine `seed`.
+//!
+//! `Service::Feed` carries proposals for the cluster state. `Service::Log` gives access to the
+//! message log, which stores messages for persistent sessions in shards that are Raft groups of
+//! their own.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +44,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const REPLICANT: NodeId = NodeId::new(9);
 
+/// Answers every request from the core with an empty response.
 struct EmptyResponder;
 
 impl Serve for EmptyResponder {
@@ -107,6 +112,8 @@ async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
     transport.unwrap()
 }
 
+/// Encodes a proposal from `node`. Its `incarnation` counts the node's restarts, and `sequence`
+/// numbers its requests so that the core can recognise a retry.
 fn encode_proposal(node: NodeId, incarnation: u64, sequence: u64, command: Command) -> Vec<u8> {
     let request = wire::encode_request(&Request {
         origin: Origin {
@@ -176,6 +183,7 @@ async fn retried_proposal_gets_the_original_response() {
         }
     };
     assert_eq!(propose(1, member_up(1)).await.replies, [Reply::Done]);
+    // Take ownership of a client ID, provided that it has no owner yet.
     let claim = || Command::Claim {
         client: ClientId::new("meter").unwrap(),
         expected_epoch: None,
@@ -222,6 +230,7 @@ async fn request_from_old_incarnation_is_refused() {
     member.shutdown().await;
 }
 
+/// A command that makes the sender the owner of a new persistent session for `client`.
 fn claim_session(client: &ClientId) -> Command {
     Command::ClaimSession {
         client: client.clone(),
@@ -311,6 +320,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
             });
         }
         Command::Append {
+            // The Raft index up to which the sender has applied the cluster state.
             view_revision: Revision::new(1),
             messages: messages.into_bytes(),
         }
@@ -336,6 +346,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         );
         assert!(is_refused, "{response:?}");
     }
+    // Reads for one session or, with `None`, for all sessions of the replicant.
     let read = async |from, client: Option<_>| {
         call(LogRequest::Read(LogRead {
             shard: 0,
@@ -372,6 +383,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
     let LogResponse::Messages(batch) = batch.await else {
         panic!("the batch was refused");
     };
+    // `skipped` holds indexes into `sessions`.
     assert_eq!(batch.skipped, [0]);
     assert!(
         batch
@@ -383,6 +395,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         read(Offset::new(0), Some(unowned_client)).await,
         LogResponse::Refused(FeedRefusal::NotAllowed { .. })
     ));
+    // Reading from `END` returns only the offset of the next message.
     let end_of_log = read(LogRead::END, None).await;
     assert_eq!(
         end_of_log,

@@ -1,5 +1,10 @@
-//! Tests of the message log, which stores messages for persistent sessions in shards of one Raft
-//! group each, as cores join, leave, restart and run out of disk space.
+//! Tests of the message log as cores (the nodes that run Raft) join, leave, restart and run out of
+//! disk space.
+//!
+//! The message log stores MQTT messages for persistent sessions. It is split into shards, each a
+//! Raft group with a replica on every core, and a message is addressed by its offset in its shard.
+//! A further Raft group, reached through `node.core()`, replicates the cluster state. A
+//! `TestMachine` is the in-memory disk and the port on which a node runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +26,7 @@ type TestShard = Shard;
 
 const SHARD_COUNT: usize = 2;
 
+/// The node's replicas of the shards. Empty unless it is an active member of a cluster.
 fn shards(node: &Node) -> Vec<TestShard> {
     node.inner
         .active_member()
@@ -62,6 +68,7 @@ fn append_command(topics: &[String]) -> Command {
         });
     }
     Command::Append {
+        // The revision (Raft index) of the cluster state under which the messages were routed.
         view_revision: Revision::new(5),
         messages: messages.into_bytes(),
     }
@@ -87,8 +94,8 @@ async fn write(shard: &TestShard, topics: &[&str]) {
     assert!(matches!(replies.replies[..], [Reply::Appended { .. }]));
 }
 
-/// Reads the topics in this replica from offset `from` on, one message at a time, skipping the
-/// topic `unwanted`.
+/// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
+/// one byte make each step return a single message.
 fn read_topics(shard: &TestShard, from: u64) -> Vec<String> {
     let (mut topics, mut next) = (Vec::new(), Offset::new(from));
     while let Some(chunk) = shard.read(next, 1).unwrap() {
@@ -136,6 +143,7 @@ async fn read_stops_at_messages_newer_than_the_readers_revision() {
     node.shutdown().await;
 }
 
+/// Waits until every node's replica of `shard` has the `expected` topics from offset `from` on.
 async fn wait_for_topics(nodes: &[&Node], shard: usize, from: u64, expected: &[&str]) {
     wait_until(&format!("all cores have {expected:?}"), || {
         let mut topics_by_node = nodes
@@ -166,6 +174,8 @@ async fn messages_outlive_the_leader_of_their_shard() {
     write(&shards(&nodes[0])[1], &["other shard"]).await;
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_for_topics(&all_nodes, 0, 0, &["single core", "a", "once", "b", "c"]).await;
+    // Duplicates and `unwanted` take up offsets too, so `b` is at 4 and the next message will be at
+    // 10.
     wait_for_topics(&all_nodes, 0, 4, &["b", "c"]).await;
     wait_for_topics(&all_nodes, 1, 0, &["other shard"]).await;
 
@@ -204,6 +214,8 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
         let start = Instant::now();
         wait_until("the low-disk flag is as expected", || {
             let core = node.core().unwrap();
+            // A core with too little disk space sets this flag in the cluster state. `read_stale`
+            // reads the local copy without asking the leader.
             let flag = core.read_stale(|state| FullDisk::is_any_active(state.view()));
             flag.value == is_full && start.elapsed() > Duration::from_millis(2_100)
         })
@@ -253,7 +265,8 @@ async fn replacement_core_receives_existing_messages() {
     }
 }
 
-/// Otherwise the cluster would refuse messages for as long as that core is down.
+/// If the stopped core's low-disk flag still counted, the cluster would refuse messages for as long
+/// as that core is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_of_a_stopped_core_is_ignored() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
@@ -279,7 +292,7 @@ async fn full_disk_of_a_stopped_core_is_ignored() {
     }
 }
 
-/// Otherwise the messages would have only one replica for a while.
+/// If the old core left at once, the messages would have only one replica for a while.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_waits_until_joining_core_has_the_messages() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
@@ -287,6 +300,7 @@ async fn leave_waits_until_joining_core_has_the_messages() {
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     wait_until_settled(&[&node1, &node2]).await;
     let shard = shards(&node1)[0].clone();
+    // Enough data that the joining core needs a while to copy it.
     for batch in 0..200_u64 {
         let topics: Vec<_> = (0..4)
             .map(|index| incompressible_string(4 * batch + index))
@@ -325,6 +339,7 @@ async fn majority_check_excludes_stopped_cores() {
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let ids = [&node1, &node2, &node3].map(|node| node.core().unwrap().node());
+    // The handle through which node 1 contacts the other cores.
     let control = Arc::clone(&node1.inner.active_member().unwrap().control);
     let has_majority = |indices: &[usize]| {
         let voters = indices.iter().map(|index| ids[*index]).collect();
@@ -341,7 +356,7 @@ async fn majority_check_excludes_stopped_cores() {
     node3.shutdown().await;
 }
 
-/// Only that core's disk has the messages, so the shards could not continue without it.
+/// Only the stopped core's disk has the messages, so the shards could not continue without it.
 #[tokio::test(flavor = "multi_thread")]
 async fn force_leave_of_the_only_shard_replica_is_refused() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
@@ -349,6 +364,8 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     let mut nodes = Vec::new();
     for (machine, voters) in machines[1..].iter().zip(2..) {
         let node = start_single_node(machine).await;
+        // The new core joins the cluster state's Raft group but cannot open any shard, so the first
+        // core keeps the only replicas.
         machine.set_block_shard_open(true);
         let token = create_core_token(&node1).await;
         node.join(join_options(&machines[0], token)).await.unwrap();
@@ -411,12 +428,14 @@ async fn raft_log_is_purged_after_trim() {
             .await
             .unwrap();
     }
+    // Keep the last 10 of the 400 messages.
     let trim = Command::Trim {
         before: Offset::new(390),
         removed_nodes: vec![NodeId::new(7)],
         ended_sessions: Vec::new(),
     };
     shard.replica.propose(vec![trim]).await.unwrap();
+    // Most of the 100 appended entries are purged, but not those that hold the remaining messages.
     wait_until("the Raft log is purged", || {
         let metrics = shard.replica.metrics();
         metrics.purged.is_some_and(|purged| purged.get() > 50)

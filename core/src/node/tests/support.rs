@@ -1,5 +1,9 @@
 //! Fixtures for the node lifecycle tests: `TestMachine`, whose disk, address and clock survive node
 //! restarts, and helpers that form and join clusters.
+//!
+//! The nodes are cores (Raft members) unless a test chooses other roles. A node's identity is its
+//! persisted name, cluster membership and credentials. A node joins a cluster by contacting a seed,
+//! an existing member, which admits it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,6 +48,7 @@ pub(super) struct TestMachine {
     roles: Roles,
     /// The configured `cluster.name`.
     cluster_name: Mutex<ClusterName>,
+    /// The key derived from the shared secret that admits nodes without a token.
     cookie: Mutex<Option<CookieKey>>,
     address: Mutex<SocketAddr>,
     disk: Mutex<Disk>,
@@ -81,7 +86,10 @@ struct Disk {
     failed_write: Option<NodeIdentity>,
     /// Whether to fail the write of the identity that a node receives on admission.
     fails_join_write: bool,
+    /// The Raft store of the cluster state, for each node ID that the machine has had.
     stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
+    /// The stores of the message log, which holds messages for persistent sessions, by node ID and
+    /// shard (partition of that log).
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
     blocks_shard_open: bool,
     /// `None` if the free space is unknown.
@@ -184,8 +192,9 @@ impl TestMachine {
         self.disk().identity.clone().expect("no identity stored")
     }
 
-    /// Pauses the node at a fault point. The future completes when the node gets there, and panics
-    /// if it does not in time. The sender resumes the node.
+    /// Pauses the node at a fault point, a named step of an operation such as a join. The future
+    /// completes when the node gets there, and panics if it does not in time. The sender resumes
+    /// the node.
     pub(super) fn pause_at(
         &self,
         pause_point: FaultPoint,
@@ -280,6 +289,7 @@ impl TestMachine {
     }
 }
 
+/// Gives a node access to the disk and sockets of its `TestMachine`.
 struct TestPlatform(Arc<TestMachine>);
 
 impl Platform for TestPlatform {
@@ -342,6 +352,7 @@ impl Platform for TestPlatform {
     }
 
     fn io_mode(&self) -> IoMode {
+        // Run storage I/O on a dedicated thread, as in production.
         IoMode::Thread
     }
 

@@ -43,6 +43,7 @@ impl CampaignTrigger {
         }
     }
 
+    /// Suppresses campaigns while this node hands its leadership to another.
     pub(crate) fn yield_leadership(self: &Arc<Self>) -> YieldGuard {
         self.is_yielding.store(true, Ordering::SeqCst);
         YieldGuard(Arc::clone(self))
@@ -93,6 +94,8 @@ impl CampaignTrigger {
         if self.should_skip_campaign(group, candidate).await {
             return;
         }
+        // Adopt the candidate's vote, and with it its term, so that the election uses the next
+        // term.
         higher_vote::inject_vote(group, candidate).await;
         // Adopting the vote synced the disk; another node may have won in the meantime.
         if !self.should_skip_campaign(group, candidate).await {
@@ -114,7 +117,8 @@ impl CampaignTrigger {
             || self.is_yielding.load(Ordering::SeqCst)
     }
 
-    /// Whether a leader has contacted this node within `lease`.
+    /// Whether a leader has contacted this node within `lease`, the time for which a leader is
+    /// presumed alive.
     fn has_live_leader(&self, lease: Duration) -> bool {
         self.lock_leader_contact().elapsed() <= lease
     }

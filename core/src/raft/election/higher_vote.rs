@@ -25,7 +25,7 @@ fn unmatchable_log_id(vote: Vote) -> LogId {
     )
 }
 
-/// Makes openraft adopt `vote` without changing its log.
+/// Makes this node's openraft instance for the Raft `group` adopt `vote` without changing its log.
 pub(crate) async fn inject_vote(group: &Group, vote: Vote) {
     let request = AppendEntriesRequest {
         vote,
@@ -49,6 +49,8 @@ pub(crate) struct HigherVoteSeen {
 }
 
 impl HigherVotes {
+    /// Records that node `from` responded with `vote`, and returns the error to give openraft
+    /// instead.
     pub(crate) fn report(&self, from: NodeId, vote: Vote) -> HigherVoteSeen {
         self.0.send_if_modified(|latest| {
             let is_higher = latest.is_none_or(|latest| vote > latest);

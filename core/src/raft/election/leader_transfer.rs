@@ -1,7 +1,8 @@
 //! The receiving side of a leader transfer: campaigns until the old leader has been replaced.
 //!
 //! openraft 0.9 has no leader transfer, only elections on demand. The first election makes the old
-//! leader step down, because it carries a higher term. Once the followers' leader leases have
+//! leader step down, because it carries a higher term. Followers, however, grant no votes for a
+//! while after they last heard from a leader (openraft's *leader lease*). Once those leases have
 //! expired, a later election succeeds, or another node with a longer log wins. This takes about as
 //! long as the longest lease, which is faster than waiting for an election timeout.
 

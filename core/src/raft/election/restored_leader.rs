@@ -34,9 +34,11 @@ impl RestoredLeadership {
         })
     }
 
-    /// The lower bound to apply to openraft's read index. `metrics` must be sampled before openraft
-    /// is queried. Stale metrics are harmless: the read then waits for entries that are in the log
-    /// anyway.
+    /// The lower bound to apply to openraft's read index, as a number of applied entries. It is 0
+    /// (no bound) unless this node still leads under the restored vote.
+    ///
+    /// `metrics` must be sampled before openraft is queried. Stale metrics are harmless: the read
+    /// then waits for entries that are in the log anyway.
     pub(crate) fn min_read_index(&self, metrics: &ServerMetrics) -> ReadIndex {
         match self.vote {
             Some(vote) if metrics.vote <= vote => self.log_len,

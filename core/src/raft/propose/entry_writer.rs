@@ -1,4 +1,6 @@
-//! The leader's task that writes queued requests to the Raft log and returns their outcomes.
+//! The Raft leader's task that writes queued requests to the Raft log and returns their outcomes. A
+//! *request* holds the state machine commands of one node; several requests form a *batch*, which
+//! is one Raft entry.
 //!
 //! openraft 0.9 commits only one to three entries per disk sync, however many are submitted. So by
 //! default one entry is in flight, and the requests that arrive from all nodes in the meantime are
@@ -29,8 +31,11 @@ use crate::raft::wire::message::Refusal;
 use crate::state::entry_time::EntryTime;
 
 pub(crate) struct EntryWriter {
+    /// This node's handle to the Raft group.
     group: Arc<Group>,
+    /// The requests that wait to be written, and the callers that wait for their outcomes.
     leader_queue: Arc<LeaderQueue>,
+    /// Keeps each written batch, so that the leader can apply it without decoding the entry.
     batch_cache: Arc<BatchCache>,
     /// Supplies each entry's timestamp. Nothing is written until its clock is ready.
     entry_time: Arc<EntryTime>,
@@ -48,6 +53,7 @@ pub(crate) struct EntryCounters {
 
 /// An entry that was applied, or that this leader failed to commit.
 struct FinishedEntry {
+    /// Identifies the entry's requests, in order.
     keys: Vec<RequestKey>,
     result: Result<Outcomes, Refusal>,
 }
@@ -138,6 +144,7 @@ impl EntryWriter {
         self.counters.entries.fetch_add(1, Relaxed);
         self.counters.bytes.fetch_add(encoded.len() as u64, Relaxed);
         self.batch_cache.put(encoded.clone(), batch);
+        // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
         let submitted = self.group.raft.client_write_ff(Payload(encoded)).await;
         let Ok(receiver) = submitted else {
             let result = Err(Refusal::Stopped);
@@ -159,6 +166,8 @@ impl EntryWriter {
 
     /// Sends each request's outcome, or the entry's error, to its callers.
     fn respond(&self, finished: FinishedEntry) {
+        // These callers are likely to send again at once, so let the next batch wait for them
+        // briefly.
         self.leader_queue.expect_more(finished.keys.len());
         match finished.result {
             Ok(Outcomes(outcomes)) => {

@@ -21,8 +21,9 @@ const BATCH_OVERHEAD_BYTES: usize = 64 * 1024;
 const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The largest request that fits into an entry of its own.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
-/// How many times in a row to yield, with no new request arriving, before writing a batch. Higher
-/// than the proposers' limit, because they first yield for their own callers.
+/// How many times in a row to yield to other tasks, with no new request arriving, before writing a
+/// batch. The sending nodes yield in the same way to collect commands into a request, so this must
+/// be higher than their limit.
 const MAX_IDLE_YIELDS: u32 = 24;
 /// Maximum number of calls waiting for one request. A further retry evicts the oldest.
 const MAX_WAITERS: usize = 4;
@@ -42,7 +43,9 @@ pub(crate) struct RequestKey {
 #[derive(Debug)]
 pub(crate) struct LeaderQueue {
     limits: CoreLimits,
+    /// openraft's metrics, which name the current leader.
     server_metrics: watch::Receiver<ServerMetrics>,
+    /// This node's ID.
     node: u64,
     state: Mutex<State>,
     arrived: Notify,
@@ -55,7 +58,8 @@ struct State {
     /// Queued requests and their sizes in bytes, in arrival order.
     waiting: VecDeque<(Request, usize)>,
     bytes: usize,
-    /// The queue length that is likely to be reached soon; see [`wait_for_batch`].
+    /// The queue length that is likely to be reached soon, because nodes that get a response often
+    /// send their next request at once; see [`wait_for_batch`].
     expected_len: usize,
     is_closed: bool,
 }

@@ -72,10 +72,14 @@ pub enum ProposeError {
 
 /// The task that sends this node's queued commands to the leader, one request at a time.
 pub(crate) struct Proposer {
+    /// This node's handle to the Raft group.
     group: Arc<Group>,
     queue: Arc<ProposalQueue>,
+    /// Where requests wait to be written to the Raft log. Used directly when this node is the
+    /// leader.
     leader_queue: Arc<LeaderQueue>,
     counters: Arc<ProposerCounters>,
+    /// This node's ID and incarnation (run), which with the sequence number identify a request.
     origin: Origin,
     next_sequence: Sequence,
 }
@@ -99,6 +103,7 @@ pub(crate) async fn propose(
     match tokio::time::timeout_at(deadline, &mut handle.reply).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(ProposeError::Stopped),
+        // Cancelling succeeds only while the commands are still queued.
         Err(_) if queue.cancel(handle) => Err(ProposeError::NotSent),
         Err(_) => Err(ProposeError::Timeout),
     }
@@ -114,7 +119,8 @@ pub(crate) async fn propose_without_timeout(
 }
 
 /// Like `propose_without_timeout`, but also waits until this node has applied the entry, since the
-/// leader responds before its followers have done so.
+/// leader responds before its followers have done so. `applied` counts the applied entries, so it
+/// is the last applied index plus one.
 pub(crate) async fn propose_and_wait_applied(
     queue: &ProposalQueue,
     commands: Vec<Command>,
@@ -162,6 +168,8 @@ impl Proposer {
                 }
                 outcome = self.submit(&request) => outcome,
             };
+            // These callers are likely to propose again at once, so the next request briefly waits
+            // for them.
             self.queue.expect_more(callers.len());
             distribute_replies(callers, outcome);
         }

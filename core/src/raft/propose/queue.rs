@@ -1,5 +1,6 @@
-//! The queue of commands that this node's callers have proposed but that have not yet been sent to
-//! the Raft leader.
+//! The queue of state machine commands that this node's callers have proposed but that have not yet
+//! been sent to the Raft leader. The queued proposals are sent together in one *request*, one
+//! request at a time.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -20,6 +21,7 @@ const MAX_IDLE_YIELDS: u32 = 6;
 /// while a request is in flight form the next request.
 #[derive(Debug)]
 pub(crate) struct ProposalQueue {
+    /// The `proposal_*` limits bound the whole queue, and the `request_*` limits one request.
     limits: CoreLimits,
     state: Mutex<State>,
     arrived: Notify,
@@ -127,6 +129,7 @@ impl ProposalQueue {
         loop {
             let expected_len = self.lock().expected_len;
             if self.proposal_count() > 0 {
+                // Yield briefly, so that callers that have just had replies can join this batch.
                 wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.proposal_count()).await;
             }
             let batch = self.try_next_batch();
@@ -170,6 +173,7 @@ impl ProposalQueue {
             state.total_popped += 1;
             state.commands -= proposal.commands.len();
             state.bytes -= proposal.bytes;
+            // The caller has cancelled the proposal or stopped waiting.
             if proposal.reply.is_closed() {
                 continue;
             }

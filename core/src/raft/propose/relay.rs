@@ -9,8 +9,12 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Retries until a leader responds, and returns the encoded outcome. `encoded` is `request` as
-/// received. The request keeps its sequence number, so it is applied once however often it arrives.
+/// Sends `request` to the leader of the Raft group `group`, retrying until one responds, and
+/// returns the encoded outcome. If this node is the leader, the request goes straight into
+/// `leader_queue`.
+///
+/// `encoded` is `request` as received. The request keeps its sequence number, so it is applied once
+/// however often it arrives. A `FeedRefusal` is the error that is sent back to the replicant.
 pub(crate) async fn relay(
     group: &Group,
     leader_queue: &LeaderQueue,

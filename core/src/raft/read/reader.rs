@@ -52,9 +52,13 @@ pub enum ReadError {
     Stopped,
 }
 
+/// Serves reads of the cluster state on this node.
 pub(crate) struct Reader {
+    /// This node's handle to the Raft group.
     group: Arc<Group>,
+    /// The Raft state machine, which holds the cluster state.
     machine: SharedMachine,
+    /// The number of entries that `machine` has applied.
     applied: watch::Receiver<u64>,
     /// Batches the read-index requests of this node's readers.
     local_reads: ReadRounds,
@@ -86,6 +90,8 @@ impl Reader {
         let (revision, value) = self.query(query);
         let leader = self.group.leader();
         let since_quorum_ms = self.group.raft.metrics().borrow().millis_since_quorum_ack;
+        // openraft's leader lease: for this long after hearing from the leader, followers do not
+        // elect another.
         let lease = self.group.config.election_timing().max;
         let exceeds_lease = |millis: u64| u128::from(millis) > lease.as_millis();
         Stale {
@@ -135,7 +141,8 @@ impl Reader {
     }
 }
 
-/// Runs one round for this node's readers: gets a read index from the current leader.
+/// Runs one round for this node's readers: gets a read index from the current leader. If that is
+/// this node, joins the next of its `leader_reads`, the rounds that run `confirm_leadership`.
 pub(crate) async fn fetch_read_index(
     group: Arc<Group>,
     leader_reads: ReadRounds,
@@ -159,6 +166,8 @@ pub(crate) async fn fetch_read_index(
 
 /// Runs one round on the leader: confirms leadership with a quorum and returns the read index.
 pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, Refusal> {
+    // A leader that resumed its term after a restart may not know the latest commit index, so its
+    // reads must wait for the whole log that it restored.
     let min_index = {
         let metrics = group.raft.server_metrics();
         let metrics = metrics.borrow();
@@ -166,6 +175,7 @@ pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, R
     };
     match group.raft.get_read_log_id().await {
         Ok((read_log_id, _)) => Ok(read_log_id
+            // A read index counts entries, so it is one more than the log index.
             .map_or(0, |read_log_id| read_log_id.index + 1)
             .max(min_index)),
         Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {

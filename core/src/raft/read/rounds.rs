@@ -30,8 +30,8 @@ impl ReadRounds {
         (Self { pending: sender }, RoundRunner { pending: receiver })
     }
 
-    /// Joins the next round and waits for its read index. Fails with `Overloaded` if the queue is
-    /// full.
+    /// Joins the next round and waits for its read index. Fails with `Refusal::Overloaded` if the
+    /// queue is full, and with `Refusal::Stopped` if the runner has exited.
     pub(crate) async fn join(&self) -> Result<ReadIndex, Refusal> {
         let (sender, receiver) = oneshot::channel();
         self.pending.try_send(sender).map_err(|error| match error {

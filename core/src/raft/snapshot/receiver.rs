@@ -1,4 +1,9 @@
 //! Receives a Raft snapshot from the leader in chunks and validates it before openraft installs it.
+//!
+//! A *transfer* starts with a `SnapshotBegin` message, which announces the snapshot's size and
+//! digest. Numbered chunks follow, and `finish` ends it. Each Raft group brings its own validator:
+//! the cluster state has one, and the shards of the log of messages for persistent sessions have
+//! another.
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
@@ -25,6 +30,7 @@ pub(crate) struct SnapshotReceiver {
 struct InstalledTransfer {
     from: NodeId,
     transfer_id: u64,
+    /// This node's Raft vote, as sent in the response.
     vote: WireVote,
 }
 

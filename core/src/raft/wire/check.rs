@@ -10,7 +10,7 @@ use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireVote};
 
 /// Far more nodes than any real Raft group has.
 const MAX_MEMBERSHIP_NODES: usize = 1_024;
-/// With `MAX_SHORT_CHUNKS`, bounds the number of chunks for a snapshot of a given size.
+/// A snapshot may have one chunk per `MIN_CHUNK_BYTES` of its size, plus `MAX_SHORT_CHUNKS`.
 const MIN_CHUNK_BYTES: u64 = 1_024;
 const MAX_SHORT_CHUNKS: u64 = 64;
 /// Terms and indices count up from zero and never legitimately get this high. A value near
@@ -127,7 +127,8 @@ pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
     }
 }
 
-/// Appends and snapshots must carry the sender's own committed vote.
+/// Appends and snapshots must carry the sender's own committed vote. In openraft, a vote is
+/// committed once a quorum has granted it, which makes the candidate the leader.
 fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     check_term_and_index(vote.term, 0)?;
     if !vote.committed || vote.voted_for != Some(from.get()) {
@@ -173,6 +174,7 @@ fn check_membership(membership: &WireMembership) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Checks that both values are in range. Callers that have only one of them pass 0 for the other.
 fn check_term_and_index(term: u64, index: u64) -> Result<(), Refusal> {
     if term > MAX_TERM_OR_INDEX || index > MAX_TERM_OR_INDEX {
         return malformed("a term or index is out of range");

@@ -45,6 +45,7 @@ fn append() -> PeerRequest {
     })
 }
 
+/// One sample of each request, with the name of its golden file.
 fn requests() -> Vec<(&'static str, PeerRequest)> {
     let begin = SnapshotBegin {
         transfer_id: 9,
@@ -90,6 +91,7 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
     ]
 }
 
+/// One sample of each response, with the name of its golden file.
 fn responses() -> Vec<(&'static str, PeerResponse)> {
     let refused = |refusal| PeerResponse::Refused(refusal);
     let detail = "why".to_owned();
@@ -186,6 +188,7 @@ fn oversized_or_newer_messages_are_rejected() {
     let limit = encoded.len() - 1;
     let refusal = PeerRequest::decode(&encoded, limit).unwrap_err();
     assert!(matches!(refusal, Refusal::TooLarge { .. }));
+    // `QPRQ` is the magic number of a request frame.
     let newer_format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 2);
     let newer_frame = quorate_model::protocol::frame::encode_raw(newer_format, &[]);
     let refusal = PeerRequest::decode(&newer_frame, MAX_MESSAGE_BYTES).unwrap_err();

@@ -1,5 +1,9 @@
 //! The requests and responses exchanged between Raft members, encoded as versioned, checksummed
 //! frames. Variant and field order is part of the wire format.
+//!
+//! The `Wire*` types are serialisable copies of openraft's. As in openraft, a *vote* takes the
+//! place of Raft's term: it holds a term and the node voted for in that term, so a request's `vote`
+//! identifies its sender as the leader or a candidate.
 
 use bytes::Bytes;
 use quorate_model::protocol::frame;

@@ -1,5 +1,6 @@
-//! Kernel network backend: each node runs in its own network namespace, and the harness's namespace
-//! routes between them. Faults are nftables rules that drop packets.
+//! Kernel network backend of the fault-injection test harness: each node runs in its own network
+//! namespace, and the harness's namespace routes between them. Faults are nftables rules that drop
+//! packets.
 //!
 //! ```text
 //! core1: eth0 10.77.1.2 ── 10.77.1.1 veth1 ┐
@@ -54,7 +55,8 @@ impl Namespaces {
         Ok(namespaces)
     }
 
-    /// Replaces all rules atomically. The packet counters keep their values.
+    /// Replaces all rules atomically. Each `Link` is a pair of node indices, source first; links
+    /// that are not listed are healthy. The packet counters keep their values.
     pub(super) fn set_faults(&self, links: &[(Link, LinkFaults)]) -> anyhow::Result<()> {
         let mut rules = String::from(
             "add table inet jepsen\n\

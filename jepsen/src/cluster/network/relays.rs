@@ -1,5 +1,9 @@
-//! Unprivileged network backend: each node reaches each other node through its own UDP relay, which
-//! can drop, delay and duplicate datagrams.
+//! Injects network faults between the nodes of a test cluster without needing privileges: each node
+//! reaches each other node through its own UDP relay, which can drop, delay and duplicate
+//! datagrams.
+//!
+//! The cluster's `Layout` assigns the addresses: a node listens on its `transport_address`, but
+//! node `from` sends to `dial_address(from, to)`, where the relay listens.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -103,6 +107,7 @@ struct Relay {
 
 impl Relay {
     async fn run(self) {
+        // One socket per source address, so that replies can be returned to the right source.
         let mut outbound_sockets = BTreeMap::<SocketAddr, Arc<UdpSocket>>::new();
         let mut reply_tasks = JoinSet::new();
         let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
@@ -219,6 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_direction_can_be_blocked_independently() {
+        // Two Raft members and no other nodes.
         let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
         let relays = Relays::start(&layout).await.unwrap();
         let first = UdpSocket::bind(layout.transport_address(0)).await.unwrap();

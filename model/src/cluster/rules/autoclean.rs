@@ -50,6 +50,7 @@ pub fn members_to_autoclean<'a>(
     removable
 }
 
+/// Whether enough live voters would remain without `node`. Removing a non-voter is always safe.
 fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
     if !health.voters.contains(&node) {
         return true;

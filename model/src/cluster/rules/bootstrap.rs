@@ -1,7 +1,9 @@
-//! The bootstrap protocol: how new cores (Raft members) form exactly one cluster.
+//! The bootstrap protocol: how new cores (nodes that run Raft) form exactly one cluster.
 //!
-//! Each core repeatedly probes all discovered addresses and passes the results to
-//! `BootstrapState::step`. With N = `cluster.bootstrap_expect`:
+//! One core, the *founder*, creates the cluster. It first needs a *promise* from enough cores: a
+//! record on their disks that they will form a cluster with no other founder. Each core repeatedly
+//! probes all discovered addresses and passes the results to `BootstrapState::step`. With N =
+//! `cluster.bootstrap_expect`:
 //!
 //! ```text
 //! every discovered core responds, there are at least N, and the set has settled
@@ -10,9 +12,9 @@
 //!             `- with N promises it forms the cluster; the others see it and join
 //! ```
 //!
-//! A node holds one durable promise at a time and releases it only after its founder has. With
-//! fewer than 2N nodes, two founders can therefore never both collect N promises, whatever the
-//! network does. The settle time is for larger sets: it lets the nodes discover each other first.
+//! A node holds one promise at a time and releases it only after its founder has. With fewer than
+//! 2N nodes, two founders can therefore never both collect N promises, whatever the network does.
+//! The settle time is for larger sets: it lets the nodes discover each other first.
 
 use std::collections::BTreeSet;
 
@@ -30,9 +32,10 @@ pub struct BootstrapState {
     /// The number of cores needed to form a cluster. `None` if this node only joins existing
     /// clusters.
     expected_cores: Option<u16>,
-    /// The set of responding cores, and the time (ms) since which it has been unchanged. `None`
-    /// while any address is unresponsive.
+    /// The time (ms) since which the set of responding cores has been unchanged, and that set.
+    /// `None` while any address is unresponsive.
     stable_set: Option<(u64, BTreeSet<NodeId>)>,
+    /// How long `stable_set` must stay unchanged to count as settled.
     settle_ms: u64,
     /// A deliberate bug enabled by tests, if any.
     mutant: ActiveMutant,
@@ -184,6 +187,7 @@ impl BootstrapState {
     }
 
     fn counts_as_core(&self, response: &ProbeResponse) -> bool {
+        // The injected bug also counts replicants, the nodes that do not run Raft.
         response.roles.is_core() || self.mutant.is(Mutant::ReplicantsCounted)
     }
 

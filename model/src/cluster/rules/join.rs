@@ -65,6 +65,8 @@ pub fn check_join<'a>(
     if was_removed {
         return Err(JoinRefusal::Removed { node });
     }
+    // The ID is in the range reserved for internal pseudo nodes, which only older versions
+    // assigned.
     if !node.is_real_node() {
         return Err(JoinRefusal::LegacyId { node });
     }
@@ -111,7 +113,7 @@ fn can_replace(member: &Member, candidate: &Candidate, now: Timestamp) -> bool {
     let Liveness::Down { since } = member.liveness else {
         return false;
     };
-    // Incarnation 0 means that the member has never been up.
+    // The incarnation counts the member's starts, so 0 means that it has never been up.
     let grace_ms = match member.incarnation.get() {
         0 => FIRST_START_GRACE_MS,
         _ => RESTART_GRACE_MS,

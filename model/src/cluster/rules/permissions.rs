@@ -12,6 +12,9 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         // A replicant that shuts down marks itself down, so the cluster need not wait for its lease
         // to expire.
         Command::MemberDown { node: target, .. } => *target == node,
+        // A replicant's own registration and its clients' state. A route subscribes the node to a
+        // topic filter, a claim makes it the owner of a client ID, and cursors are a persistent
+        // session's read positions in the stored messages.
         Command::MemberUp { .. }
         | Command::AddRoute { .. }
         | Command::RemoveRoute { .. }
@@ -29,6 +32,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::LeaveSession { .. } => true,
+        // Membership, credentials, settings and cluster maintenance. The last three commands apply
+        // to the log of messages for persistent sessions, not to the cluster state.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::RetireMember { .. }

@@ -17,8 +17,8 @@ pub struct RaftMembership {
     pub learners: BTreeSet<NodeId>,
     /// Nodes that responded recently and whose log is close to the leader's.
     pub caught_up: BTreeSet<NodeId>,
-    /// Leaving nodes that must stay in the member table for now, because a shard of the message log
-    /// still depends on them.
+    /// Leaving nodes that must stay in the member table for now, because another Raft group (a
+    /// shard of the log that stores the messages of persistent sessions) still depends on them.
     pub deferred_removals: BTreeSet<NodeId>,
     /// Voters that must not be demoted yet, for example until a replacement has been promoted.
     pub deferred_demotions: BTreeSet<NodeId>,

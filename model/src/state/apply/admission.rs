@@ -1,7 +1,9 @@
-//! Checks the sender of a request before any command runs.
+//! Checks the sender of a request, a list of commands that one node has proposed through Raft,
+//! before any of them is applied to the cluster state.
 //!
 //! A node's incarnation increases whenever it restarts or rejoins. The sender must be the live,
-//! current incarnation of a member, or a newer incarnation whose first command is `MemberUp`.
+//! current incarnation of a member, or a newer incarnation whose first command is `MemberUp`, which
+//! registers that incarnation.
 
 use crate::ids::NodeId;
 use crate::state::ClusterState;
@@ -9,11 +11,14 @@ use crate::state::command::{Command, Request};
 use crate::state::reply::RequestRejection;
 
 impl ClusterState {
+    /// Returns why `request` must be rejected as a whole, if it must.
     pub(in crate::state) fn admit(&self, request: &Request) -> Result<(), RequestRejection> {
         let node = request.origin.node;
+        // The cluster's identity is unset until a `Form` command creates the cluster.
         if self.view.cluster().is_none() {
             return admit_before_forming(request);
         }
+        // Tombstones are the IDs of nodes that were removed from the cluster.
         if self.core.rows.tombstones.contains(&node) {
             return Err(RequestRejection::Removed { node });
         }

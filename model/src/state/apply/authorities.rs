@@ -1,5 +1,9 @@
-//! Command handlers that add and remove the cluster's certificate authorities. There is normally
-//! one; during a rotation both the old and the new one are trusted.
+//! Handlers for the Raft commands that add and remove the cluster's certificate authorities, which
+//! sign node certificates. There is normally one; during a rotation both the old and the new one
+//! are trusted. Each is identified by a *serial*, counting from 1.
+//!
+//! `Execution` is the context in which a committed command is applied. Its `view` holds the tables
+//! that all nodes replicate, and its `core` those that only Raft members hold.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,9 @@
-//! Command handlers for bans and cluster-wide settings. Both are limited in size and number.
+//! Applies the commands that change client bans and cluster-wide settings in the replicated state.
+//! Both are limited in size and number.
+//!
+//! `Execution` is the context of the command being applied. A handler reads the tables through
+//! `view` and modifies them only with `emit`, which applies a `Change` and records it for the nodes
+//! that replicate the tables from outside Raft.
 
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::limits;

@@ -1,8 +1,12 @@
-//! Command handlers for client ID ownership and wills.
+//! Applies the commands for client ID ownership and wills to the replicated cluster state.
 //!
-//! A node claims a client ID with a compare-and-swap on the current owner's epoch; the claim's
-//! revision (Raft log index) becomes the new epoch. Wills are stored with the claim, so that
-//! another node can publish them if the owner fails.
+//! One node at a time *owns* a client ID. A node *claims* it with a compare-and-swap on the current
+//! owner's *epoch*; the claim's revision (Raft log index) becomes the new epoch. Wills are stored
+//! with the claim, so that another node can publish them if the owner fails.
+//!
+//! `Execution` is the context of one request, which is a list of commands from the node `origin`.
+//! Its `core` holds the tables that only Raft members store, and its `notices` collects
+//! notifications for individual nodes.
 
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
@@ -32,6 +36,7 @@ impl Execution<'_> {
         will: Option<&Will>,
     ) -> CommandResult {
         let session = self.core.rows.sessions.get(client);
+        // This ID names the internal session of a shared subscription, which no client may claim.
         if client.to_group().is_some() {
             return Err(Rejection::UserMismatch);
         }
@@ -57,9 +62,10 @@ impl Execution<'_> {
         }
     }
 
-    /// Checks the epoch and charges the bytes that the claim handles to the request's budget,
-    /// `MAX_HANDOVER_BYTES`. `touches_subscriptions` is set if the claim returns, moves or deletes
-    /// the session's subscriptions.
+    /// Checks the epoch, and charges the size of the will and subscriptions that the claim takes
+    /// over to the request's budget, `MAX_HANDOVER_BYTES`. The first charge may exceed the budget,
+    /// so that every claim can eventually succeed. `touches_subscriptions` is set if the claim
+    /// returns, moves or deletes the session's subscriptions.
     pub(in crate::state) fn check_claim(
         &mut self,
         client: &ClientId,
@@ -159,6 +165,7 @@ impl Execution<'_> {
     /// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
     pub(in crate::state) fn offer_wills(&mut self, to: NodeId) -> CommandResult {
         let member = self.view.member(to);
+        // Only a replicant, a node that serves MQTT clients, can publish wills.
         if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
             return Err(Rejection::NotAMember { node: to });
         }

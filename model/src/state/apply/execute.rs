@@ -1,5 +1,7 @@
-//! Dispatches the commands of a request to their handlers, and handles routes and retained
-//! messages. Each handler validates before it writes, so a rejected command changes nothing.
+//! Applies the commands of one node's request, taken from a committed Raft entry, to the cluster
+//! state. Dispatches each to its handler, and holds the handlers for retained messages and routes
+//! (a route says that a node has subscribers for a topic filter). Each handler validates before it
+//! writes, so a rejected command changes nothing.
 
 use crate::cluster::event::{Event, EventKind};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
@@ -21,20 +23,23 @@ pub(in crate::state) struct Execution<'a> {
     pub(in crate::state) view: &'a mut ClusterView,
     /// The tables that only cores (the Raft members) hold.
     pub(in crate::state) core: &'a mut CoreTables,
+    /// The changes made to `view`, to be streamed to the nodes outside Raft.
     pub(in crate::state) changes: &'a mut Vec<Change>,
+    /// Notifications for individual nodes, for example that a client was taken over.
     pub(in crate::state) notices: &'a mut Vec<(NodeId, Notice)>,
     /// The node that sent the request, and its incarnation (restart counter).
     pub(in crate::state) origin: Origin,
     /// The Raft log index of the entry being applied.
     pub(in crate::state) revision: Revision,
     pub(in crate::state) time: Timestamp,
-    /// Bytes of wills and subscriptions that this request's claims of client IDs returned, moved or
-    /// deleted.
+    /// Bytes of wills and subscriptions that this request has returned, moved or deleted so far
+    /// while claiming client IDs for its node.
     pub(in crate::state) claimed_bytes: usize,
     /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
     pub(in crate::state) sessions_created: &'a mut u64,
     /// The deliberate bug, if any, injected to verify that the tests detect it.
     pub(in crate::state) mutant: ActiveMutant,
+    /// Seeds the in-memory indexes. May differ between replicas, so it must not affect results.
     pub(in crate::state) hash_seed: u64,
 }
 
@@ -158,6 +163,8 @@ impl Execution<'_> {
         self.core.record_event(self.revision, event);
     }
 
+    /// Whether the sender is up in the incarnation that sent the request. Commands that start an
+    /// incarnation are exempt.
     fn origin_may_act(&self, command: &Command) -> bool {
         let starts_incarnation = matches!(command, Command::Form { .. } | Command::MemberUp { .. });
         starts_incarnation

@@ -1,8 +1,15 @@
-//! Shared subscriptions (groups) that are served from the message log, because at least one member
-//! has a persistent session.
+//! Tracks, in the replicated cluster state, the shared subscriptions (*groups*) that have a member
+//! with a persistent session. They are served from the *message log*, the sharded, replicated store
+//! of MQTT messages for persistent sessions.
 //!
 //! Such a group gets a session of its own, keyed by its `$share` filter and owned by no node. The
-//! shard leaders assign its messages to nodes with members and advance its cursors.
+//! session has one *cursor* (read position) per shard, which the shard's leader advances as members
+//! consume messages. A *route* to the pseudo node `NodeId::LOG` makes publishers write matching
+//! messages to the log. Routes are reference-counted: the group and each of its persistent members
+//! hold one reference to the route for the `$share` filter.
+//!
+//! `Execution` is the context of the command being applied. Its `core` holds the tables that only
+//! Raft members store, and its `view` those that all nodes replicate.
 
 use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
@@ -57,6 +64,7 @@ impl Execution<'_> {
     fn join_group(&mut self, client: &ClientId, filter: &TopicFilter) {
         let group = ClientId::for_group(filter);
         if self.core.rows.sessions.contains(&group) {
+            // Cancel the expiry that was set if the last persistent member had left.
             self.core
                 .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
         } else {
@@ -72,6 +80,7 @@ impl Execution<'_> {
         let cursors = member
             .into_iter()
             .flat_map(|session| session.cursors.iter());
+        // Keep only the member's position: nothing has been sent to the group yet.
         let cursors = cursors.map(|cursor| Cursor {
             sent: cursor.next,
             received: Vec::new(),
@@ -91,6 +100,7 @@ impl Execution<'_> {
             pending_handover: None,
         };
         self.core.set_session(group, session);
+        // The filter without its `$share/NAME/` prefix.
         let topic_filter = filter.unshared();
         let subscription = PersistentSubscription {
             since: self.revision,
@@ -104,6 +114,8 @@ impl Execution<'_> {
         };
         self.core
             .set_subscription(group, &topic_filter, subscription);
+        // The first route gets matching messages logged; the second marks the group as served from
+        // the log.
         self.add_route_ref(NodeId::LOG, &topic_filter);
         self.add_route_ref(NodeId::LOG, filter);
     }
@@ -118,8 +130,8 @@ impl Execution<'_> {
         }
     }
 
-    /// If `client` is a group that still has non-persistent members, postpones its expiry and
-    /// returns `true`.
+    /// If `client` is the session ID of a group that still has non-persistent members, postpones
+    /// the session's expiry and returns `true`.
     pub(in crate::state) fn extend_group_if_active(&mut self, client: &ClientId) -> bool {
         let Some(filter) = client.to_group() else {
             return false;

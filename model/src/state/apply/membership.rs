@@ -2,7 +2,12 @@
 //! or down, and removing them.
 //!
 //! Cores are the members that run Raft. A node's incarnation increases whenever it restarts or
-//! rejoins; its routes and clients last only as long as one incarnation.
+//! rejoins; its routes (subscribed topic filters) and clients last only as long as one incarnation.
+//!
+//! Handlers run in an `Execution`, the context of one request from the node `origin`. Its `view`
+//! holds the tables that all nodes replicate, which change only through `emit`, and its `core`
+//! holds the tables that only cores have. `record_event` adds to the membership history shown to
+//! operators.
 
 use std::collections::BTreeSet;
 
@@ -42,6 +47,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// Admits `candidate`. It is down until it sends its first `member_up`.
     pub(in crate::state) fn add_member(
         &mut self,
         candidate: &Candidate,
@@ -56,7 +62,9 @@ impl Execution<'_> {
         if !is_rejoin {
             self.check_credential(candidate, credential)?;
         }
+        // A removed node leaves a tombstone, so that its ID cannot join again.
         let has_tombstone = self.core.rows.tombstones.contains(&candidate.id);
+        // A new broker-only node may replace one of the same name that has been down long enough.
         let replaced = rules::check_join(self.view.members(), has_tombstone, candidate, self.time);
         let replaced = replaced.map_err(Rejection::Join)?;
         let Candidate {
@@ -80,6 +88,7 @@ impl Execution<'_> {
         }
         self.consume_credential(id, credential);
         let is_core = roles.is_core();
+        // The slot staggers the cores' election timeouts.
         let election_slot = is_core.then(|| rules::lowest_free_slot(self.view.members()));
         self.emit(Change::MemberSet(Member {
             id,
@@ -102,6 +111,8 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// Marks the sender up as a new incarnation, or updates the addresses and version of its
+    /// current one. An incarnation that has been marked down cannot come up again.
     pub(in crate::state) fn member_up(
         &mut self,
         incarnation: Incarnation,
@@ -195,6 +206,7 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// Marks `node` as leaving, which cannot be undone. It stays a member until `remove_member`.
     pub(in crate::state) fn retire_member(
         &mut self,
         node: NodeId,
@@ -238,6 +250,7 @@ impl Execution<'_> {
         // Record the event first: if a node removes itself, its name must still be resolvable.
         self.record_event(EventKind::Removed { node, name });
         self.end_incarnation(node);
+        // Forget its last request, which was kept to deduplicate retries.
         self.core.rows.requests.remove(&node);
         self.core.rows.tombstones.insert(node, self.revision);
         self.emit(Change::MemberRemoved { node });
@@ -250,6 +263,7 @@ impl Execution<'_> {
         if self.view.tables.routes_of(node).next().is_some() {
             self.emit(Change::RoutesDropped { node });
         }
+        // Also drop the routes of its persistent sessions that read from the message log.
         self.drop_reader_routes(node);
     }
 }

@@ -5,8 +5,16 @@
 //! epoch, and only the owner with the current epoch may update the session. A *handover* lets the
 //! previous owner commit its final checkpoint before the claim succeeds.
 //!
-//! Each subscription that is served from the message log references two routes: one that makes
-//! publishers append to the log, and a *reader* route that makes the owner receive those messages.
+//! QoS 1 and 2 messages for these sessions are stored in the *message log*, which is separate from
+//! the Raft log and split into shards. A session's *cursors* are its read offsets in the shards. A
+//! subscription served from that log is *logged*, and references two routes (pairs of a topic
+//! filter and a node that needs its messages): one for the pseudo node `NodeId::LOG`, which makes
+//! publishers append to the log, and a *reader* route, which makes the owner receive those
+//! messages. A shared subscription, or *group*, has a session of its own, with its `$share/` filter
+//! as the client ID.
+//!
+//! In the handlers, `self.origin` is the node that sent the command, `self.view` holds the tables
+//! that all nodes replicate, and `self.core` those that only Raft members hold.
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
@@ -50,10 +58,12 @@ impl Execution<'_> {
         let is_other_user = existing
             .as_ref()
             .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
+        // No client may claim a group's session.
         if is_other_user || client.to_group().is_some() {
             return Err(Rejection::UserMismatch);
         }
         let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
+        // The claiming node served this session last and still has its state in memory.
         let origin_has_session = request.has_local_state
             && existing_epoch.is_some()
             && existing_epoch == request.expected;
@@ -65,6 +75,8 @@ impl Execution<'_> {
         let resumes_in_place = resumed.is_some()
             && origin_has_session
             && self.core.reader_node(client) == Some(self.origin.node);
+        // Check the expected epoch. The last argument says whether the claim returns, moves or
+        // deletes the subscriptions, which then count towards the request's size limit.
         self.check_claim(
             client,
             request.expected,
@@ -122,6 +134,7 @@ impl Execution<'_> {
                 pending_handover: None,
             }
         });
+        // Without a final checkpoint, any message up to now may already have been sent.
         if is_forced_takeover {
             session.mark_owner_lost(self.time);
         }
@@ -146,9 +159,9 @@ impl Execution<'_> {
         Ok(Reply::SessionClaimed(grant))
     }
 
-    /// Asks the current owner to hand over a connected session, and returns whether the claim must
-    /// wait for that. The timeout runs from the first request, even if other nodes claim in the
-    /// meantime.
+    /// Asks the current owner to hand over a connected session (one with no expiry time), and
+    /// returns whether the claim must wait for that. The timeout runs from the first request, even
+    /// if other nodes claim in the meantime.
     fn request_handover(&mut self, client: &ClientId, session: &PersistentSession) -> bool {
         let owner = self.core.owner(client).copied();
         let owner = owner.filter(|owner| owner.node != self.origin.node);
@@ -189,7 +202,8 @@ impl Execution<'_> {
         }
     }
 
-    /// Adds a reference to a route, creating the route if it is the first.
+    /// Adds a reference to a route of the pseudo node `holder`, creating the route if this is the
+    /// first reference.
     pub(in crate::state) fn add_route_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
         let route_exists = self.view.has_route(holder, filter);
         if self
@@ -222,8 +236,9 @@ impl Execution<'_> {
     /// Checks that the sender owns the client under `epoch` and that the session exists.
     fn check_owner(&self, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
         let owner = self.core.owner(client);
-        let is_fenced = rules::is_fenced(owner, self.origin, epoch);
-        if is_fenced && !self.mutant.is(Mutant::StaleOwnerWrites) {
+        let is_stale_owner = rules::is_fenced(owner, self.origin, epoch);
+        // A mutant is a deliberate bug, injected to verify that the tests detect it.
+        if is_stale_owner && !self.mutant.is(Mutant::StaleOwnerWrites) {
             let current_epoch = owner.map(|owner| owner.epoch);
             return Err(Rejection::ClaimLost {
                 current: current_epoch,
@@ -235,6 +250,8 @@ impl Execution<'_> {
         }
     }
 
+    /// Adds or replaces a subscription. It matches messages published after the revision `since`,
+    /// which a replacement keeps unless it changes whether the messages are logged.
     pub(in crate::state) fn subscribe(
         &mut self,
         client: &ClientId,
@@ -307,7 +324,7 @@ impl Execution<'_> {
         checkpoint: &SessionCheckpoint,
     ) -> CommandResult {
         self.check_owner(client, epoch)?;
-        // A mutant is a deliberate bug, injected to verify that the tests detect it.
+        // This deliberate bug occasionally moves the cursors backwards.
         let mutant_rewinds =
             self.mutant.is(Mutant::CursorRegression) && self.revision.get().is_multiple_of(16);
         let time = self.time;
@@ -322,8 +339,9 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Starts the session's expiry timer and notifies any node that waits for a handover. Without
-    /// `expiry_s`, also releases ownership.
+    /// Handles a disconnect: starts the session's expiry timer and notifies any node that waits for
+    /// a handover. `expiry_s` is `None` if the owner never accepted the connection, in which case
+    /// it also gives up ownership.
     pub(in crate::state) fn leave_session(
         &mut self,
         client: &ClientId,
@@ -355,6 +373,8 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// Moves the cursors of offline sessions forward in `shard`. `drops_messages` is set if this
+    /// skips messages that they subscribed to.
     pub(in crate::state) fn advance_cursors(
         &mut self,
         shard: u8,

@@ -1,4 +1,7 @@
 //! Command handlers for join tokens, the expiring credentials that admit nodes to the cluster.
+//!
+//! The handlers run in the Raft state machine; `Execution` is the context of the request being
+//! applied. Tokens are stored in `self.core`, the tables that only cores (Raft members) hold.
 
 use crate::cluster::candidate::{Candidate, JoinCredential};
 use crate::cluster::event::EventKind;
@@ -65,8 +68,8 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Validates a join token. Other kinds of credential are verified before the command is
-    /// proposed.
+    /// Validates the join token of `candidate`, the node that asks to join. Other kinds of
+    /// credential are verified before the command is proposed.
     pub(in crate::state) fn check_credential(
         &self,
         candidate: &Candidate,

@@ -1,4 +1,5 @@
-//! The chunks of a cluster state snapshot, and validation of their order.
+//! The chunks of a snapshot of the Raft-replicated cluster state, and validation of their order.
+//! Between the header and the end, each chunk holds rows of one table, as key-value pairs.
 //!
 //! ```text
 //! Header Members* Routes* ... Subscriptions* End(digest)
@@ -30,9 +31,13 @@ pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(in crate::state) enum Chunk {
     Header {
+        /// The index of the last Raft entry that the snapshot covers.
         revision: Revision,
+        /// A hash chained over all entries up to `revision`.
         chain_hash: Digest,
+        /// The latest time carried by any of those entries.
         time: Timestamp,
+        /// `None` if the cluster has not been formed yet.
         cluster: Option<Cluster>,
         voters: Vec<NodeId>,
     },
@@ -48,6 +53,7 @@ pub(in crate::state) enum Chunk {
     Authorities(Vec<(u32, CertificateAuthority)>),
     Events(Vec<((Revision, u32), Event)>),
     End {
+        /// A hash of the state, which the restored state must match.
         digest: Digest,
     },
     Wills(Vec<(ClientId, StoredWill)>),
@@ -104,6 +110,7 @@ impl ChunkValidator {
 
 impl ChunkOrder {
     pub(crate) fn push(&mut self, kind: ChunkKind) -> Result<(), RestoreError> {
+        // What should have come instead, or `None` if `kind` is allowed here.
         let expected = match (self.chunks_seen, self.has_ended, kind) {
             (0, _, ChunkKind::Header) | (1.., false, ChunkKind::Rows | ChunkKind::End) => None,
             (0, _, _) => Some("the header"),

@@ -1,5 +1,8 @@
-//! Rebuilds the cluster state, or only its view (the tables that nodes outside Raft replicate),
-//! from the chunks of a snapshot, and verifies the result against the snapshot's digest.
+//! Rebuilds the replicated cluster state from the chunks of a snapshot, and verifies the result
+//! against the snapshot's digest (a hash of its rows).
+//!
+//! The state has two parts: the *view*, the tables that all nodes replicate, and the *core* tables,
+//! which only cores (Raft members) hold. Nodes outside Raft restore only the view.
 
 use crate::ids::{Digest, NodeId, Revision};
 use crate::protocol::frame;
@@ -56,7 +59,9 @@ pub struct RestoringView(Restorer);
 #[derive(Debug)]
 pub struct RestoredView {
     pub view: ClusterView,
+    /// The index of the last Raft entry that the view includes.
     pub revision: Revision,
+    /// A hash chained over all entries up to `revision`.
     pub chain_hash: Digest,
     pub digest: Digest,
 }
@@ -90,6 +95,7 @@ impl RestoringView {
 #[derive(Default)]
 struct Restorer {
     order: ChunkOrder,
+    /// The revision, chain hash and time of the last applied entry.
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
@@ -145,8 +151,9 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns a subscription key that shares the allocations of the session and route already
-    /// restored.
+    /// Returns a subscription key that shares its strings with rows already restored, to save
+    /// memory: the client ID with the session, and the filter with the route that sends matching
+    /// messages to the message log (`NodeId::LOG`).
     fn intern_key(&self, client: ClientId, filter: TopicFilter) -> (ClientId, TopicFilter) {
         let stored_client = self.core.sessions.stored_key(&client).cloned();
         let route = RouteKey {
@@ -247,10 +254,12 @@ mod tests {
     #[test]
     fn inconsistent_snapshot_is_rejected() {
         let corruptions: [fn(&mut ClusterState); 14] = [
+            // A member that is also recorded as removed.
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
                 tombstones.insert(NodeId::new(1), Revision::new(1));
             },
+            // A client owned by an unknown node.
             |state| {
                 let owner = Owner {
                     node: NodeId::new(9),
@@ -259,6 +268,7 @@ mod tests {
                 };
                 state.core.set_owner(&ClientId::new("c").unwrap(), owner);
             },
+            // A route from another incarnation (run) of the node than its current one.
             |state| {
                 let origin = Origin {
                     node: NodeId::new(1),
@@ -269,18 +279,22 @@ mod tests {
                     .view
                     .apply_change(&Change::RouteAdded { origin, filter });
             },
+            // Election slots: a duplicate, a core without one, and a non-core with one.
             |state| set_member(state, 2, Roles::Core, Some(0)),
             |state| set_member(state, 2, Roles::Both, None),
             |state| set_member(state, 2, Roles::Replicant, Some(1)),
+            // Join tokens: used by an unknown node, a reusable one marked as used, and too many.
             |state| set_token(state, 1, token(TokenRole::Core, Some(9))),
             |state| set_token(state, 1, token(TokenRole::Replicant, Some(1))),
             |state| {
                 let tokens = 0..=MAX_TOKENS as u64;
                 tokens.for_each(|id| set_token(state, id, token(TokenRole::Core, None)));
             },
+            // CA serials: zero, not consecutive, and too many.
             |state| set_authorities(state, &[0]),
             |state| set_authorities(state, &[1, 3]),
             |state| set_authorities(state, &[1, 2, 3]),
+            // Events: one from a future revision, and too many.
             |state| set_event(state, 0, 1),
             |state| (0..=MAX_EVENTS as u32).for_each(|index| set_event(state, index, 0)),
         ];

@@ -1,5 +1,8 @@
 //! Encodes the cluster state at one revision (Raft log index) as a snapshot, table by table, in
 //! chunks of bounded size.
+//!
+//! The state has two parts: the *view*, which every node holds, and the tables that only *cores*
+//! (the Raft members) hold.
 
 use crate::cluster::ban::BanSubject;
 use crate::ids::{Digest, NodeId, Revision, TokenId};
@@ -21,9 +24,11 @@ pub(crate) const CHUNK_BYTES: usize = 96 * 1024;
 #[derive(Debug)]
 pub struct StateSnapshot {
     scope: Scope,
+    /// How far the state has advanced: its revision, its time and a hash of all entries applied.
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
+    /// `None` once the last chunk has been produced.
     next_stage: Option<Stage>,
 }
 
@@ -85,6 +90,7 @@ impl StateSnapshot {
         self.progress.revision
     }
 
+    /// A hash of the included tables, with which the reader verifies what it has restored.
     pub fn digest(&self) -> Digest {
         match self.scope {
             Scope::All => self.view.digest().with(self.core.digest()),
@@ -243,7 +249,8 @@ impl StateSnapshot {
 
 type Rows<S> = Vec<(<S as Schema>::Key, <S as Schema>::Value)>;
 
-/// Takes the next chunk of rows from `table`, starting after `last_key`.
+/// Takes the next chunk of rows from `table`, starting after `last_key`. `resume_stage` builds the
+/// stage that continues this table; `next_table` is the stage that follows the table.
 fn table_chunk<S: Schema>(
     table: &Table<S>,
     last_key: Option<S::Key>,

@@ -1,7 +1,12 @@
-//! Tests of shared subscription groups in the cluster state. The message log stores messages for a
-//! group that has a member with a persistent session and QoS above 0.
+//! Tests of shared subscription groups in the replicated cluster state.
+//!
+//! Once a group has a member with a persistent session and QoS above 0, its messages are stored in
+//! the message log, a sharded log separate from the Raft log of the cluster state. The group is
+//! then stored like a session, with its filter as the client ID and a cursor: the offset of the
+//! next message to consume in each shard.
 //!
 //! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
+//! `targets` lists where the state routes a message on a topic. `cluster.time` is in milliseconds.
 
 use super::harness::{TestCluster, add_route, claim, client, filter};
 use super::sessions::{
@@ -60,14 +65,15 @@ fn group_exists_while_it_has_members() {
     };
     cluster.execute(2, 1, advance_cursors);
     assert_eq!(group_position(&cluster), Some((created_at, 9)));
-    // A group is not listed as an offline session, so the backlog quota does not apply to it.
+    // A group is not listed as an offline session, so the quota on unconsumed messages does not
+    // apply to it. `(0, 9)` is the lag threshold and the number of sessions to scan.
     let whole_log = Offset::default()..Offset::new(99);
     let (sessions, log_ranges) = (cluster.state.sessions_snapshot(), [whole_log]);
     let (offline, _) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 9));
     assert_eq!(offline, []);
 
-    // A non-persistent member on node 2 keeps the group alive after the persistent one
-    // unsubscribes.
+    // A non-persistent member on node 2, represented by that node's route for the filter, keeps the
+    // group alive after the persistent member unsubscribes.
     cluster.execute(2, 1, add_route(SHARED_FILTER));
     cluster.execute(1, 1, unsubscribe("a", epoch));
     for _ in 0..2 {
@@ -88,6 +94,7 @@ fn group_keeps_its_position_if_a_member_joins_before_expiry() {
     let mut cluster = TestCluster::formed();
     let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let initial_position = group_position(&cluster);
+    // The client goes offline, with a session expiry interval of 5 seconds.
     cluster.execute(1, 1, leave_session("a", epoch, Some(5)));
     cluster.execute(1, 1, unsubscribe("a", epoch));
     add_subscriber(&mut cluster, "b", QoS::ExactlyOnce);
@@ -100,6 +107,7 @@ fn group_keeps_its_position_if_a_member_joins_before_expiry() {
 fn group_id_cannot_be_claimed_or_kicked() {
     let mut cluster = TestCluster::formed();
     add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
+    // No client may take ownership of the group's client ID, with or without a persistent session.
     let rejected = Reply::Rejected(Rejection::UserMismatch);
     assert_eq!(cluster.execute(1, 1, claim(SHARED_FILTER, None)), rejected);
     assert_eq!(
@@ -113,6 +121,8 @@ fn group_id_cannot_be_claimed_or_kicked() {
     assert_eq!(cluster.execute(1, 1, kick), rejected);
 }
 
+/// To save memory, a node that serves no clients omits the message log from the topic lookups in
+/// its view (routing tables). The only target left is node 1, which reads the log for the session.
 #[test]
 fn view_can_omit_message_log_targets() {
     let mut cluster = TestCluster::formed();

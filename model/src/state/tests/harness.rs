@@ -1,6 +1,7 @@
 //! Test fixture for the cluster state machine: a formed cluster, and builders for common commands.
 //!
-//! A node's incarnation increases whenever it restarts; the founders start at 1.
+//! A node's incarnation increases whenever it restarts; the founders start at 1. A revision is the
+//! index of a Raft entry, and a route records that a node has subscribers for a topic filter.
 
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -28,6 +29,7 @@ pub(super) struct TestCluster {
 impl TestCluster {
     pub(super) fn formed() -> Self {
         let mut cluster = Self {
+            // The argument is a hash seed, which does not affect results.
             state: ClusterState::new(7),
             time: 1_000,
             sequence: 0,
@@ -94,7 +96,8 @@ impl TestCluster {
         replies.remove(0)
     }
 
-    /// Restores a copy of the state from its snapshot, and asserts that the digests match.
+    /// Restores a copy of the state from its snapshot, under a different hash seed, and asserts
+    /// that both have the same digest (a hash of their contents).
     pub(super) fn snapshot_round_trip(&self) -> ClusterState {
         let mut snapshot = self.state.snapshot();
         let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
@@ -114,7 +117,7 @@ impl TestCluster {
         lines.collect()
     }
 
-    /// The node ID and epoch of the client's owner.
+    /// The ID of the node that owns the client ID `name`, and its epoch: the revision of its claim.
     pub(super) fn owner_of(&self, name: &str) -> Option<(u64, u64)> {
         self.state
             .owner(&client(name))

@@ -1,9 +1,16 @@
 //! Tests that small commands on very large sessions produce a bounded amount of change, so that one
 //! client cannot stall the state machine for all others.
 //!
-//! A claim makes a node the owner of a client under a new epoch (fencing token). Claims that would
-//! move or delete too many subscription bytes in one request are rejected and must be retried.
+//! A claim makes a node the owner of a client under a new epoch (fencing token), which is the
+//! claim's revision (Raft index). Claims that would move or delete too many subscription bytes in
+//! one request are rejected and must be retried.
+//!
+//! Each subscription of a persistent session has two routes. One, `Log`, has matching messages
+//! stored in the replicated message log. The other, the reader route, names the owning node, which
+//! reads them from there.
+//!
 //! `execute` and `submit` take the sender's node ID and incarnation (restart counter) first.
+//! Sessions here expire 60 s after a disconnect.
 
 use super::harness::{TestCluster, claim, member_down, member_up};
 use super::sessions::{
@@ -23,7 +30,8 @@ fn topic(client: &str, index: usize) -> String {
     format!("{client}/{index}/{}", "x".repeat(60_000))
 }
 
-/// Applies one request of node 1 with a command for each client.
+/// Applies one request from node 1 with a command for each client. Returns the resulting changes to
+/// the tables that all nodes replicate, such as the routes.
 fn apply_to_all_clients(
     cluster: &mut TestCluster,
     incarnation: u64,
@@ -48,6 +56,8 @@ fn cluster_with_large_sessions() -> (TestCluster, u64) {
     (cluster, epoch)
 }
 
+/// A claim by a node that still holds the session in memory. `epoch` is that of the current owner,
+/// if there is one.
 fn resume(client: &str, epoch: Option<u64>) -> Command {
     claim_session(
         client,
@@ -59,7 +69,7 @@ fn resume(client: &str, epoch: Option<u64>) -> Command {
 }
 
 /// Also covers a node re-registering its offline sessions, which sends the same commands: a claim,
-/// a checkpoint and a leave.
+/// a checkpoint (the session's position in the message log) and a leave.
 #[test]
 fn checkpoint_disconnect_and_reconnect_change_no_routes() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
@@ -77,7 +87,6 @@ fn checkpoint_disconnect_and_reconnect_change_no_routes() {
     }
 }
 
-// A reader route directs a session's messages from the message log to the node that owns it.
 #[test]
 fn reader_routes_move_and_end_with_ownership() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
@@ -87,6 +96,7 @@ fn reader_routes_move_and_end_with_ownership() {
         targets(cluster.state.view(), &topic("a", 0)),
         ["Log", &reader_target(2)]
     );
+    // Leaving without an expiry interval also gives up ownership.
     cluster.execute(1, 1, leave_session("b", epoch, None));
     assert_eq!(targets(cluster.state.view(), &topic("b", 0)), ["Log"]);
 }
@@ -96,6 +106,7 @@ fn clean_starts_beyond_the_budget_are_deferred() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
     for remaining in (0..CLIENTS.len()).rev() {
         let changes = apply_to_all_clients(&mut cluster, 1, |client| claim(client, Some(epoch)));
+        // Only one session is deleted per request, with both routes of each filter.
         assert_eq!(changes.len(), 2 * FILTERS_PER_SESSION);
         assert_eq!(cluster.state.session_count(), remaining);
     }
@@ -104,6 +115,8 @@ fn clean_starts_beyond_the_budget_are_deferred() {
 #[test]
 fn reclaims_after_lease_expiry_beyond_the_budget_are_deferred() {
     let (mut cluster, _) = cluster_with_large_sessions();
+    // Node 1 returns under a new incarnation, as it does after the leader has marked it down. It
+    // loses its claims, and each request restores the reader routes of just one session.
     cluster.execute(1, 2, member_up(2));
     for _ in CLIENTS {
         let changes = apply_to_all_clients(&mut cluster, 2, |client| resume(client, None));
@@ -114,8 +127,10 @@ fn reclaims_after_lease_expiry_beyond_the_budget_are_deferred() {
 #[test]
 fn expiry_is_bounded_by_bytes() {
     let (mut cluster, _) = cluster_with_large_sessions();
+    // Mark node 1 down, which starts the expiry of its sessions.
     cluster.execute(2, 1, member_down(1, 1));
     cluster.time += 100_000;
+    // Each command stops after two sessions, which together exceed its byte limit.
     for remaining in [2, 0] {
         cluster.execute(2, 1, Command::ExpireSessions);
         assert_eq!(cluster.state.session_count(), remaining);

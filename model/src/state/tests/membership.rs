@@ -2,8 +2,12 @@
 //! lease expiry and the event log.
 //!
 //! Cores run Raft, and each has a unique slot that staggers its elections; replicants only serve
-//! clients. `execute` and `submit` take the sender's node ID and incarnation (restart counter)
-//! first.
+//! clients. A node leaves in two steps: it is marked as retiring, then removed. A node whose lease
+//! the leader no longer renews is marked down. A revision is the index of a Raft entry.
+//!
+//! `TestCluster::formed` has cores 1 and 2. `execute` and `submit` take the sender's node ID and
+//! incarnation (restart counter) first. Each line of `event_log` starts with the node that
+//! requested the change, if there is one.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +43,8 @@ fn retire(id: u64) -> Command {
     }
 }
 
+/// The leader's decision, made at `decided_at` (in milliseconds), that the lease of `node` has
+/// expired.
 fn expire_lease(node: u64, decided_at: u64) -> Command {
     Command::ExpireLease {
         node: NodeId::new(node),
@@ -62,6 +68,7 @@ impl TestCluster {
         member.unwrap().retiring
     }
 
+    /// Applies a Raft membership entry that makes `ids` the voters.
     fn record_voters(&mut self, ids: &[u64]) {
         let revision = self.state.revision().next();
         self.state.apply_voters(revision, voters(ids));
@@ -175,6 +182,7 @@ fn retiring_core_keeps_its_record_until_removed() {
     let mut cluster = TestCluster::formed();
     cluster.execute(1, 1, join(core(3)));
     let before = cluster.state.view().member(NodeId::new(2)).unwrap().clone();
+    // A hash of the replicated tables, which must reflect the change.
     let digest = cluster.state.view().digest();
     assert!(!cluster.is_retiring(3));
 
@@ -201,6 +209,7 @@ fn retiring_core_keeps_its_record_until_removed() {
     let node = NodeId::new(2);
     let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::Retiring { node }));
     assert_eq!(cluster.execute(1, 1, join(core(2))), rejected);
+    // The mark survives going down, a restart and a snapshot.
     for incarnation in [1, 2] {
         cluster
             .submit(2, incarnation, vec![member_up(incarnation)])
@@ -253,6 +262,7 @@ fn event_log_records_only_actual_changes() {
     assert_eq!(form.1.kind.to_string(), "cluster test was formed");
     assert_eq!(form.1.requested_by, Some(member(1, "core1@h").name));
 
+    // Repeated commands, and the late `member_down` for incarnation 1 below, record no event.
     for _ in 0..2 {
         cluster.execute(1, 1, join(core(3)));
     }
@@ -341,6 +351,7 @@ fn voters_recorded_before_formation_are_remembered() {
 #[test]
 fn oldest_events_are_dropped() {
     let mut cluster = TestCluster::formed();
+    // Together with the formation event, this makes two events more than the log holds.
     for incarnation in 2..=(MAX_EVENTS as u64 + 2) {
         let outcome = cluster
             .submit(2, incarnation, vec![member_up(incarnation)])

@@ -1,5 +1,8 @@
-//! Tests of finding persistent sessions whose clients are offline, and of advancing their message
-//! log cursors.
+//! Tests of finding persistent sessions whose clients are offline, and of advancing their cursors.
+//!
+//! Messages for persistent sessions are stored in the message log, which is split into shards. A
+//! session's cursor is the offset of the next message that it needs from a shard, and its lag is
+//! the distance from there to the shard's end.
 //!
 //! `execute` takes the sender's node ID and incarnation (restart counter) before the command. An
 //! epoch is the fencing token under which a node owns a session.
@@ -19,6 +22,8 @@ use crate::session::SessionRequest;
 fn only_idle_offline_sessions_are_listed_and_advanced() {
     let mut cluster = TestCluster::formed();
     let mut epochs = BTreeMap::new();
+    // Creates a session with its cursor in shard 0 at offset 9, and takes it offline unless it is
+    // called "online". `received` lists the offsets of QoS 2 deliveries in progress.
     let mut create_session = |name: &'static str, received: &[u64]| {
         let epoch =
             expect_grant(cluster.execute(1, 1, claim_session(name, session_request(None, 60))))
@@ -50,8 +55,8 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
     create_session("online", &[]);
     // This session has a QoS 2 delivery in progress, so its cursor must not move.
     create_session("inflight", &[11]);
-    // Every cursor is at offset 9, so the lag is 100. The pairs below are (lag threshold, result
-    // limit).
+    // Every cursor is at offset 9, so the lag is 100. `lagging_offline` takes a shard, its end,
+    // (minimum lag, result limit) and a further condition on each session.
     let end = Offset::new(109);
     let sessions = cluster.state.sessions_snapshot();
     assert_eq!(sessions.lagging_offline(0, end, (101, 9), |_, _| true), []);
@@ -70,11 +75,13 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         sessions.lagging_offline(0, end, (100, 9), is_not_at_nine),
         []
     );
+    // `scan_offline` covers all shards, here two, and lists the sessions whose lag is strictly
+    // above the threshold. It also returns the client ID at which to resume the scan.
     let log_ranges = [end, Offset::new(7)].map(|end| Offset::default()..end);
     let list_offline = |lag_threshold| {
-        let (offline, next) =
+        let (offline, resume_at) =
             sessions.scan_offline(&ClientId::min_value(), &log_ranges, (lag_threshold, 9));
-        assert_eq!(next, None);
+        assert_eq!(resume_at, None);
         let offline = offline.into_iter();
         let offline = offline.map(|session| {
             (
@@ -85,11 +92,14 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         });
         offline.collect::<Vec<_>>()
     };
-    let next = vec![Offset::new(9), Offset::new(0)];
-    assert_eq!(list_offline(99), [(client("offline"), next, filter("t/+"))]);
+    let expected_offsets = vec![Offset::new(9), Offset::new(0)];
+    assert_eq!(
+        list_offline(99),
+        [(client("offline"), expected_offsets, filter("t/+"))]
+    );
     assert_eq!(list_offline(100), []);
-    let (_, next) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 2));
-    assert_eq!(next, Some(client("online")));
+    let (_, resume_at) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 2));
+    assert_eq!(resume_at, Some(client("online")));
     let names = ["offline", "online", "inflight", "nobody"].map(client);
     let advance_cursors = Command::AdvanceCursors {
         shard: 0,
@@ -109,6 +119,8 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
     );
     // Dropping messages changed the epoch, so the previous owner's local state is stale and it
     // receives the subscriptions again.
+    // Claims the session again. Returns whether the node's own copy is still valid, and how many
+    // subscriptions the cluster sends it.
     let mut reconnect = |name: &str| {
         let request = SessionRequest {
             has_local_state: true,

@@ -1,7 +1,8 @@
 //! Tests of join tokens and certificate authority (CA) rotation in the cluster state machine.
 //!
 //! A token admits either one core (a Raft member) or any number of replicants (nodes that serve
-//! clients). `execute` takes the sender's node ID and incarnation (restart counter) first.
+//! clients). `TestCluster::formed` starts with the cores 1 and 2, and with its clock, `time`, at
+//! 1,000 ms. `execute` takes the sender's node ID and incarnation (restart counter) first.
 
 use super::harness::{TestCluster, member_up};
 use crate::cluster::authority::SecretKey;
@@ -257,6 +258,7 @@ fn token_lifetime_and_count_are_limited() {
         let reply = cluster.execute(1, 1, create_with(lifetime_ms, lifetime_ms));
         assert_eq!(reply, expected, "{lifetime_ms}");
     }
+    // Fill the table; the loop above has already created two tokens.
     let commands = (0..limits::MAX_TOKENS as u64 - 2).map(|id| create_with(id, LIFETIME_MS));
     cluster.submit(1, 1, commands.collect()).unwrap();
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
@@ -301,6 +303,8 @@ fn token_stays_used_after_its_core_is_removed() {
     );
 }
 
+/// A rotation adds a CA with the next serial number, and removes the old CA once every member is
+/// listed in `renewed` as having a certificate from the new one.
 #[test]
 fn authorities_rotate_one_at_a_time() {
     let mut cluster = TestCluster::formed();
@@ -314,6 +318,7 @@ fn authorities_rotate_one_at_a_time() {
     let remove = |serial| remove_with_renewed(serial, &[1, 2, 3]);
     let node = NodeId::new(2);
     let still_needed = Reply::Rejected(Rejection::AuthorityInUse { node });
+    // Each row is a command, its reply and the serial numbers of the CAs afterwards.
     for (command, expected, serials) in [
         (remove(1), Reply::Done, vec![]),
         (add_authority(0, "a"), wrong_serial(1), vec![]),
@@ -351,6 +356,7 @@ fn authorities_rotate_one_at_a_time() {
 #[test]
 fn authorities_are_bounded_in_size() {
     let mut cluster = TestCluster::formed();
+    // The maximum sizes in bytes.
     let (certificate, key) = (
         limits::MAX_AUTHORITY_CERTIFICATE_BYTES,
         limits::MAX_AUTHORITY_KEY_BYTES,

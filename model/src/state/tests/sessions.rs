@@ -2,8 +2,12 @@
 //! subscriptions. Also defines the session command builders that sibling test modules use.
 //!
 //! A node claims a client ID to become its owner under a new epoch (fencing token). In a handover,
-//! the previous owner commits its final state first. `execute` takes the sender's node ID and
-//! incarnation (restart counter) before the command.
+//! the previous owner commits its final state first. Messages for QoS 1 and 2 subscriptions are
+//! stored in the message log, which is separate from the Raft log and split into shards. A session
+//! has one cursor per shard, and a checkpoint commits those cursors. Routes say where messages on a
+//! topic must go: to a node, to a shared subscription group, or into the message log (`"Log"`).
+//!
+//! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +40,8 @@ pub(super) fn session_request(expected: Option<u64>, expiry_s: u32) -> SessionRe
     }
 }
 
+/// A cursor that has consumed `shard` up to offset `next` and sent nothing beyond it. `received`
+/// lists the later QoS 2 messages whose receipt the client has confirmed.
 pub(super) fn cursor(shard: u8, next: u64, received: &[u64]) -> Cursor {
     Cursor {
         shard,
@@ -70,6 +76,7 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
     }
 }
 
+/// A checkpoint with `cursors` and one arbitrary packet ID that awaits its PUBREL.
 pub(super) fn commit_cursors(name: &str, epoch: u64, cursors: Vec<Cursor>) -> Command {
     Command::CommitCursors {
         client: client(name),
@@ -81,6 +88,7 @@ pub(super) fn commit_cursors(name: &str, epoch: u64, cursors: Vec<Cursor>) -> Co
     }
 }
 
+/// Reports that the client has disconnected, so that its session starts to expire.
 pub(super) fn leave_session(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
     Command::LeaveSession {
         client: client(name),
@@ -89,6 +97,7 @@ pub(super) fn leave_session(name: &str, epoch: u64, expiry_s: Option<u32>) -> Co
     }
 }
 
+/// Unwraps the session state that a successful claim returns.
 pub(super) fn expect_grant(reply: Reply) -> SessionGrant {
     match reply {
         Reply::SessionClaimed(grant) => grant,
@@ -182,6 +191,7 @@ fn session_resumes_on_another_node() {
         Reply::Rejected(Rejection::ClaimLost { .. })
     ));
     let second_epoch = second.epoch.revision().get();
+    // The subscriptions are not sent to a node that still has the session in memory.
     let third = SessionRequest {
         has_local_state: true,
         ..session_request(Some(second_epoch), 60)
@@ -270,6 +280,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
         &mut cluster,
         session_request(Some(grant.epoch.revision().get()), 60),
     );
+    // A plain claim, made for a client without a persistent session, deletes the session.
     cluster.execute(1, 1, claim("a", Some(epoch)));
     assert_eq!(cluster.state.session_count(), 0);
     assert!(targets(cluster.state.view(), "t").is_empty());
@@ -316,6 +327,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     assert!(matches!(claimed, Reply::Claimed { .. }));
     assert_eq!(cluster.state.session_count(), 1);
 
+    // The session also expires after its owner has gone down.
     let owner_epoch = cluster.owner_of("a").unwrap().1;
     let epoch = claim_and_subscribe(&mut cluster, session_request(Some(owner_epoch), 60));
     cluster.execute(2, 1, member_down(1, 1));
@@ -348,6 +360,7 @@ fn session_cannot_be_claimed_by_another_user() {
     );
 }
 
+/// One action in the property test. `client` and `filter` index `CLIENTS` and `FILTERS`.
 #[derive(Clone, Debug)]
 enum Step {
     ClaimSession {
@@ -355,6 +368,7 @@ enum Step {
         node: u64,
         clean_start: bool,
     },
+    /// A plain claim, which deletes any persistent session.
     Claim {
         client: usize,
         node: u64,
@@ -368,9 +382,11 @@ enum Step {
         client: usize,
         filter: usize,
     },
+    /// The client disconnects and its session remains.
     Leave {
         client: usize,
     },
+    /// The owner gives up the client ID, which ends the session.
     Release {
         client: usize,
     },
@@ -421,6 +437,7 @@ proptest! {
         let mut cluster = TestCluster::formed();
         // Indexed by node ID; index 0 is unused.
         let mut incarnations = [1, 1, 1];
+        // The QoS of each subscription, by client index and then filter index.
         let mut expected = BTreeMap::<usize, BTreeMap<usize, QoS>>::new();
         // A shared subscription group has a session of its own, which no step here ends.
         let mut has_group = false;
@@ -464,6 +481,7 @@ proptest! {
                 }
                 Step::Leave { client } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
+                    // The epoch's parity is just a cheap way to cover both cases.
                     let expiry_s = epoch.is_multiple_of(2).then_some(60);
                     let command = leave_session(CLIENTS[client], epoch, expiry_s);
                     cluster.execute(node, incarnations[node as usize], command);

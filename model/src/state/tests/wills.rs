@@ -1,8 +1,12 @@
 //! Tests of wills in the cluster state machine: exactly one node gets to publish a will, whichever
 //! node fails.
 //!
-//! A node claims a client ID to become its owner under a new epoch (fencing token). `execute` takes
-//! the sender's node ID and incarnation (restart counter) before the command.
+//! A node claims a client ID to become its owner under a new epoch (fencing token), and stores the
+//! client's will with the claim. To publish a will, a node must first take it out of the state. The
+//! wills of a failed node are offered to another node, which then takes them.
+//!
+//! `execute`, `submit` and `request` start with the sender's node ID and incarnation (restart
+//! counter).
 
 use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;
@@ -138,9 +142,11 @@ fn wills_of_a_down_node_are_offered_until_taken() {
         });
         offers.collect::<Vec<_>>()
     };
+    // Node 1 is down, so it is offered nothing.
     assert_eq!(offer(&mut cluster, 1), []);
     let immediate_offer = [(2, String::from("at-once"))];
     assert_eq!(offer(&mut cluster, 2), immediate_offer);
+    // An offer is not repeated at once, but only if the will is still untaken after 3 seconds.
     assert_eq!(offer(&mut cluster, 2), []);
     cluster.time += 5_000;
     assert_eq!(offer(&mut cluster, 2), immediate_offer);
@@ -148,6 +154,7 @@ fn wills_of_a_down_node_are_offered_until_taken() {
         cluster.execute(2, 1, take_will("at-once", owner_epoch)),
         Reply::Done
     );
+    // The 10-second delay of the second will has now passed.
     cluster.time += 5_000;
     assert_eq!(offer(&mut cluster, 2), [(2, String::from("later"))]);
     cluster.snapshot_round_trip();
@@ -169,6 +176,7 @@ fn reconnect_within_will_delay_returns_the_will() {
 #[test]
 fn inherited_will_bytes_per_request_are_limited() {
     let mut cluster = serving_cluster();
+    // One request may inherit at most `MAX_HANDOVER_BYTES` of wills, so two of these do not fit.
     let large_will = || will(&"x".repeat(MAX_HANDOVER_BYTES / 2), 0);
     let names = ["a", "b", "c"];
     let claims = names
@@ -179,6 +187,7 @@ fn inherited_will_bytes_per_request_are_limited() {
     let claims = names.map(|name| claim(name, Some(owner_epoch))).to_vec();
     let replies = cluster.submit(2, 1, claims).unwrap().replies;
     assert!(matches!(replies[0], Reply::ClaimedWithPreviousWill { .. }));
+    // The claims over the limit are rejected with the unchanged epoch, and can be retried.
     let current = Some(epoch(owner_epoch));
     let claim_lost = Reply::Rejected(Rejection::ClaimLost { current });
     assert_eq!(replies[1..], [claim_lost.clone(), claim_lost]);

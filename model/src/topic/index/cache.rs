@@ -1,4 +1,5 @@
-//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`.
+//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`, the structure
+//! that maps MQTT topic filters to values.
 
 use std::sync::Arc;
 
@@ -26,7 +27,10 @@ pub struct MatchCache<R> {
 }
 
 struct Slot<R> {
+    /// The index's hash of `topic`.
     hash: u64,
+    /// The index's version for this hash when `results` was computed. It increases with every
+    /// change that could affect them.
     version: u64,
     /// Empty if the slot is vacant.
     topic: String,

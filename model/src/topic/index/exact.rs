@@ -1,5 +1,5 @@
-//! The part of the filter index that holds filters without wildcards, which a single hash lookup
-//! matches.
+//! The part of the topic filter index that holds filters without wildcards, which a single hash
+//! lookup matches against a topic. A *pattern* is the text of such a filter.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use super::sharded::{SHARD_COUNT, shard_index};
 use super::shrink::shrink_if_sparse;
 use crate::topic::filter::{check_pattern, pattern_is_wildcard};
 
-/// A hash table that is sharded like [`ShardedTable`](super::sharded::ShardedTable), with a change
-/// counter per shard.
+/// A hash table that is split into shards like [`ShardedTable`](super::sharded::ShardedTable), so
+/// that a resize rehashes only a fraction of the entries. Each shard has a change counter.
 pub(super) struct ExactTable<V> {
     hashing: Hashing,
     shards: Box<[Shard<V>]>,
@@ -39,6 +39,7 @@ impl<V> ExactTable<V> {
         }
     }
 
+    /// The change counter of the shard for `hash`. A cached match is stale once it differs.
     pub(super) fn generation(&self, hash: u64) -> u64 {
         self.shards[shard_index(hash)].generation
     }
@@ -55,6 +56,7 @@ impl<V> ExactTable<V> {
         let found = shard
             .entries
             .find_mut(hash, |entry| &*entry.pattern == pattern);
+        // The caller may modify the value, so this counts as a change.
         if found.is_some() {
             shard.generation += 1;
         }

@@ -1,4 +1,5 @@
-//! The seeded hash function of the filter index.
+//! The seeded hash function of the filter index, the trie that matches topics against MQTT topic
+//! filters.
 //!
 //! The caller supplies the seed: a fixed seed makes runs reproducible, and a secret one prevents
 //! clients from choosing filters that collide.

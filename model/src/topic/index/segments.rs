@@ -1,5 +1,5 @@
-//! Interns the topic levels (segments) used in the wildcard trie. Each distinct string is stored
-//! once, reference-counted and identified by a `u32`.
+//! Interns the topic levels (segments) used in the trie that indexes wildcard topic filters. Each
+//! distinct string is stored once, reference-counted and identified by a `u32`.
 
 use super::compact_text::CompactText;
 use super::hashing::Hashing;
@@ -8,7 +8,9 @@ use super::slab::Slab;
 
 pub(super) struct Segments {
     hashing: Hashing,
+    /// The segments, indexed by ID.
     slots: Slab<Segment>,
+    /// The IDs, in a hash table keyed by the segment's text.
     by_text: ShardedTable<u32>,
 }
 
@@ -115,6 +117,7 @@ impl Segment {
         self.hash == hash && self.text.as_bytes() == text
     }
 
+    /// The placeholder left in a freed slot.
     fn vacant() -> Self {
         Self {
             text: CompactText::EMPTY,

@@ -37,6 +37,7 @@ impl<T> Slab<T> {
     pub(super) fn release(&mut self, handle: u32, vacant: T) -> T {
         let value = std::mem::replace(&mut self.slots[handle as usize], vacant);
         self.free.push(handle);
+        // Give the memory back once the slab is empty.
         if self.free.len() == self.slots.len() {
             *self = Self::new();
         }

@@ -1,5 +1,10 @@
-//! Tests of the filter index and its match cache, including property tests against a naive
-//! implementation.
+//! Tests of the index that finds the topic filters matching a topic, and of its match cache,
+//! including property tests against a naive implementation.
+//!
+//! The index is keyed by pattern: a topic filter without any `$share/GROUP/` prefix. It keeps
+//! patterns with wildcards in a trie, `wildcards`, whose `counts()` are its numbers of nodes,
+//! literal edges, distinct edge labels and values. The argument of `FilterIndex::new` is an
+//! arbitrary hash seed, and `validate` asserts the index's internal invariants.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -117,7 +122,7 @@ fn removal_prunes_only_unused_nodes() {
     for absent in ["a/+/b/+", "a/+/b", "a/+/b/c/+", "a/+/#", "a/#"] {
         assert_eq!(index.remove(absent), None, "{absent}");
     }
-    // Counts are [nodes, edges, segments, values]. Nodes: a, a/+, a/+/b, a/+/b/c, a/+/x, x, x/+.
+    // The seven nodes are a, a/+, a/+/b, a/+/b/c, a/+/x, x and x/+.
     assert_eq!(index.wildcards.counts(), [7, 5, 4, 4]);
     assert!(index.remove("a/+/b/c/#").is_some());
     index.validate();
@@ -134,6 +139,7 @@ fn removal_prunes_only_unused_nodes() {
 
 #[test]
 fn handles_maximum_depth_and_wide_branching() {
+    // 32,768 levels fill the 65,535 bytes that MQTT allows.
     let deep_plus = "+/".repeat(32_767) + "+";
     let deep_hash = "a/".repeat(32_767) + "#";
     let mut index = index_of(&[&deep_plus, &deep_hash, "#"]);
@@ -144,8 +150,8 @@ fn handles_maximum_depth_and_wide_branching() {
     assert!(index.remove("#").is_some());
     assert_eq!(index.wildcards.counts(), [0, 0, 0, 0]);
 
-    // Every combination of literal and `+` levels, so that the frontier outgrows its inline
-    // capacity.
+    // Every combination of literal and `+` levels, so that the set of trie nodes that a match
+    // tracks at once outgrows its inline capacity.
     let mut index = FilterIndex::new(3);
     for bits in 0..256 {
         let levels = (0..8).map(|bit| if bits >> bit & 1 == 0 { "x" } else { "+" });
@@ -194,6 +200,7 @@ fn cache_recomputes_only_after_relevant_change() {
     let mut index = index_of(&["a/b", "a/+"]);
     let mut cache = MatchCache::new(16);
     let mut misses = 0;
+    // Returns the matches and the number of cache misses so far.
     let mut lookup = |index: &FilterIndex<String>, topic: &str| {
         let results = cache.get_or_compute(index, topic, |results| {
             misses += 1;

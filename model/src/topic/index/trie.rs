@@ -1,4 +1,5 @@
-//! The part of the filter index that holds filters with wildcards: a trie over topic levels.
+//! The part of the topic filter index that holds filters with wildcards: a trie over topic levels.
+//! A *pattern* is the text of such a filter.
 //!
 //! ```text
 //! a/+/c, a/#       root --a--> 1 --+--> 2 --c--> 3 (value: a/+/c)
@@ -143,6 +144,7 @@ impl<V> WildcardTrie<V> {
     /// Calls `on_match` for each value whose filter matches `topic`. The order depends only on the
     /// filters, not on the hash seed.
     pub(super) fn for_each_match(&self, topic: &str, mut on_match: impl FnMut(&V)) {
+        // A frontier holds the nodes that match the topic's levels so far.
         let mut current = Frontier::new();
         let mut next = Frontier::new();
         self.match_first_level(topic, &mut next, &mut on_match);
@@ -324,6 +326,7 @@ impl<V> WildcardTrie<V> {
             }
             node = parent;
         }
+        // The trie is empty: start afresh to free its memory.
         if self.values.len() == 0 {
             *self = Self::new(self.hashing.clone());
         }
@@ -345,6 +348,7 @@ impl<V> WildcardTrie<V> {
         self.segments.release(segment);
     }
 
+    /// Asserts the trie's internal invariants.
     pub(super) fn validate(&self) {
         let mut literal_edges = vec![0; self.nodes.handle_bound()];
         let mut references = vec![0; self.segments.id_bound()];

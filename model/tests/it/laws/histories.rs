@@ -1,5 +1,9 @@
 //! Proptest strategies that generate random command histories for the replicated state machine of a
 //! cluster founded by three cores (Raft members).
+//!
+//! Commands need not be valid. Their IDs and names come from small ranges, so that they often refer
+//! to the same client, node or route (a topic filter that a node subscribes to). A revision is the
+//! index of a Raft entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +36,7 @@ use quorate_model::topic::name::TopicName;
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     pub(crate) requests: Vec<Request>,
-    /// Raft voter changes, each applied before the entry with that index.
+    /// Raft voter changes, keyed by the position of the history's entry that they precede.
     pub(crate) voters: BTreeMap<usize, BTreeSet<NodeId>>,
 }
 
@@ -71,11 +75,14 @@ impl History {
         }
     }
 
+    /// Returns all requests as a single batch, the content of one Raft entry.
     pub(crate) fn batch(&self, time: Timestamp) -> Batch {
         let requests = self.requests.clone();
         Batch { time, requests }
     }
 
+    /// Returns one batch per request, a second apart. If `state` is still empty, the first batch
+    /// forms the cluster.
     fn batches(&self, state: &ClusterState) -> impl Iterator<Item = Batch> + use<> {
         let start = state.revision().get();
         let form = (start == 0).then(form_request);
@@ -96,8 +103,8 @@ pub(crate) fn history() -> impl Strategy<Value = History> {
         .prop_map(|(requests, voters)| History { requests, voters })
 }
 
-/// Generates the same inserts, overwrites and removals of independent routes and settings in two
-/// orders. The commands for any one row keep their relative order.
+/// Generates the same inserts, overwrites and removals in two orders. A row is one route or one
+/// setting, and the commands for any one row keep their relative order.
 pub(crate) fn rows_in_two_orders() -> impl Strategy<Value = (History, History)> {
     let routes = prop::collection::btree_map(filter(), row_ops(), 1..12);
     let settings = prop::collection::btree_map("[a-z]{1,3}", row_ops(), 0..12);
@@ -149,6 +156,7 @@ fn setting_commands(key: &str, ops: &[bool]) -> Vec<Command> {
 
 fn history_from_rows(rows: &[Vec<Command>]) -> History {
     let commands = rows.iter().flatten();
+    // Sequence number 1 belongs to the request that forms the cluster.
     let requests = commands.zip(2..).map(|(command, sequence)| Request {
         origin: origin(1, 1),
         sequence: Sequence::new(sequence),
@@ -222,8 +230,8 @@ fn request() -> impl Strategy<Value = Request> {
         commands,
     )
         .prop_map(|(node, incarnation, sequence, mut commands)| {
-            // A request from a new incarnation usually announces it first. The others test
-            // rejection.
+            // Three in four requests from a new incarnation announce it first. The others test that
+            // the state machine rejects an unannounced one.
             if incarnation > 1 && sequence % 4 != 0 {
                 commands.insert(0, member_up(incarnation));
             }

@@ -3,7 +3,10 @@
 //!
 //! Cores (the Raft members) hold the whole state. Replicants (the other nodes) hold only a part of
 //! it, the *view*. A *digest* is a hash of the tables, and the *chain hash* covers all applied
-//! entries.
+//! entries. A *batch* of requests forms one Raft entry, whose index is its *revision*.
+//!
+//! The number passed to `new` and `restore` seeds the in-memory hash tables. `History::run` calls
+//! its closure after each entry, and `validate` asserts internal invariants.
 
 mod histories;
 
@@ -42,7 +45,8 @@ proptest! {
         prop_assert_eq!(rows(&view), rows(state.view()));
     }
 
-    /// A retiring member stays retiring until it is removed, whatever commands it sends.
+    /// A member that has begun to leave the cluster (is retiring) stays so until it is removed,
+    /// whatever commands it sends.
     #[test]
     fn retiring_is_irreversible(history in history()) {
         let mut state = ClusterState::new(1);
@@ -201,6 +205,7 @@ fn generated_histories_cover_all_outcomes() {
     for _ in 0..1_000 {
         let history: History = history().new_tree(&mut runner).unwrap().current();
         let mut state = ClusterState::new(1);
+        // Count the kinds of reply by their names in the `Debug` output.
         for line in history.results(&mut state) {
             done += line.matches("Done").count();
             claimed += line.matches("Claimed {").count();

@@ -23,6 +23,7 @@ pub(crate) fn any_version() -> impl Strategy<Value = Version> {
     prop::sample::select(super::ALL_VERSIONS.to_vec())
 }
 
+/// Mostly short strings. The long ones push lengths past one byte of a variable byte integer.
 fn any_string() -> BoxedStrategy<&'static str> {
     let short = "[^\0]{0,12}";
     let long = "[a-z/ü]{120,140}";
@@ -127,6 +128,7 @@ fn connect(version: Version) -> BoxedStrategy<Connect<'static>> {
         keep_alive_s: fields.2,
         will: fields.3,
         user_name: fields.4,
+        // MQTT 3 allows a password only together with a user name.
         password: fields.5.filter(|_| version.is_v5() || fields.4.is_some()),
         ..Connect::new(version, fields.0)
     });
@@ -232,6 +234,7 @@ fn connack(version: Version) -> BoxedStrategy<ConnAck<'static>> {
     )
         .prop_map(
             move |(session_present, reason, capabilities, diagnostics)| ConnAck {
+                // MQTT 3.1 has no Session Present flag, and a refusal must not set it.
                 session_present: session_present
                     && version != Version::V3_1
                     && reason == ReasonCode::Success,
@@ -244,6 +247,7 @@ fn connack(version: Version) -> BoxedStrategy<ConnAck<'static>> {
 }
 
 fn publish(version: Version) -> BoxedStrategy<Publish<'static>> {
+    // A Subscription Identifier ranges up to the largest variable byte integer.
     let ids = prop::collection::vec(1..=268_435_455_u32, 0..4);
     let ids = ids.prop_map(move |ids| {
         let ids = ids.into_iter().filter_map(NonZeroU32::new);

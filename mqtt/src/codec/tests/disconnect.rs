@@ -56,6 +56,8 @@ fn v5_all_properties_round_trip() {
             user_properties: UserProperties::build([("k", "v")], &mut property_buf),
         },
     };
+    // Property identifiers: 11 Session Expiry Interval, 1c Server Reference, 1f Reason String, 26
+    // User Property.
     let notation = "e0 (04 (11 0000003c 1c [s] 1f [] 26 [k] [v]))";
     assert_round_trip(V5, notation, &Packet::Disconnect(disconnect));
     let expiry_only = Disconnect {

@@ -109,6 +109,9 @@ fn v5_all_properties_round_trip() {
         ..qos0_publish("a", b"p")
     };
     assert!(!publish.properties.is_empty());
+    // Property identifiers: 23 Topic Alias, 02 Message Expiry Interval, 0b Subscription Identifier,
+    // 01 Payload Format Indicator, 03 Content Type, 08 Response Topic, 09 Correlation Data, 26 User
+    // Property.
     let properties = "23 ffff 02 ffffffff 0b 01 0b ffffff7f 0b 8001 01 00 03 [] \
         08 [r/1] 09 0000 26 [k] [v] 26 [k] [v]";
     let notation = format!("34 ([a] ffff ({properties}) 'p')");

@@ -112,6 +112,7 @@ proptest! {
     fn random_bytes_decode_or_fail_cleanly(
         version in any_version(),
         packet_type in 0..16_u8,
+        // Favour the flags that real packets use, so that decoding gets past the fixed header.
         flags in prop::sample::select(vec![0, 0, 2, 2, 3, 10]),
         body in prop::collection::vec(any::<u8>(), 0..60),
     ) {

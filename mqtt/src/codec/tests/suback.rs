@@ -1,4 +1,4 @@
-//! Codec tests for SUBACK and UNSUBACK.
+//! Codec tests for SUBACK (first byte `90`) and UNSUBACK (`b0`).
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
@@ -11,9 +11,11 @@ use crate::packet::{Diagnostics, Packet, ReasonCodes, SubAck, UnsubAck};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
+/// The reason codes that MQTT 5 allows in a SUBACK.
 const SUBACK_CODES: &[u8] = &[
     0, 1, 2, 0x80, 0x83, 0x87, 0x8f, 0x91, 0x97, 0x9e, 0xa1, 0xa2,
 ];
+/// The reason codes that MQTT 5 allows in an UNSUBACK.
 const UNSUBACK_CODES: &[u8] = &[0, 0x11, 0x80, 0x83, 0x87, 0x8f, 0x91];
 
 fn suback(codes: &[u8]) -> Packet<'_> {

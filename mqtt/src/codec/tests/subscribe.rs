@@ -1,7 +1,8 @@
-//! Codec tests for SUBSCRIBE and UNSUBSCRIBE.
+//! Codec tests for SUBSCRIBE (first byte `82`) and UNSUBSCRIBE (`a2`).
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer. Property `0b`
+//! is the Subscription Identifier, and `26` is a User Property.
 
 use std::num::NonZeroU32;
 
@@ -79,6 +80,8 @@ fn every_options_byte_round_trips_or_is_rejected() {
     };
     for byte in 0..=255_u8 {
         let notation = format!("82 (0001 () [a] {byte:02x})");
+        // Bits 6 and 7 are reserved, bits 0 and 1 are the QoS, and bits 4 and 5 are Retain
+        // Handling.
         if byte & 0xc0 != 0 {
             assert_rejected(V5, &notation, Malformed::ReservedBits);
         } else if byte & 3 == 3 {
@@ -236,6 +239,7 @@ fn unsubscribe_round_trips_in_every_version() {
 
 #[test]
 fn only_v3_1_allows_dup_on_retransmissions() {
+    // SUBSCRIBE, UNSUBSCRIBE and PUBREL, each without and with the DUP flag.
     for (original, with_dup) in [
         ("82 (0001 [a] 01)", "8a (0001 [a] 01)"),
         ("a2 (0001 [a])", "aa (0001 [a])"),

@@ -2,8 +2,9 @@
 //! order in which the broker accepts or rejects them.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
-//! to the broker.
+//! is none. `publish("a", 1, 2)` sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace
+//! `inbound a q1 #2` means that it was passed to the broker. `accept_publish` and `reject_publish`
+//! give the broker's result for a packet ID.
 
 use std::num::NonZeroU16;
 
@@ -70,6 +71,7 @@ fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
     let mut client = v5().open();
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
+    // Subscribers received the message, but storing it failed. The error PUBREC waits behind ID 1.
     assert_eq!(client.report_not_stored(2), "");
     client.close();
     client.reconnect();
@@ -95,6 +97,7 @@ fn buffered_puback_counts_against_receive_maximum() {
     );
 }
 
+/// The session orders acks by a 16-bit counter, which this many publishes overflow.
 #[test]
 fn order_survives_sequence_wraparound() {
     let mut client = v5().open();
@@ -108,6 +111,8 @@ fn order_survives_sequence_wraparound() {
     }
 }
 
+/// A persistent session tells the broker, through `take_sent_rejections`, for which packet IDs it
+/// has sent an error PUBREC.
 #[test]
 fn rejection_is_reported_only_once_it_is_sent() {
     let mut client = v5().open();

@@ -1,6 +1,9 @@
 //! Property test with a misbehaving client that sends arbitrary packets, including server-only
 //! ones, interleaved with broker events. The session must keep its internal invariants and send
 //! only packets that the client can decode. Delivery guarantees are checked in `invariants`.
+//!
+//! A `Session` is the server-side state machine of one client. It takes an `Input`, writes packets
+//! to an `Outbox`, and returns an `Output` for the broker to act on.
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
@@ -26,6 +29,7 @@ use crate::version::Version;
 #[derive(Clone, Debug)]
 enum Step {
     Packet(Box<Packet<'static>>),
+    /// The broker delivers a message to the session. A `subscription_id` of 0 means none.
     Deliver {
         qos: usize,
         expires_ms: Option<u64>,
@@ -36,7 +40,8 @@ enum Step {
     PublishResult {
         index: usize,
         reason: ReasonCode,
-        /// For an error: the message was delivered but could not be stored.
+        /// For an error: the message reached connected subscribers but could not be stored for
+        /// persistent sessions.
         is_not_stored: bool,
     },
     /// Sets how many more messages the outbox accepts.
@@ -234,6 +239,7 @@ impl Fixture {
         assert!(session.queued_messages() <= self.limits.max_queue_messages);
         match output {
             Output::Publish(inbound) => self.ack_tokens.extend(inbound.ack_token),
+            // `Detached` means that the connection has gone but the session remains.
             Output::Close(_) | Output::Detached { .. } => self.outbox.is_open = false,
             Output::Ended { .. } => {
                 self.outbox.is_open = false;
@@ -265,6 +271,8 @@ impl Fixture {
                     retain: false,
                     subscription_ids: NonZeroU32::new(subscription_id).as_slice(),
                     group: is_shared.then_some(GroupNumber(NonZeroU64::MIN)),
+                    // These three matter only for messages read from the replicated store of
+                    // persistent sessions, which this test does not use.
                     log_position: None,
                     lease: None,
                     is_redelivery: false,
@@ -326,6 +334,7 @@ impl Fixture {
         let mut connect = Connect::new(self.version, "c");
         connect.clean_start = self.session.is_none() && options.session_expiry_s == 0;
         connect.keep_alive_s = options.keep_alive_s;
+        // The will delay is half the session expiry, so that the will falls due first.
         connect.will = Some(will("w", options.session_expiry_s / 2));
         if self.version.is_v5() {
             connect.session_expiry_s = Some(options.session_expiry_s);

@@ -1,8 +1,9 @@
 //! Tests of disconnects initiated by the broker: the DISCONNECT packet that the client receives,
 //! and which packets may carry a reason string.
 //!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none.
+//! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0. Each `Client` call drives the
+//! session and returns a text trace of its reaction, empty if there is none.
+//! `outbox.with_reason_string` lists the packets sent with a reason string.
 
 use super::harness::{Client, v3, v5};
 use crate::message::SessionNumber;
@@ -51,6 +52,7 @@ fn server_disconnect_is_ignored_once_closing() {
     let mut client = v5().open();
     client.disconnect(ReasonCode::Success);
     assert_eq!(client.server_disconnect(&disconnect), "");
+    // The session outlives its connection, so closing only detaches it.
     assert_eq!(client.close(), "detached");
     assert_eq!(client.server_disconnect(&disconnect), "");
 }

@@ -1,9 +1,11 @@
 //! Tests of how a session validates and handles packets from its client: publishes, topic aliases,
 //! subscriptions, AUTH and protocol violations.
 //!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
-//! to the broker.
+//! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0. Each `Client` call drives the
+//! session and returns a text trace of its reaction, empty if there is none. `publish("a", 1, 2)`
+//! sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace `inbound a q1 #2` means that
+//! it was passed to the broker. The session acknowledges it once `accept_publish(2)` reports the
+//! broker's result.
 
 use std::num::{NonZeroU16, NonZeroU32};
 

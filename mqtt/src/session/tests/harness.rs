@@ -34,7 +34,8 @@ pub(super) struct ClientBuilder {
     pub(super) limits: Limits,
 }
 
-/// A session under test, with its outbox and simulated clock.
+/// A session under test, with its simulated clock and its outbox, which records the packets sent to
+/// the client.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) config: ClientBuilder,
@@ -42,8 +43,8 @@ pub(super) struct Client {
     pub(super) session: Option<Session>,
     pub(super) outbox: RecordingOutbox,
     pub(super) now: MonotonicTime,
-    /// Tokens of inbound publishes for which the broker has not yet reported a result, oldest
-    /// first.
+    /// Handles for acknowledging the client's publishes once the broker reports their results,
+    /// oldest first.
     ack_tokens: Vec<AckToken>,
 }
 
@@ -56,6 +57,7 @@ pub(super) struct TestMessage {
     retain: bool,
     expires: MonotonicTime,
     subscription_ids: Vec<NonZeroU32>,
+    /// The shared subscription that matched the message, if any.
     group: Option<GroupNumber>,
 }
 
@@ -297,6 +299,7 @@ impl Client {
             retain: message.retain,
             subscription_ids: &message.subscription_ids,
             group: message.group,
+            // These two are set only for a message read from the cluster's durable message log.
             log_position: None,
             lease: None,
             is_redelivery: false,

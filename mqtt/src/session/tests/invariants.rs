@@ -1,8 +1,9 @@
 //! Model-based property test of a session's delivery guarantees.
 //!
-//! Random client, broker and clock actions are applied to a session while an `Oracle` checks every
-//! packet it sends for ordering, packet ID use and flow control. Finally a well-behaved client
-//! reconnects and must receive every outstanding QoS 1 and 2 message.
+//! Random client, broker and clock actions are applied to a session. An `Oracle` acts as the
+//! session's outbox (the connection's send buffer), and checks every packet for ordering, packet ID
+//! use and flow control. Finally a well-behaved client reconnects and must receive every
+//! outstanding QoS 1 and 2 message.
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
@@ -60,6 +61,7 @@ enum Step {
 enum PublishOutcome {
     Accepted,
     Rejected,
+    /// A retained message reached the current subscribers, but could not be stored for later ones.
     DeliveredNotStored,
 }
 
@@ -70,6 +72,7 @@ struct MessageSpec {
     qos: usize,
     is_large: bool,
     expires_ms: Option<u64>,
+    /// Whether the message arrives through a shared subscription.
     is_shared: bool,
 }
 
@@ -253,6 +256,8 @@ impl Fixture {
         }
     }
 
+    /// Tells the oracle about the shared subscription messages that the session has handed back for
+    /// delivery to another member.
     fn record_redispatch(&mut self, redispatch: &[Redispatch]) {
         for entry in redispatch {
             self.oracle
@@ -283,6 +288,8 @@ impl Fixture {
             Step::Deliver(spec) => self.deliver(spec),
             Step::SetCapacity(capacity) => {
                 self.oracle.capacity = capacity;
+                // A client that drains its socket counts as active, which restarts the keep-alive
+                // timer.
                 self.handle(Input::Activity);
                 self.handle(Input::Writable);
             }

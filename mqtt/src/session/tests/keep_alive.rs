@@ -1,8 +1,9 @@
 //! Tests of the keep-alive timer, which disconnects a client that sends no packet for 1.5 times its
 //! Keep Alive interval.
 //!
+//! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0, by default with a Keep Alive of 0.
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none.
+//! is none. The `wait_*` calls advance a simulated clock.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet::Packet;

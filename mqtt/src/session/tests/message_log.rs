@@ -1,11 +1,14 @@
 //! Tests of persistent sessions, which read messages from the cluster's replicated message log and
 //! checkpoint their progress so that another node can resume them.
 //!
-//! A log message's packet ID is derived from its offset. A checkpoint records a cursor (the first
-//! offset not yet completed) and the QoS 2 messages for which PUBREC has arrived.
+//! A log message's packet ID is derived from its offset, its position in the log. A checkpoint
+//! records a cursor (the first offset not yet completed) and the QoS 2 messages for which PUBREC
+//! has arrived.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
+//! `deferred` means that the message stays in the log to be read again, and `resume delivery` asks
+//! for that read.
 
 use quorate_model::ids::Offset;
 
@@ -47,6 +50,8 @@ impl Client {
         self.deliver_with(offset, 1, expires, false)
     }
 
+    /// Delivers the log message at `offset`. `is_redelivery` says that it may have been sent
+    /// before.
     fn deliver_with(
         &mut self,
         offset: u64,
@@ -162,6 +167,8 @@ fn session_resumes_from_another_nodes_checkpoint() {
         SessionNumber(9),
         MonotonicTime::from_millis(1),
     );
+    // In the checkpoint, offsets 7 and 9 await PUBCOMP, and the client's own publish with packet ID
+    // 3 awaits PUBREL.
     session.make_persistent(&[log_position(7), log_position(9)], &[id(3)]);
     session.validate();
     let mut client = v5().open();
@@ -226,6 +233,7 @@ fn full_queue_defers_messages_to_the_log() {
         trace,
         format!("PUBLISH t q1 #{}; resume delivery", packet_id_for(2))
     );
+    // On disconnecting, the session gives its queued message back to the log.
     assert_eq!(client.close(), "detached, defers from 3");
     assert_eq!(client.deliver_from_log(4, 1), "deferred");
     assert_eq!(client.checkpoint(3).1, (2, vec![]));

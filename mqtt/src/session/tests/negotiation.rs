@@ -1,5 +1,8 @@
 //! Tests of CONNECT negotiation: how the client's request and the broker's limits determine the
 //! session's parameters, the CONNACK properties, or the reason for refusing the connection.
+//!
+//! `v3()` and `v5()` return a `ClientBuilder`, which holds a CONNECT and the broker's limits.
+//! `v5()` requests a session expiry of 100 s. `will(topic, delay_s)` builds a QoS 1 will.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -26,6 +29,7 @@ fn builder_for(version: Version) -> ClientBuilder {
 /// `'static`.
 fn connack_capabilities(builder: &ClientBuilder) -> ServerCapabilities<'static> {
     let params = negotiate(builder).unwrap();
+    // No session is present, and there is no authentication data.
     let connack = params.connack(false, None, &builder.limits);
     assert_eq!(connack.reason, ReasonCode::Success);
     ServerCapabilities {
@@ -54,6 +58,7 @@ fn default_capabilities(limits: &Limits) -> ServerCapabilities<'static> {
 
 #[test]
 fn empty_client_id_is_assigned_or_refused_by_version() {
+    // Columns: version, Clean Start, and whether the broker assigns an ID.
     let table = [
         (Version::V3_1, true, false),
         (Version::V3_1, false, false),
@@ -105,7 +110,8 @@ fn overlong_client_id_is_refused() {
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
 }
 
-/// The cluster stores a shared subscription group's session under that name.
+/// The cluster stores a shared subscription's state as a session named `$share/GROUP/FILTER`, so no
+/// client may use such an ID.
 #[test]
 fn shared_subscription_name_is_refused_as_client_id() {
     let negotiate_id =
@@ -215,6 +221,7 @@ fn response_information_is_sent_only_on_request() {
         connack_capabilities(&requesting("+/#")).response_information,
         None
     );
+    // With the prefix, this ID exceeds the maximum length of an MQTT string.
     let long_id = "x".repeat(65_535).leak();
     let with_long_id =
         requesting(long_id).with_limits(|limits| limits.max_client_id_bytes = 65_535);

@@ -1,5 +1,9 @@
 //! Reference model for the session property test. It observes only the session's inputs and
 //! outputs, and panics on a violation of MQTT's ordering, flow control or QoS rules.
+//!
+//! The session is the server side of one MQTT client. It writes packets to an `Outbox`, which the
+//! oracle implements, and passes the client's publishes to the broker. The test reports every other
+//! event through the `on_*` methods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -20,7 +24,9 @@ pub(super) struct Oracle {
     /// How many more messages the outbox accepts; `usize::MAX` means unlimited.
     pub(super) capacity: usize,
     pub(super) now_ms: u64,
+    /// Whether the client is connected.
     pub(super) is_open: bool,
+    /// The most QoS 1 and 2 messages that may be in flight on the current connection.
     pub(super) send_quota: usize,
     pub(super) max_packet_bytes: usize,
     pub(super) topic_alias_maximum: u16,
@@ -38,8 +44,9 @@ pub(super) struct Oracle {
     /// Packet IDs of the client's unreleased QoS 2 publishes, and whether the broker has accepted
     /// each.
     inbound_qos2: BTreeMap<u16, bool>,
-    /// The IDs in `inbound_qos2` whose message was delivered but not stored. A retransmission is
-    /// passed to the broker again, only to be stored.
+    /// The IDs in `inbound_qos2` whose message reached connected subscribers but could not be
+    /// stored for persistent sessions. A retransmission is passed to the broker again, only to be
+    /// stored.
     delivered_not_stored: BTreeSet<u16>,
     /// The QoS and packet ID of every PUBLISH from the client on the current connection.
     published: BTreeSet<(QoS, u16)>,
@@ -65,6 +72,8 @@ pub(super) struct ExpectedMessage {
 }
 
 impl Oracle {
+    /// Resets the per-connection state, and notes which messages exceed the new connection's
+    /// `max_packet_bytes`, as the session may drop those.
     pub(super) fn on_connect(&mut self) {
         self.is_open = true;
         self.aliases.clear();
@@ -148,6 +157,7 @@ impl Oracle {
         }
     }
 
+    /// Records the broker's verdict on a PUBLISH from the client. A rejection frees the packet ID.
     pub(super) fn on_publish_result(&mut self, qos: QoS, id: u16, is_accepted: bool) {
         if qos != QoS::ExactlyOnce {
             return;
@@ -256,6 +266,8 @@ impl Outbox for Oracle {
             Packet::PubRel(ack) => {
                 let message = self.inflight.get(&ack.packet_id.get());
                 let is_success = ack.reason == ReasonCode::Success;
+                // A PUBREL reports success exactly if its message is in flight and has had its
+                // PUBREC. Either code is allowed for a message that the session may have dropped.
                 let is_expected = match message {
                     Some(message) => message.may_be_dropped || message.is_received == is_success,
                     None => !is_success,

@@ -1,9 +1,15 @@
 //! Tests of how a session acknowledges a client's publishes once the broker accepts or rejects
 //! them, including results that arrive out of order or after a reconnect.
 //!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
-//! to the broker.
+//! `v3().open()` and `v5().open()` create a `Client` with a connected session. Each call on it
+//! drives the session and returns a text trace of its reaction, empty if there is none.
+//! `publish("a", 1, 2)` sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace `inbound
+//! a q1 #2` means that it was passed to the broker. `detached` means that the session awaits a
+//! reconnect.
+//!
+//! `accept_publish`, `reject_publish` and `report_not_stored` give the broker's result for a packet
+//! ID. The last means that current subscribers received the message, but a quota prevented storing
+//! it for later ones.
 
 use super::harness::{v3, v5};
 use crate::reason::ReasonCode;
@@ -60,6 +66,7 @@ fn qos1_result_is_not_acked_on_next_connection() {
     client.close();
     client.reconnect();
     client.publish("b", 1, 1);
+    // The first result belongs to `a`, from the old connection, and the second to `b`.
     assert_eq!(client.accept_publish(1), "");
     assert_eq!(client.accept_publish(1), "PUBACK #1");
 }

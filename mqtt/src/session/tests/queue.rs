@@ -1,6 +1,10 @@
 //! Tests of a session's outbound queue: ordering, message and byte limits, eviction, expiry, and
 //! queueing for an offline client.
 //!
+//! The session writes to its connection through an outbox, and queues messages while that is full.
+//! `set_outbox_capacity(n)` lets the outbox take `n` more messages, and `test_message` takes a
+//! topic and a QoS.
+//!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 
@@ -39,6 +43,7 @@ fn new_message_does_not_overtake_queued_ones_of_same_qos() {
         let mut client = v5().open();
         client.set_outbox_capacity(0);
         client.deliver(&test_message("a", qos));
+        // Make room without notifying the session, so that `a` is still queued.
         client.outbox.capacity = 2;
         assert_eq!(client.deliver(&test_message("b", qos)), "queued");
         let sent = client.set_outbox_capacity(2);
@@ -112,6 +117,7 @@ fn queue_full_of_qos1_drops_new_messages() {
 
 #[test]
 fn byte_limit_is_enforced() {
+    // Room for two messages with one-byte topics, plus 10 bytes of payload.
     let mut client = client_with_byte_limit(2 * (OVERHEAD_BYTES + 1) + 10);
     client.set_outbox_capacity(0);
     client.deliver(&test_message("a", 1).payload_len(10));
@@ -129,6 +135,7 @@ fn byte_limit_is_enforced() {
 
 #[test]
 fn subscription_ids_count_towards_byte_limit() {
+    // A one-byte topic and ten IDs of four bytes each.
     let size_with_ids = OVERHEAD_BYTES + 1 + 10 * 4;
     let mut client = client_with_byte_limit(size_with_ids + OVERHEAD_BYTES + 1);
     client.set_outbox_capacity(0);
@@ -140,6 +147,7 @@ fn subscription_ids_count_towards_byte_limit() {
     assert_eq!(client.session().queued_bytes(), size_with_ids);
     let with_two_ids = test_message("b", 1).subscription_ids(&ids[..2]);
     assert_eq!(client.deliver(&with_two_ids), "dropped, QueueFull");
+    // A single ID is not counted.
     assert_eq!(
         client.deliver(&test_message("b", 1).subscription_ids(&ids[..1])),
         "queued"

@@ -2,8 +2,9 @@
 //! publishes a client may have. Each such publish occupies one slot.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `inbound a q1 #2` means that a QoS 1 PUBLISH on topic `a` with packet ID 2 was passed
-//! to the broker.
+//! is none. `publish("a", 1, 2)` sends a PUBLISH on topic `a` with QoS 1 and packet ID 2, and the
+//! trace `inbound a q1 #2` means that it was passed to the broker. `accept_publish` and
+//! `reject_publish` give the broker's verdict, upon which the session sends the PUBACK or PUBREC.
 
 use std::num::NonZeroU16;
 

@@ -1,5 +1,13 @@
 //! Renders the packets that a session sends, and its outputs for the broker, as text traces that
 //! tests compare with expected strings.
+//!
+//! A session is an I/O-free state machine. It writes packets for its client to an `Outbox`, and
+//! returns an `Output` to tell the broker what to do next. In a trace, `q1` is a QoS level and `#2`
+//! a packet ID.
+//!
+//! Persistent sessions read their messages from the replicated message log. A message is *deferred*
+//! if the session leaves it in that log to be read again later, and a *checkpoint* saves the
+//! session's progress through the log.
 
 use crate::codec::PublishHead;
 use crate::message::{Message, MessageRef};
@@ -24,6 +32,7 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     Some(match output {
         Output::Nothing => return None,
         Output::Publish(inbound) => describe_inbound(inbound),
+        // `dropped` counts the older queued messages that made room for this one.
         Output::Delivered { outcome, dropped } => {
             let dropped = match dropped {
                 0 => String::new(),
@@ -38,6 +47,7 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
             }
         }
         Output::CheckpointNeeded => "checkpoint needed".to_owned(),
+        // The client sent PUBREL, so the cluster must forget this QoS 2 packet ID.
         Output::Release(token, reason) => {
             format!("releases #{} ({reason})", token.packet_id.get())
         }
@@ -52,6 +62,8 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
         }
         Output::Authenticate(_) => "authenticates".to_owned(),
         Output::Will(message) => describe_will(message),
+        // The broker must close the connection. `Detached` then keeps the session for a reconnect,
+        // while `Ended` discards it.
         Output::Close(reason) => format!("close ({reason})"),
         Output::Detached {
             redispatch,
@@ -78,6 +90,7 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     })
 }
 
+/// Describes a PUBLISH from the client. It has an `ack_token` unless its QoS is 0.
 fn describe_inbound(inbound: &InboundPublish<'_>) -> String {
     let token = inbound.ack_token.as_ref();
     let token = token.map(|token| format!(" #{}", token.packet_id.get()));
@@ -97,6 +110,8 @@ pub(super) fn describe_will(message: &Message) -> String {
     format!("will {}", message.topic())
 }
 
+/// Describes the shared subscription messages that the session hands back, so that other members of
+/// their groups receive them.
 fn describe_redispatch(redispatch: &[Redispatch]) -> String {
     let mut line = String::new();
     for entry in redispatch {

@@ -2,7 +2,11 @@
 //! expiry.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
+//! is none. `deliver(&test_message("a", 1))` hands the session a QoS 1 message on topic `a`, and
+//! `PUBLISH a q1 #2` means that it was sent with packet ID 2.
+//!
+//! `attach` resumes the session on a connection that is not writable yet, and returns `None` unless
+//! a will is published. `set_outbox_capacity` makes the connection writable for that many messages.
 
 use super::harness::{ClientBuilder, test_message, v3, v5};
 use crate::reason::ReasonCode;
@@ -209,6 +213,7 @@ fn retransmission_uses_version_of_new_connection() {
 fn elapsed_time_is_subtracted_from_expiry() {
     let mut client = v5().open();
     let message = test_message("a", 0).expires(client.time_after_s(10));
+    // The waits add up, and the remaining time is rounded up to whole seconds.
     for (millis, remaining_s) in [(0, 10), (1, 10), (999, 9), (8_000, 1), (999, 1)] {
         client.wait_ms(millis);
         assert_eq!(
@@ -255,5 +260,7 @@ fn inflight_message_does_not_expire() {
     client.deliver(&test_message("a", 1).expires(client.time_after_s(10)));
     client.close();
     client.wait_s(50);
+    // Delivery has begun, so the message is resent although its time is up, with the minimum
+    // expiry.
     assert_eq!(client.reconnect(), "PUBLISH a q1 #1 dup expiry 1");
 }

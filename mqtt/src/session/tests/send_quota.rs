@@ -3,6 +3,8 @@
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
+//! `test_message` and `deliver_all` take topics and a QoS; the acknowledgement methods take a
+//! packet ID.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet_id::PacketId;
@@ -144,6 +146,7 @@ fn packet_ids_wrap_around_and_skip_those_in_use() {
         );
         client.puback(id);
     }
+    // The IDs wrap around, and ID 1 is still held by the first message.
     assert_eq!(client.deliver(&test_message("a", 1)), "PUBLISH a q1 #2");
 }
 
@@ -175,11 +178,13 @@ fn lower_quota_after_reconnect_limits_retransmissions() {
     assert_eq!(client.puback(3), "PUBLISH d q1 #4");
 }
 
+/// The outbox is the connection's output buffer. Here its capacity is counted in messages.
 #[test]
 fn retransmissions_wait_for_outbox_capacity() {
     let mut client = client_with_quota(3);
     client.deliver_all(&["a", "b", "c"], 1);
     client.close();
+    // Reconnect without making the connection writable. `None` means that no will is published.
     assert_eq!(client.attach(), None);
     assert_eq!(client.set_outbox_capacity(1), "PUBLISH a q1 #1 dup");
     assert_eq!(client.puback(1), "");

@@ -2,8 +2,9 @@
 //! of the preconditions for resuming a session.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none.
-//! `detached` means that the session is waiting for a reconnect, and `ended` that it is gone.
+//! is none. `detached` means that the session is waiting for a reconnect, and `ended` that it is
+//! gone. `v5()` builds a client with an interval of 100 seconds, and `v3()` one with Clean Session
+//! 0.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::reason::ReasonCode;
@@ -194,6 +195,8 @@ fn server_disconnect_does_not_affect_detached_session() {
 #[test]
 fn detached_session_frees_empty_state() {
     let mut client = client_with_expiry(10);
+    // Complete a QoS 1 delivery to the client and a QoS 2 publish from it, both with packet ID 1.
+    // Each allocates the state for its direction, `outbound` or `inbound`.
     client.deliver(&test_message("a", 1));
     client.publish("a", 2, 1);
     client.accept_publish(1);

@@ -2,10 +2,14 @@
 //! members when its client disconnects or the session ends.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
+//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2,
+//! and `detached` that the session has outlived its connection. `test_message("a", 1).shared(2)` is
+//! a QoS 1 message on topic `a` that matched shared subscription group 2.
 
 use super::harness::{Client, test_message, v5};
 
+/// A connected client with a Receive Maximum of 1, so that further QoS 1 and 2 messages are queued
+/// while one is in flight.
 fn client_with_quota_of_one(session_expiry_s: u32) -> Client {
     v5().with_connect(|connect| {
         connect.receive_maximum = 1.try_into().ok();
@@ -48,15 +52,15 @@ fn inflight_qos1_is_redispatched_when_session_ends() {
 
 #[test]
 fn inflight_qos2_is_never_redispatched() {
-    for is_received in [false, true] {
+    for has_sent_pubrec in [false, true] {
         let mut client = client_with_quota_of_one(10);
         client.deliver(&test_message("a", 2).shared(1));
-        if is_received {
+        if has_sent_pubrec {
             client.pubrec(1);
         }
         assert_eq!(client.close(), "detached");
         let trace = client.reconnect();
-        match is_received {
+        match has_sent_pubrec {
             true => assert_eq!(trace, "PUBREL #1"),
             false => assert_eq!(trace, "PUBLISH a q2 #1 dup"),
         }
@@ -65,7 +69,7 @@ fn inflight_qos2_is_never_redispatched() {
 
         let mut client = client_with_quota_of_one(0);
         client.deliver(&test_message("a", 2).shared(1));
-        if is_received {
+        if has_sent_pubrec {
             client.pubrec(1);
         }
         assert_eq!(client.close(), "ended");
@@ -93,6 +97,7 @@ fn non_shared_messages_are_not_redispatched() {
 #[test]
 fn qos0_is_not_redispatched() {
     let mut client = client_with_quota_of_one(10);
+    // The connection accepts no output, so the message cannot be sent.
     client.set_outbox_capacity(0);
     client.deliver(&test_message("a", 0).shared(1));
     assert_eq!(client.close(), "detached");

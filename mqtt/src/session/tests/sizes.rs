@@ -2,7 +2,8 @@
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
-//! The topic is blank in the trace if only its alias was sent.
+//! The topic is blank in the trace if only its alias was sent. `test_message` takes a topic and a
+//! QoS, and `outbox.sizes` lists the sizes of the packets sent.
 
 use quorate_model::retained::QoS;
 
@@ -38,6 +39,7 @@ fn message_above_max_packet_size_is_dropped() {
     assert_eq!(client.deliver(&larger), "dropped, TooLarge");
     let with_packet_id = test_message("a", 1).payload_len(10);
     assert_eq!(client.deliver(&with_packet_id), "dropped, TooLarge");
+    // The packet ID takes two bytes. The dropped message has used up ID 1.
     assert_eq!(
         client.deliver(&test_message("a", 1).payload_len(8)),
         "PUBLISH a q1 #2"
@@ -72,6 +74,7 @@ fn oversized_message_neither_uses_quota_nor_blocks_queue() {
     client.deliver(&test_message("b", 1));
     client.deliver(&test_message("c", 1).payload_len(100));
     client.deliver(&test_message("d", 1));
+    // Message `b` has packet ID 2, because the dropped message used up ID 1.
     let sent = client.puback(2);
     assert!(sent.starts_with("PUBLISH d q1"), "{sent}");
 }

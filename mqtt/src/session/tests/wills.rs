@@ -2,9 +2,9 @@
 //! it contains.
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none.
-//! `will w` means that the will on topic `w` is published, `detached` that the session is waiting
-//! for a reconnect, and `ended` that it is gone.
+//! is none. `will("w", 10)` builds a will on topic `w` with a delay of 10 s. In a trace, `will w`
+//! means that this will is published, `detached` that the session is waiting for a reconnect, and
+//! `ended` that the session is gone.
 
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
@@ -91,6 +91,7 @@ fn lost_connection_publishes_will() {
 #[test]
 fn protocol_violation_publishes_will() {
     let mut client = client_with_will(0, 0);
+    // This topic alias exceeds the broker's maximum.
     client.publish_with(|publish| publish.topic_alias = 9999.try_into().ok());
     assert_eq!(client.close(), "ended; will w");
 }
@@ -219,6 +220,7 @@ fn published_will_matches_connect() {
             assert_eq!(message.payload(), b"gone");
             assert_eq!(message.meta().qos, qos);
             assert_eq!(message.meta().retain, retain);
+            // A message records a hash of its publisher's client ID, which is `c` in these tests.
             let publisher = ClientHash::from_client(&ClientId::new("c").unwrap());
             assert_eq!(message.meta().publisher, Some(publisher));
             assert_eq!(message.meta().expires, MonotonicTime::NEVER);
@@ -232,6 +234,7 @@ fn published_will_keeps_its_properties() {
     last_will.properties.content_type = Some("t");
     last_will.properties.expiry_s = Some(9);
     let message = published_will(last_will);
+    // Only the Content Type (0x03) is encoded here; the expiry is kept in the message's metadata.
     assert_eq!(message.properties(), b"\x03\0\x01t");
 }
 

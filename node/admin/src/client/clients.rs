@@ -1,4 +1,5 @@
-//! `AdminClient` calls for MQTT clients, persistent sessions, routes and bans.
+//! The admin HTTP API client's calls for MQTT clients, persistent sessions, routes and bans. A
+//! *route* lists the nodes that have subscribers for a topic filter.
 
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -20,6 +21,7 @@ impl AdminClient {
             .await
     }
 
+    /// Disconnects the client and ends its session.
     pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
         self.delete(&format!("/api/v1/clients/{}", percent_encode(id)))
             .await
@@ -32,6 +34,7 @@ impl AdminClient {
         self.get(&page_path("sessions", page)).await
     }
 
+    /// Lists the `limit` persistent sessions with the largest backlog of undelivered messages.
     pub async fn list_sessions_by_backlog(
         &self,
         limit: u32,
@@ -52,6 +55,7 @@ impl AdminClient {
         self.get(&page_path("routes", page)).await
     }
 
+    /// Lists the routes whose filter matches `topic`.
     pub async fn match_routes(
         &self,
         topic: &str,

@@ -68,11 +68,13 @@ impl AdminClient {
         self.get("/api/v1/cluster/status").await
     }
 
+    /// Returns the last `limit` membership events, oldest first.
     pub async fn history(&self, limit: u32) -> Result<Vec<HistoryEvent>, ClientError> {
         self.get(&format!("/api/v1/cluster/history?limit={limit}"))
             .await
     }
 
+    /// Removes a node that is down from the cluster.
     pub async fn force_leave(&self, name: &str) -> Result<(), ClientError> {
         let request = ForceLeaveRequest {
             name: name.to_owned(),
@@ -80,6 +82,7 @@ impl AdminClient {
         self.post("/api/v1/cluster/force-leave", &request).await
     }
 
+    /// Creates a new cluster with the node as its only member.
     pub async fn init(&self) -> Result<(), ClientError> {
         self.post("/api/v1/node/init", &EmptyBody {}).await
     }
@@ -110,6 +113,8 @@ impl AdminClient {
         self.get("/api/v1/node/operation").await
     }
 
+    /// Returns the status of the node's automatic search for a cluster, or `None` if it is
+    /// configured to join manually.
     pub async fn discovery(&self) -> Result<Option<DiscoveryStatus>, ClientError> {
         self.get("/api/v1/node/discovery").await
     }
@@ -119,6 +124,7 @@ impl AdminClient {
             .await
     }
 
+    /// Creates a join token, with which a new node can enter the cluster.
     pub async fn create_token(&self, request: CreateTokenRequest) -> Result<NewToken, ClientError> {
         self.post("/api/v1/tokens", &request).await
     }
@@ -143,10 +149,12 @@ impl AdminClient {
         self.decode(&response)
     }
 
+    /// Starts replacing the certificate authority (CA) that signs node certificates.
     pub async fn rotate_ca(&self) -> Result<(), ClientError> {
         self.post("/api/v1/cluster/ca/rotate", &EmptyBody {}).await
     }
 
+    /// Makes the cluster stop trusting the old CA.
     pub async fn finish_ca_rotation(&self) -> Result<(), ClientError> {
         self.post("/api/v1/cluster/ca/finish", &EmptyBody {}).await
     }

@@ -1,4 +1,5 @@
-//! Converts errors into HTTP responses with a JSON `Problem` body.
+//! Converts the admin API's errors into HTTP responses. The JSON body of each is a `Problem`: a
+//! message, an optional hint and a `Code`, the category that normally determines the HTTP status.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -37,6 +38,7 @@ impl HttpError {
         }
     }
 
+    /// An error caused by an invalid request.
     pub(super) fn usage(status: StatusCode, error: impl Into<String>) -> Self {
         Self::new(status, Code::Usage, error)
     }

@@ -1,5 +1,8 @@
-//! Tests `AdminClient` against the Unix and TCP servers, backed by a scripted node: endpoints,
-//! error mapping, the OpenAPI document, metrics and probes.
+//! Tests `AdminClient` against the admin API's Unix socket and TCP servers: endpoints, error
+//! mapping, the OpenAPI document, metrics and health probes.
+//!
+//! Behind the servers is a fake node, which records the calls that it receives and answers from its
+//! `script`. A `Problem` is the body of an error response.
 
 use quorate_admin::api::{Code, CreateTokenRequest, JoinRequest, Problem, Secret, TokenRole};
 use quorate_admin::{AdminClient, ClientError, Metric};

@@ -1,5 +1,8 @@
 //! Tests that the admin server withstands malformed input, connection floods and cross-site
 //! requests from browsers.
+//!
+//! The server is backed by a fake node, which records the calls that reach it and returns scripted
+//! results. A `Problem` is the JSON body of an error response.
 
 use quorate_admin::api::{Code, Problem};
 use tokio::io::AsyncWriteExt;

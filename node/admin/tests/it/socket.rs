@@ -1,5 +1,8 @@
 //! Tests how the admin API listens: the socket file's permissions and cleanup, shutdown, and the
 //! restriction of TCP to loopback.
+//!
+//! The Unix socket is bound in a private staging directory and then moved into place, so that other
+//! users can never connect to it.
 
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
@@ -28,6 +31,8 @@ async fn socket_is_private_and_removed_on_shutdown() {
 #[tokio::test]
 async fn stale_socket_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
+    // Leave behind what a crashed process might: a dead socket, and another in the staging
+    // directory.
     let file = dir.path().join("admin.sock");
     drop(UnixListener::bind(&file).unwrap());
     let staging_dir = dir.path().join(".sock");
@@ -58,6 +63,7 @@ async fn live_socket_or_regular_file_is_not_replaced() {
 #[tokio::test]
 async fn unusable_path_is_reported() {
     let dir = tempfile::tempdir().unwrap();
+    // Longer than a Unix socket address can hold.
     let error = AdminSocket::bind(&dir.path().join("x".repeat(108)))
         .await
         .unwrap_err();

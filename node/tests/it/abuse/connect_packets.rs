@@ -1,5 +1,9 @@
 //! Tests of abusive CONNECT packets: oversized, malformed or incomplete properties, and unusual
-//! client IDs. The node must stay within its memory limit and keep serving other clients.
+//! client IDs.
+//!
+//! `TargetNode` is the broker process under attack. `assert_serves` checks that it still serves
+//! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
+//! `quick_or_full` picks its second value only with `TEST_FULL=1`.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
@@ -112,8 +116,8 @@ fn malformed_property_length_closes_connection() {
     target.assert_growth_below("malformed property lengths", BASE_GROWTH_MB);
 }
 
-/// Partial packets may hold 64 MB in total, above which the largest holder is disconnected. A
-/// growing buffer takes at most twice the size of its contents.
+/// Incomplete CONNECTs may hold 64 MB in total, above which the connection that holds the most is
+/// closed. A growing buffer takes at most twice the size of its contents.
 #[test]
 fn incomplete_connects_stay_within_partial_packet_limit() {
     let mut target = TargetNode::start_cpu_heavy(&[]);
@@ -172,6 +176,7 @@ fn check_client_id(
         "{version} {client_id:.20}"
     );
     successor.send(&Packet::PingReq);
+    // 0xd0 is PINGRESP.
     assert_eq!(successor.expect_packet().first_byte, 0xd0);
 }
 

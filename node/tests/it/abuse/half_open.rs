@@ -12,6 +12,7 @@ use socket2::SockRef;
 use super::client::{encode_packet, tcp_connect};
 use super::target_node::{BASE_GROWTH_MB, TargetNode, cap_connections};
 
+/// Fewer in a quick test run than in a full one.
 fn connection_count() -> usize {
     quick_or_full(200, 1_000)
 }
@@ -39,8 +40,9 @@ fn half_close(stream: &TcpStream) {
     let _ = stream.shutdown(Shutdown::Write);
 }
 
-/// Opens many connections, runs `action` on each, and checks that the node closes them all. With
-/// `keep_open`, the client side of each socket stays open until the end.
+/// Opens many connections, runs `action` on each with its number, and checks that the node closes
+/// them all. With `keep_open`, the client side of each socket stays open until the end. `attack`
+/// names the test in failure messages.
 #[track_caller]
 fn check_connections_released(
     attack: &str,
@@ -49,6 +51,7 @@ fn check_connections_released(
 ) {
     let mut target = TargetNode::start(&["listeners.tcp.default.first_packet_timeout=2s"]);
     let mut open_streams = Vec::new();
+    // `cap_connections` keeps the count within the open file limit.
     for number in 0..cap_connections(connection_count()) {
         let mut stream = tcp_connect(target.mqtt_address);
         action(&mut stream, number);
@@ -58,6 +61,7 @@ fn check_connections_released(
     // The node must close the connections without help from the clients.
     target.wait_connections_closed();
     target.assert_serves();
+    // The node's peak memory must not grow by more than the allowance for connection churn.
     target.assert_growth_below(attack, BASE_GROWTH_MB);
     drop(open_streams);
 }

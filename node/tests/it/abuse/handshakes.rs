@@ -1,5 +1,8 @@
 //! Tests of TLS and WebSocket handshakes that stall, never end, or arrive in thousands. The node
 //! must stay within its memory limit and keep serving other clients.
+//!
+//! Memory limits are on growth since just before the attack; `BASE_GROWTH_MB` is what any attack is
+//! allowed. `quick_or_full` chooses the larger workload if `TEST_FULL=1` is set.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -90,6 +93,7 @@ impl Fixture {
             .unwrap();
         let mut connack = [0; 4];
         stream.read_exact(&mut connack).unwrap();
+        // A CONNACK with the reason code Success.
         assert_eq!((connack[0], connack[3]), (0x20, 0));
         for address in [self.ws, self.wss] {
             let mut response = [0; 12];
@@ -217,6 +221,7 @@ fn endless_http_headers_are_rejected() {
     let request = upgrade_request("");
     for _ in 0..quick_or_full(10, 50) {
         let mut stream = connect_to(fixture.ws);
+        // Leave out the blank line that would end the headers.
         let _ = stream.write_all(&request[..request.len() - 2]);
         let _ = (0..200).all(|_| stream.write_all(header_lines.as_bytes()).is_ok());
         let mut response = Vec::new();

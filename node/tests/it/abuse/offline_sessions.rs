@@ -1,6 +1,9 @@
 //! Tests of persistent sessions whose clients stay offline while messages accumulate in their
 //! backlog: the backlog quota drops the oldest messages, and operators can find and drop the
 //! largest backlog.
+//!
+//! The messages of all persistent sessions are stored in one shared message log. A session's
+//! backlog is the messages in that log that match its filters and that it has not yet received.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -43,12 +46,14 @@ fn operator_can_find_and_drop_largest_backlog() {
     let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
     let mut publisher = Client::connect(target.mqtt_address, VERSION, "publisher");
     publisher.send(&Packet::Publish(message("news/x", QoS::AtLeastOnce, b"x")));
+    // 0x40 is PUBACK.
     assert_eq!(publisher.expect_packet().first_byte, 0x40);
     let list_sessions = |arguments: &[&str]| {
         let output = target
             .node
             .run_cli(&[&["session", "list"], arguments].concat());
         assert_eq!(output.code, 0, "{output:?}");
+        // Skip the table header.
         let rows = output.stdout.lines().skip(1);
         let ids_and_states =
             rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));

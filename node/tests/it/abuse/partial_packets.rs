@@ -1,5 +1,12 @@
 //! Tests of clients that declare a large packet length but send only the start of the packet. The
 //! node's memory use must depend on the bytes received, not on the declared length.
+//!
+//! `TargetNode` is the broker process under attack. `assert_serves` checks that it still serves
+//! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
+//! `BASE_GROWTH_MB` is the growth allowed for any test.
+//!
+//! Packets are identified by their first byte: 0x10 is CONNECT, 0x30 PUBLISH, 0xc0 PINGREQ, 0xd0
+//! PINGRESP and 0xe0 DISCONNECT.
 
 use crate::support::load::quick_or_full;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -17,6 +24,7 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 /// The encoded Remaining Length of a packet just within the 1 MB size limit.
 const REMAINING_LENGTH_1_MB: [u8; 3] = [0xfb, 0xff, 0x3f];
 
+/// The number of attacking connections: the larger one only with `TEST_FULL=1`.
 fn connection_count() -> usize {
     quick_or_full(500, 5_000)
 }
@@ -61,6 +69,7 @@ fn connect_declaring_256_mb_is_rejected() {
     });
     let mut clients: Vec<Client> = clients.collect();
     for client in &mut clients {
+        // The node closes the connection without sending a reason code.
         assert_eq!(client.expect_close(), None);
     }
     target.assert_serves();
@@ -73,6 +82,7 @@ fn connect_declaring_256_mb_is_rejected() {
 fn publish_declaring_256_mb_is_rejected() {
     let mut target = TargetNode::start(&[]);
     let mut clients = connect_clients(&target, connection_count());
+    // The body starts with the topic `t` and an empty property list.
     let bytes = partial_packet(0x30, &MAX_REMAINING_LENGTH, &[0, 1, b't', 0]);
     for client in &mut clients {
         let _ = client.try_send(&bytes);

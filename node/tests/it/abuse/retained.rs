@@ -14,6 +14,7 @@ const MAX_RETAINED: usize = 10_000;
 const BATCH_SIZE: usize = 1_000;
 const QUOTA_EXCEEDED: u8 = 0x97;
 
+/// The number of topics in the flood. The larger number applies if `TEST_FULL=1` is set.
 fn topic_count() -> usize {
     quick_or_full(30_000, 1_000_000)
 }
@@ -36,6 +37,7 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
         client.try_send(&bytes).unwrap();
         for _ in 0..BATCH_SIZE {
             let ack = client.expect_packet();
+            // 0x40 is PUBACK. Its reason code follows the packet ID, and may be omitted on success.
             assert_eq!(ack.first_byte, 0x40);
             match ack.body.get(2).copied().unwrap_or_default() {
                 QUOTA_EXCEEDED => {}

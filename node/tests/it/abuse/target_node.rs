@@ -15,8 +15,8 @@ use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
 
-/// The memory growth allowed under any connection churn: it covers the store, the Raft log and
-/// memory that the allocator retains.
+/// The memory growth allowed whenever many clients connect and disconnect: it covers the node's
+/// on-disk store, its Raft log and memory that the allocator retains.
 pub(crate) const BASE_GROWTH_MB: u64 = 12;
 
 /// The maximum number of warnings and errors that an attack may cause in the log.
@@ -40,6 +40,8 @@ impl TargetNode {
         Self::start_in(dir, settings.collect())
     }
 
+    /// Like `start`, with the node's files in `dir`. With `TEST_FULL=1`, waits until no other
+    /// CPU-heavy test is running.
     pub(crate) fn start_in(dir: TempDir, settings: Vec<String>) -> Self {
         Self::launch(dir, settings, exclusive_cpu_if_full())
     }
@@ -106,6 +108,7 @@ impl TargetNode {
                 QoS::AtLeastOnce,
                 b"x",
             )));
+            // 0x40 is PUBACK.
             assert_eq!(publisher.expect_packet().first_byte, 0x40);
             let received = subscriber.expect_packet();
             match received.packet(version) {

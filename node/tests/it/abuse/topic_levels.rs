@@ -14,6 +14,7 @@ use super::target_node::{BASE_GROWTH_MB, TargetNode};
 
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 
+/// How often each attack is repeated. The larger number applies if `TEST_FULL=1` is set.
 fn repetitions() -> usize {
     quick_or_full(3, 50)
 }
@@ -36,6 +37,8 @@ fn publish_with_too_many_levels_is_rejected() {
                 let mut v3_client =
                     Client::connect(target.mqtt_address, Version::V3_1_1, "v3-client");
                 v3_client.send(&Packet::Publish(publish.clone()));
+                // MQTT 3.1.1 cannot report the error, so the connection closes without a reason
+                // code.
                 assert_eq!(v3_client.expect_close(), None);
                 let mut client = Client::connect(target.mqtt_address, Version::V5, "client");
                 client.send(&Packet::Publish(publish));
@@ -77,7 +80,8 @@ fn filter_with_too_many_levels_is_rejected() {
                 requests: SubscribeRequests::from_encoded(&bytes),
             }));
             let suback = client.expect_packet();
-            // Topic Filter Invalid in MQTT 5.0, Failure in 3.1.1. The second filter is granted.
+            // The SUBACK (0x90) has Topic Filter Invalid in MQTT 5.0 and Failure in 3.1.1. The
+            // second filter is granted.
             let refusal_code = if version.is_v5() { 0x8f } else { 0x80 };
             assert_eq!(
                 (suback.first_byte, suback.body.ends_with(&[refusal_code, 1])),
@@ -107,7 +111,7 @@ fn will_with_too_many_levels_is_rejected() {
         };
         let mut client = Client::open(target.mqtt_address, version);
         client.send(&Packet::Connect(connect));
-        // MQTT 3.1.1 has no return code for an invalid will topic.
+        // MQTT 5.0 reports Topic Name Invalid. MQTT 3.1.1 has no return code for this.
         let refusal_code = version.is_v5().then_some(0x90);
         assert_eq!(client.expect_close(), refusal_code);
     }

@@ -1,5 +1,6 @@
-//! Generates the book's reference pages from the output of the binary, and checks that the
-//! committed pages match. Set `QUORATE_WRITE_GOLDEN=1` to update them.
+//! Generates the reference pages of the user documentation (the book in `docs/`) from the output of
+//! the binary, and checks that the committed pages match. Set `QUORATE_WRITE_GOLDEN=1` to update
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -110,6 +111,7 @@ fn cli_page_is_up_to_date() {
 /// Appends the help of `command`, then that of all its subcommands.
 fn write_command_help(page: &mut String, command: &[&str]) {
     let help = stdout_of(&[command, &["--help"]].concat());
+    // The global options are shown only for the top-level command.
     let shown = match help.split_once("Global options:") {
         Some((specific, _)) if !command.is_empty() => specific,
         _ => &help,
@@ -144,6 +146,7 @@ struct MetricDescription {
     help: String,
     metric_type: String,
     labels: BTreeSet<String>,
+    /// The roles of the nodes that export the metric.
     roles: Vec<&'static str>,
 }
 

@@ -66,6 +66,8 @@ fn unsuitable_seeds_do_not_count_as_cores() {
     });
     // The core also finds itself among the seeds, and counts itself only once.
     assert!(status.contains("found 1 of 2 cores"), "{status}");
+    // The core stays `Idle` (in no cluster) well beyond `bootstrap_settle`, the time for which a
+    // new core waits for further peers before it forms one.
     let phase = |node: &Node| node.status().unwrap().this_node.phase;
     holds_for(3 * Timing::FAST.bootstrap_settle, || {
         assert_eq!(phase(&core), Phase::Idle);
@@ -97,6 +99,7 @@ fn unsuitable_seeds_do_not_count_as_cores() {
 fn version_cookie_and_name_mismatches_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut newer = Node::new(dir.path(), "newer");
+    // Makes a debug build pretend to speak only version 9 of the cluster protocol.
     newer.environment = vec![("SPEAK_QUORATE_PROTOCOL", "9".to_owned())];
     newer.settings.push(COOKIE_SETTING.to_owned());
     let mut other_cookie = Node::new(dir.path(), "other");
@@ -160,6 +163,7 @@ fn core_joins_despite_ten_thousand_dead_seeds() {
     core.config_file = Some(config_path);
     core.start();
     core.wait_until_member();
+    // The long seed list must not inflate memory use: the peak stays below 200 MB.
     assert!(core.peak_rss_kb() < 200_000, "{} kB", core.peak_rss_kb());
     assert_eq!(existing_core.status().unwrap().nodes.len(), 2);
 }

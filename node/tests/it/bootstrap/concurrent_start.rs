@@ -15,11 +15,13 @@ use crate::support::wait::wait_until;
 
 const CORES: usize = 3;
 const REPLICANTS: usize = 3;
+/// The shared secret with which the nodes admit each other to the cluster.
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 
 type FormedHook<'a> = Box<dyn Fn(&[Node]) + 'a>;
 
 pub(crate) struct ConcurrentStart<'a> {
+    /// The value of `cluster.discovery_strategy`: how the nodes find the cores.
     strategy: &'static str,
     /// The cores, followed by the replicants.
     nodes: Vec<NodeLocation>,
@@ -54,6 +56,7 @@ impl<'a> ConcurrentStart<'a> {
     /// Puts each node on its own host of `lan`.
     pub(crate) fn on_lan(lan: &Lan, strategy: &'static str) -> Self {
         Self::with_locations(strategy, |number| {
+            // Each node has its own host, so all can use the default cluster port.
             let Host { namespace, address } = lan.hosts[number].clone();
             (address, 4370, Some(namespace))
         })
@@ -133,6 +136,7 @@ impl<'a> ConcurrentStart<'a> {
             })
             .collect();
         let mut order: Vec<usize> = (0..nodes.len()).collect();
+        // Shuffle: each `RandomState` yields a different hash.
         order.sort_by_cached_key(|_| RandomState::new().hash_one(round));
         let (count, start) = (nodes.len(), Instant::now());
         for index in order {
@@ -168,6 +172,7 @@ impl<'a> ConcurrentStart<'a> {
     /// the third.
     pub(crate) fn join_despite_stale_addresses(&self, settings: &[String]) {
         let dir = tempfile::tempdir().unwrap();
+        // Configures node `number`, but at the address of node `location_index`.
         let node_at = |number: usize, location_index: usize| {
             let mut node = self.configure_node(dir.path(), number);
             let NodeLocation { host, port, .. } = &self.nodes[location_index];
@@ -229,6 +234,7 @@ impl<'a> ConcurrentStart<'a> {
     }
 }
 
+/// Checks that `status` lists `count` nodes, all of them up, and that every core is a voter.
 fn check_fully_formed(status: &ClusterStatus, count: usize) -> Result<(), String> {
     let is_up = |state| {
         matches!(

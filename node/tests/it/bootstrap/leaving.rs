@@ -148,6 +148,7 @@ fn autoclean_removes_members_that_stay_down() {
     wait_for_members(&cores[0], 5);
     cores[3].kill();
     wait_for_members(&cores[0], 4);
+    // `Cluster` is used only for its health check, so it needs no targets for test writes.
     let mut cluster = Cluster {
         nodes: cores,
         targets: crate::support::writer::Targets::default(),

@@ -137,6 +137,7 @@ fn cluster_forms_from_etcd_keys() {
     let [ca, cert, key] = authority::write_certificates(dir.path());
     let settings = [("ca", &ca), ("cert", &cert), ("key", &key)]
         .map(|(name, file)| format!("cluster.etcd.{name}={}", file.display()));
+    // A single etcd server that requires client certificates.
     let server = EtcdCluster::start(
         1,
         Some(TlsFiles {
@@ -191,6 +192,8 @@ fn cluster_forms_from_kubernetes_service() {
     server.state().slices = vec![endpoint_slice(fixture.port(), &pods.collect::<Vec<_>>())];
     server.state().namespace = "plant";
     server.state().service = "brokers";
+    // A Kubernetes Lease object records that a cluster was formed, and would stop the next round
+    // from forming a new one.
     fixture
         .before_each_round(|| server.state().leases.clear())
         .run(&[
@@ -205,6 +208,7 @@ fn cluster_forms_from_kubernetes_service() {
 #[test]
 #[ignore = "needs root and iproute2"]
 fn cluster_forms_by_multicast() {
+    // One host for each of the fixture's three cores and three replicants.
     let lan = Lan::new(6);
     let fixture = ConcurrentStart::on_lan(&lan, "mcast");
     fixture.run(&["cluster.mcast.ttl=1".to_owned()]);

@@ -45,13 +45,15 @@ fn cores_wait_until_expected_count_is_reached() {
         let is_waiting = status.contains("found 2 of 3 cores");
         is_waiting.then_some(()).ok_or(status)
     });
-    // Wait longer than a bootstrap with all cores present would take.
+    // A cluster forms once the set of discovered cores has been stable for `bootstrap_settle`. Wait
+    // longer than that, to show that two cores are not enough.
     holds_for(3 * Timing::FAST.bootstrap_settle, || {
         for core in &cores[..2] {
             assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);
         }
     });
-    // Joining a core that is itself still waiting fails, and does not prevent the later bootstrap.
+    // Joining a core that is itself still waiting fails with exit code 77 (not allowed), and does
+    // not prevent the cluster from forming later.
     let join_output = cores[1].run_cli(&["node", "join", "--core", &cores[0].core_address()]);
     let refusal = "refused this node: it is not in a cluster yet and is waiting for one to form";
     assert!(
@@ -72,6 +74,7 @@ fn cores_wait_until_expected_count_is_reached() {
 #[ignore = "needs root and iproute2"]
 fn ttl_and_loop_settings_limit_query_range() {
     let dir = tempfile::tempdir().unwrap();
+    // Two hosts, simulated by network namespaces.
     let lan = Lan::new(2);
     let start_on_host = |host_index: usize, name: &str, settings: &[String]| {
         let mut core = multicast_core(dir.path(), name, &lan.hosts[host_index].address, settings);

@@ -1,5 +1,8 @@
 //! Tests of two-way MQTT bridges between another broker and a Quorate cluster. A bridge must
 //! preserve QoS and the retain flag, and must not receive its own messages back.
+//!
+//! Each test starts a `TwoTierCluster` of one Raft node and two nodes that serve MQTT clients, at
+//! `cluster.address(0)` and `cluster.address(1)`.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};

@@ -46,6 +46,7 @@ pub(crate) enum Scenario {
     Qos0,
     Qos1,
     Qos2,
+    /// Hundreds of pipelined messages arrive once and in order at every QoS.
     Burst,
     Retained,
     Will,

@@ -52,6 +52,8 @@ impl SharedCluster {
         core.wait_until_member();
         let mut replicant = Node::new(dir.path(), "replicant");
         replicant.settings = listener_settings(&dir, &ports[1]);
+        // The replicant finds the core by its address, and joins with a token valid for 600
+        // seconds.
         replicant.settings.extend([
             "node.roles=replicant".to_owned(),
             format!(

@@ -1,5 +1,6 @@
-//! Records when each message of a fleet test is acknowledged and delivered, and checks that the
-//! messages of a topic are delivered in order. Topics and messages are identified by index.
+//! Records when each message of a fleet test (a load test with thousands of MQTT devices) is
+//! acknowledged to its publisher and delivered to its subscriber, and checks that the messages of a
+//! topic are delivered in order. Topics and messages are identified by index.
 
 use std::time::Instant;
 
@@ -22,6 +23,7 @@ pub(super) struct Counts {
 
 pub(super) struct Ledger {
     messages: Vec<Message>,
+    /// The ID of the last message planned on each topic.
     last_by_topic: Vec<Option<usize>>,
     counts: Counts,
 }

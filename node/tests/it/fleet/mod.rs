@@ -1,13 +1,15 @@
 //! Large-scale scenarios: a fleet of thousands of MQTT devices with persistent sessions
 //! disconnects, fails over or catches up, against a cluster of processes with default settings.
 //!
-//! The cluster has three cores (Raft members) and three replicants, which serve the clients.
+//! The cluster has three cores (Raft members) and three replicants, which copy the cluster state
+//! from an upstream core and serve the clients for as long as the leader renews their lease.
 //! Devices start on the `PRIMARY` replicant and fail over to `STANDBY`. A *probe* checks that new
 //! clients are still served. `require_stability` fails the test on an election, on a lease expiry,
 //! or if a replicant falls so far behind that it needs a snapshot.
 //!
 //! `scenario` drives the cluster, `workload` runs the clients over `connection`, and `ledger`
-//! checks delivery.
+//! checks delivery. `Scenario::publish` takes the topic number of each message and a rate per
+//! second.
 //!
 //! Run these one at a time against a release build:
 //!
@@ -76,6 +78,7 @@ fn offline_wildcard_sessions_catch_up_despite_core_failure() {
     scenario.wait_acked(MESSAGE_COUNT);
 
     let started_at = Instant::now();
+    // The devices reconnect over five seconds, and a core fails once a quarter of them are back.
     scenario.resume(STANDBY, Duration::from_secs(5));
     scenario.wait_connected(sessions / 4);
     scenario.kill_upstream_core_of(STANDBY);
@@ -109,7 +112,8 @@ fn mass_disconnect_does_not_force_snapshots() {
 
     let killed_node = scenario.kill_primary();
     scenario.wait_connected(fleet.sessions);
-    // Marking the node down removes all of its routes, which is another large change.
+    // Marking the node down removes all of its subscription routes from the cluster state. Like the
+    // mass disconnect, that is a large change for the replicants to follow.
     scenario.wait_marked_down(&killed_node);
     scenario.publish(sample(1), PUBLISH_RATE);
     scenario.wait_delivered();

@@ -1,5 +1,11 @@
-//! Drives a fleet test from the test thread: starts a cluster of cores and replicants (the nodes
-//! that serve MQTT clients), runs the client workload, kills nodes and fails if progress stalls.
+//! Drives a fleet test, in which thousands of MQTT devices with persistent sessions disconnect,
+//! fail over or catch up. From the test thread, it starts a cluster of cores (Raft members) and
+//! replicants (the nodes that serve MQTT clients), kills nodes and fails if progress stalls.
+//!
+//! The `Workload` runs the clients: the subscribing devices, the publishers, and probes, which
+//! check that new clients are still served. Its `ledger` records when each message is acknowledged
+//! and delivered. The leader marks a replicant down when its lease, a periodically renewed
+//! permission to serve, expires.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +29,8 @@ pub(super) const STANDBY: usize = 1;
 /// The replicant that devices start on. It is last, so removing it keeps the other indexes.
 pub(super) const PRIMARY: usize = 2;
 
-/// Enough client IDs to spread messages over the shards of the message log.
+/// Enough client IDs to spread messages over the shards (partitions) of the log that stores
+/// messages for persistent sessions.
 const PUBLISHERS: usize = 16;
 const SPARE_FILE_DESCRIPTORS: usize = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,6 +61,7 @@ impl Scenario {
         let mut cluster = TwoTierCluster::start(base_dir.path(), 3, 0);
         for name in ["ingress", "standby", "primary"] {
             let mut replicant = cluster.new_replicant(base_dir.path(), name);
+            // Drop the enlarged MQTT queue limit that other tests use.
             replicant
                 .node
                 .settings
@@ -110,6 +118,8 @@ impl Scenario {
         self.spawn_devices(true, spread);
     }
 
+    /// Starts one task per device, evenly spaced over `spread`. With `resume`, the sessions already
+    /// exist, so the devices do not subscribe.
     fn spawn_devices(&mut self, resume: bool, spread: Duration) {
         let sessions = self.workload.fleet.sessions;
         for device in 0..sessions {
@@ -267,6 +277,8 @@ impl Scenario {
         }
     }
 
+    /// Counters that stay constant in a stable cluster, keyed by description. A replicant loads a
+    /// snapshot of the cluster state if it falls too far behind its core.
     fn stability_counters(&self) -> BTreeMap<String, u64> {
         let mut counters = BTreeMap::new();
         for node in &self.cluster.cores.nodes {

@@ -1,5 +1,6 @@
-//! The MQTT clients of a fleet test: subscribing devices with persistent sessions, publishers, and
-//! probes that check whether new clients are still served.
+//! The MQTT clients of a fleet test, which puts thousands of devices on a real cluster: subscribing
+//! devices with persistent sessions, publishers, and probes that check whether new clients are
+//! still served.
 //!
 //! Retry loops are bounded by the timeouts of the scenario that owns the tasks.
 
@@ -89,6 +90,7 @@ pub(super) struct State {
     pub(super) last_connect: Instant,
     /// Refused and lost connections, by cause.
     pub(super) errors: BTreeMap<String, usize>,
+    /// Records which messages have been acknowledged to their publisher and which delivered.
     pub(super) ledger: Ledger,
 }
 
@@ -159,6 +161,7 @@ impl Workload {
 
     fn record_connect(&self, address: SocketAddr) {
         let mut state = self.state();
+        // `redirect` resets the count, so connections to an earlier target are ignored.
         if state.target == address {
             state.connected += 1;
             state.last_connect = Instant::now();

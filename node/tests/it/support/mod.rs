@@ -1,6 +1,6 @@
 //! Support code for tests that run real `quorate` processes.
 //!
-//! - `node`, `cluster`: start, stop and query one node or a cluster of cores.
+//! - `node`, `cluster`: start, stop and query one node or a cluster of cores (Raft members).
 //! - `writer`: a background write load that checks that acknowledged writes survive faults.
 //! - `raw_quic`, `stub_replicant`: in-process QUIC clients and servers that are not cluster
 //!   members.

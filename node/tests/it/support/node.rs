@@ -34,7 +34,8 @@ pub(crate) struct Node {
     pub(crate) admin_port: u16,
     /// Additional `key=value` settings, each passed with `--set`.
     pub(crate) settings: Vec<String>,
-    /// Name of the `FaultPoint` at which the process crashes. Takes effect at the next start.
+    /// Name of the fault injection point (a `FaultPoint`) at which the process crashes. Takes
+    /// effect at the next start.
     pub(crate) crash_at: Option<&'static str>,
     pub(crate) environment: Vec<(&'static str, String)>,
     pub(crate) config_file: Option<PathBuf>,
@@ -228,6 +229,7 @@ impl Node {
         .unwrap()
     }
 
+    /// The IDs of the cluster's join tokens, the credentials that admit new nodes.
     pub(crate) fn token_ids(&self) -> Result<Vec<String>, String> {
         let client = self.admin_client();
         let tokens = flatten_response(

@@ -27,7 +27,8 @@ use super::ports::free_port;
 pub(crate) struct StubReplicant {
     /// The stub's address as `NAME@HOST:PORT`, the format of `node join --core`.
     pub(crate) core_address: String,
-    /// A core join token that pins the CA of the stub's certificate.
+    /// A token for joining as a core. It carries the fingerprint of the stub's CA, so that the
+    /// joining node trusts the stub's certificate.
     pub(crate) token: String,
     runtime: Runtime,
     transport: Transport,
@@ -43,6 +44,7 @@ impl Serve for PanicOnRequest {
 }
 
 impl StubReplicant {
+    /// Starts the node-to-node transport as node 1 of a made-up cluster with a CA of its own.
     pub(crate) fn start() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let now = Timestamp::new(now.as_millis().try_into().unwrap());

@@ -1,8 +1,9 @@
 //! A background write load for fault tests, and a ledger of the writes that the cluster
 //! acknowledged.
 //!
-//! A write creates or revokes a join token: tokens are committed through Raft and can be listed
-//! afterwards. A failed write may or may not have been applied, so it is not checked.
+//! A write creates or revokes a join token, the credential that admits a new node. Tokens suit this
+//! purpose because they are committed through Raft and can be listed afterwards. A failed write may
+//! or may not have been applied, so it is not checked.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,6 +59,7 @@ impl Ledger {
     /// Tries to create a token and returns whether the write was acknowledged.
     fn create_token(&self, client: &AdminClient) -> bool {
         let request = CreateTokenRequest {
+            // The role does not matter: the token is never used.
             role: TokenRole::Replicant,
             ttl_s: DAY_S,
         };

@@ -1,5 +1,5 @@
 //! Admin API scenario: an operator can list, inspect, kick and ban the clients of the whole cluster
-//! through any node.
+//! through any node, whether it is a core (Raft member) or a replicant (which serves the clients).
 
 use quorate_admin::api::BanRequest;
 use quorate_admin::{AdminClient, PageRequest};
@@ -12,6 +12,7 @@ use super::fixture::{TwoTierCluster, connect_v5};
 use crate::client::Client;
 use crate::support::wait::wait_until;
 
+/// Needs three replicants, and connects the client `op/N` to replicant N.
 pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
     let mut clients: Vec<Client> = (0..3)
         .map(|node| connect_v5(cluster.address(node), &format!("op/{node}")))
@@ -30,7 +31,8 @@ pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
     runtime.block_on(ban_and_unban(&admin, cluster, &mut clients));
 }
 
-/// Checks the paginated client and route listings that `admin` returns.
+/// Checks the paginated listings of clients and routes that `admin` returns. A route is a topic
+/// filter with the nodes that have subscribers for it.
 async fn check_listings(admin: &AdminClient, cluster: &TwoTierCluster) {
     let node_name = |replicant: usize| cluster.replicants[replicant].node.name.clone();
     let page_request = |from: &str, limit| PageRequest {

@@ -184,15 +184,19 @@ pub(crate) fn publish_sequence(
     let mut in_flight: VecDeque<InFlightMessage> = VecDeque::new();
     let (mut next_number, mut last_packet_id) = (0, 0_u16);
     let mut next_send_at = Instant::now();
+    // The numbers below `count` are ordinary messages, and `count` itself stands for the end
+    // marker.
     while next_number <= count || !in_flight.is_empty() {
         let mut connection = reconnector.connect();
         let mut run_connection = || {
             for pending in &in_flight {
+                // Retransmit with the DUP flag set.
                 pending.send(&mut connection, &topic, qos, true)?;
             }
             while next_number <= count || !in_flight.is_empty() {
                 let now = Instant::now();
                 if next_number <= count && in_flight.len() < MAX_IN_FLIGHT && next_send_at <= now {
+                    // Cycle through far more packet IDs than can be in flight.
                     last_packet_id = last_packet_id % 1_000 + 1;
                     let number = if next_number == count {
                         END_MARKER
@@ -209,6 +213,8 @@ pub(crate) fn publish_sequence(
                     next_send_at = now.max(next_send_at + interval);
                     message.send(&mut connection, &topic, qos, false)?;
                 }
+                // Wait until the next message is due or, if none may be sent, for an
+                // acknowledgement.
                 let timeout = match next_number <= count && in_flight.len() < MAX_IN_FLIGHT {
                     true => next_send_at.saturating_duration_since(Instant::now()),
                     false => FAILOVER_TIMEOUT,
@@ -433,6 +439,7 @@ impl<'a> Subscriber<'a> {
                 let is_new = publish.qos != QoS::ExactlyOnce || self.awaiting_rel.insert(packet_id);
                 if is_new {
                     let mut numbers = self.report.numbers.lock().unwrap();
+                    // The topic ends with its publisher's QoS, which selects the list.
                     numbers[usize::from(publish.topic.ends_with('2'))].push(number);
                 }
                 match publish.qos {

@@ -1,6 +1,10 @@
 //! Fault scenarios for a cluster of three cores (Raft members) and three replicants (which serve
 //! the clients): what clients see when nodes crash, pause or lose their disk.
 //!
+//! Each replicant copies the cluster state from one core, its upstream. That state includes the
+//! routes, which say which nodes have subscribers for a topic filter. A replicant serves under a
+//! lease that it renews through the cores, and is marked down when the lease expires.
+//!
 //! Most scenarios run inside `under_traffic`, which checks that messages between the replicants
 //! still arrive once and in order.
 
@@ -335,6 +339,7 @@ pub(crate) fn wait_fenced(cluster: &TwoTierCluster) {
     }
 }
 
+/// Returns how many snapshots of the cluster state each replicant has installed.
 fn snapshot_counts(cluster: &TwoTierCluster) -> Vec<u64> {
     let replicants = cluster.replicants.iter();
     let counts =
@@ -464,6 +469,8 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
         reconnected.disconnect();
         let mut publisher = connect_v5(cluster.address(0), "waits");
         let start = Instant::now();
+        // The PUBACK arrives only once the subscriber's node is marked down, which also removes its
+        // routes.
         publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"?"));
         let elapsed = start.elapsed();
         println!("the node was marked down after {elapsed:?}");

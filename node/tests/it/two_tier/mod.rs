@@ -1,10 +1,16 @@
-//! Tests of two-tier clusters, in which cores hold the replicated state and replicants serve MQTT
-//! clients. Every node is a real process, subjected to crashes, pauses and partitions. A replicant
-//! that cannot renew its lease with the cores is *fenced*: it stops acknowledging messages.
+//! Tests of two-tier clusters, in which cores (the Raft members) hold the replicated state and
+//! replicants serve MQTT clients. Every node is a real process, subjected to crashes, pauses and
+//! partitions. A replicant that cannot renew its lease with the cores is *fenced*: it stops
+//! acknowledging messages.
 //!
 //! - `fixture`, `failover_clients`, `udp_proxy`: the cluster, clients and network under test.
+//! - `shim`: an `LD_PRELOAD` library that injects disk faults.
 //! - `routing`, `sessions`, `faults`, `partitions`, `admin_api`: scenarios that this file runs.
 //! - `rejected_replicants`, `shared_strategies`: self-contained tests.
+//!
+//! The `sessions` scenarios take a name for their topics and client IDs. Their `check_*` functions
+//! also take an optional interval at which subscribers reconnect, and a closure that injects the
+//! fault. `quick_or_full` picks a size for a quick or a full test run.
 
 mod admin_api;
 mod failover_clients;
@@ -116,7 +122,8 @@ fn sessions_survive_a_crash_of_the_publisher_node() {
 #[test]
 fn sessions_survive_a_core_crash() {
     with_cluster(|cluster| {
-        // The first core formed the cluster and leads the shards of the message log.
+        // The first core formed the cluster and leads the Raft groups that store messages for
+        // persistent sessions, so a quick run crashes only that one.
         for core in 0..quick_or_full(1, 3) {
             sessions::core_crash(cluster, &format!("core{core}"), &[core]);
         }

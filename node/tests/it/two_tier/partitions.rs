@@ -2,7 +2,9 @@
 //! the clients): relaying between replicants, and what clients see when their replicant loses
 //! contact with the cores.
 //!
-//! A replicant whose lease may have expired is *fenced*: it stops acknowledging messages.
+//! A replicant serves clients under a lease, which it renews through the cores. Once the lease may
+//! have expired, the replicant is *fenced*: it stops acknowledging messages.
+//! `TwoTierCluster::start` takes the number of cores, then the number of replicants.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -38,6 +40,8 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
     let symmetric = [(false, false), (false, false)];
     let asymmetric = [(true, false), (false, true)];
     for partition in [symmetric, asymmetric] {
+        // Messages between all three replicants must keep arriving, once and in order. The
+        // partitioned pair are replicants 1 and 2.
         let max_waits = under_traffic(&mut cluster, &[0, 1, 2], |cluster| {
             for (proxy, (pass_requests, pass_responses)) in proxies.iter().zip(partition) {
                 proxy.set_passing(pass_requests, pass_responses);
@@ -139,6 +143,8 @@ pub(crate) fn partitioned_replicant_is_fenced(dir: &Path, partition: Partition) 
     let mut cluster = TwoTierCluster::start(dir, 1, 1);
     let mut isolated = cluster.new_replicant(dir, "isolated");
     let [core, other] = [&cluster.cores.nodes[0], &cluster.replicants[0].node];
+    // The first proxy carries connections to the isolated replicant. The other two carry its
+    // connections to the core and to the other replicant.
     let proxies = [&isolated.node, core, other].map(|node| UdpProxy::start(node.transport_port));
     let settings = [
         format!("transport.advertise={}", proxies[0].address),

@@ -1,6 +1,9 @@
 //! Tests of replicants (nodes that serve clients but are not Raft members) that cannot join a
 //! cluster, because of missing settings, wrong credentials or an incompatible protocol version.
 //! Each must report why.
+//!
+//! A replicant joins by contacting a core (a Raft member), whose address it finds through
+//! discovery.
 
 use std::path::Path;
 
@@ -119,6 +122,7 @@ fn replicant_with_incompatible_protocol_is_rejected() {
     for mut node in [member, new_replicant("rep2")] {
         let rejection_count = || core.metric("quorate_peer_rejections_total");
         let rejections_before = rejection_count();
+        // Debug builds take their node-to-node protocol version from this variable.
         node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
         node.start();
         wait_until("the replicant logs the version mismatch", || {
@@ -137,6 +141,7 @@ fn replicant_with_incompatible_protocol_is_rejected() {
     assert_eq!(core.status().unwrap().nodes.len(), 2);
 }
 
+/// Creates a join token for replicants that is valid for ten minutes.
 fn replicant_token(core: &Node) -> String {
     core.create_token(TokenRole::Replicant, 600)
 }

@@ -1,5 +1,9 @@
 //! Message routing scenarios: clients connected to different nodes of a cluster must behave as if
 //! they were connected to a single broker.
+//!
+//! A `TwoTierCluster` consists of cores (Raft members) and replicants, the nodes that serve MQTT
+//! clients. The scenarios need three replicants; `cluster.address(n)` is the MQTT address of
+//! replicant `n`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,6 +20,7 @@ use crate::support::wait::wait_until;
 
 pub(crate) const ALL_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
+/// The number of messages per node pair and QoS: the larger one only with `TEST_FULL=1`.
 fn message_count() -> u32 {
     quick_or_full(20, 200)
 }
@@ -120,27 +125,30 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &TwoTierCluster) {
         let job = message("work/a", QoS::AtLeastOnce, &payload);
         publishers[number % node_count].publish(&job);
     }
-    let mut shares = vec![Vec::<u32>::new(); node_count];
+    let mut received_by_member = vec![Vec::<u32>::new(); node_count];
     wait_until("every message is delivered", || {
-        for (member, share) in members.iter_mut().zip(&mut shares) {
+        for (member, numbers) in members.iter_mut().zip(&mut received_by_member) {
             let socket = member.socket.as_ref().unwrap();
             socket
                 .set_read_timeout(Some(Duration::from_millis(500)))
                 .unwrap();
             while let Some(received) = member.receive_unless_timed_out() {
                 let publish = received.as_publish();
-                share.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
+                numbers.push(u32::from_be_bytes(publish.payload.try_into().unwrap()));
                 member.acknowledge(&publish);
             }
         }
-        let count: usize = shares.iter().map(Vec::len).sum();
+        let count: usize = received_by_member.iter().map(Vec::len).sum();
         (count >= TOTAL).then_some(()).ok_or(count.to_string())
     });
     // Members are chosen at random, so each gets a substantial share.
-    for share in &shares {
-        assert!(share.len() > TOTAL / node_count / 3, "{shares:?}");
+    for numbers in &received_by_member {
+        assert!(
+            numbers.len() > TOTAL / node_count / 3,
+            "{received_by_member:?}"
+        );
     }
-    let mut all_numbers: Vec<u32> = shares.concat();
+    let mut all_numbers: Vec<u32> = received_by_member.concat();
     all_numbers.sort_unstable();
     assert!(
         all_numbers.iter().copied().eq(0..TOTAL as u32),

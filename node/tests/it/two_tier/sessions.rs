@@ -1,6 +1,10 @@
 //! Persistent session scenarios for a cluster of three cores (Raft members) and three replicants
 //! (which serve the clients). Whatever fails, a session resumes on another node and receives every
 //! acknowledged message in order, and QoS 2 messages exactly once.
+//!
+//! Each publisher sends consecutive numbers followed by `END_MARKER`. `ReceivedNumbers` holds what
+//! has arrived from the QoS 1 publisher (index 0) and the QoS 2 publisher (index 1).
+//! `quick_or_full` picks a value for a quick or a full test run.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -55,8 +59,11 @@ fn failover_orders(cluster: &TwoTierCluster) -> [Vec<SocketAddr>; 3] {
 }
 
 /// Runs `fault` while a subscriber on the first replicant receives from a QoS 1 publisher on the
-/// second and a QoS 2 publisher on the third, then checks what it received. Each client fails over
-/// to the next replicant when its own fails.
+/// second and a QoS 2 publisher on the third, then checks what the subscriber received. Each client
+/// fails over to the next replicant when its own fails.
+///
+/// `name` goes into the topics and client IDs. With `reconnect_interval`, the subscriber also moves
+/// to the next replicant that often.
 pub(crate) fn check_session(
     cluster: &mut TwoTierCluster,
     name: &str,
@@ -203,6 +210,8 @@ pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
                 Duration::ZERO,
             );
         });
+        // The stalled member holds only its in-flight messages, so at least 90% must reach the
+        // other.
         let start = Instant::now();
         while numbers.lock().unwrap()[0].len() < REDUCED_MESSAGE_COUNT as usize * 9 / 10 {
             let received = numbers.lock().unwrap()[0].len();

@@ -1,6 +1,9 @@
 //! Tests of the hash and sticky shared subscription strategies, with publishers and group members
 //! on different nodes. Each strategy must consistently pick the same member, whichever node a
 //! message is published on.
+//!
+//! The cluster has one core (a Raft member, which stores the state) and `NODES` replicants, which
+//! serve the MQTT clients.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,6 +41,7 @@ fn sticky_uses_one_member() {
 /// are used in total. Covers both clean and persistent sessions.
 fn check_strategy(strategy: &str, expected_members: usize) {
     let dir = tempfile::tempdir().unwrap();
+    // Start one core and no replicants yet, because they need an extra setting.
     let mut cluster = TwoTierCluster::start(dir.path(), 1, 0);
     for node in 0..NODES {
         let mut replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
@@ -45,7 +49,8 @@ fn check_strategy(strategy: &str, expected_members: usize) {
         replicant.node.settings.push(setting);
         cluster.add(replicant);
     }
-    // Messages are forwarded between nodes for clean sessions, and logged for persistent ones.
+    // For clean sessions, nodes forward messages directly. For persistent ones, messages go through
+    // the message log, a replicated store on the core that the members' nodes read.
     for (prefix, session_expiry_s) in [("forwarded", None), ("logged", Some(600))] {
         let mut members: [Client; MEMBERS] = std::array::from_fn(|member| {
             let id = format!("{prefix}{member}");

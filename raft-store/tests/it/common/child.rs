@@ -106,6 +106,7 @@ async fn run_workload(directory: &Path, max_entries: u64) -> Result<(), String> 
 fn config() -> StoreConfig {
     let acknowledge_early = std::env::var_os(ACKNOWLEDGE_EARLY_ENV);
     StoreConfig {
+        // A mutant is a deliberate bug, which shows that the tests can detect it.
         mutant: acknowledge_early.map_or(ActiveMutant::NONE, |_| {
             ActiveMutant::new(Mutant::AckBeforeSync)
         }),
@@ -113,6 +114,8 @@ fn config() -> StoreConfig {
     }
 }
 
+/// Starts a new term and appends entries in small batches, with occasional truncations and
+/// snapshots.
 async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), StorageError<u64>> {
     let vote = store.log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term + 1;
@@ -122,6 +125,7 @@ async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), St
 
     let state = store.log.get_log_state().await?;
     let mut next_index = state.last_log_id.map_or(0, |last| last.index + 1);
+    // Any seed will do, provided that it differs between runs on the same store.
     let mut random = Random(next_index * 7919 + term);
     let end = next_index.saturating_add(max_entries);
     let skip_snapshots = std::env::var_os(KEEP_ALL_ENV).is_some();

@@ -52,6 +52,7 @@ pub struct HashChainMachine {
     pub snapshot_point: Option<Box<HashChainMachine>>,
 }
 
+/// The size of each filler chunk in a snapshot.
 const CHUNK_BYTES: usize = 200_000;
 
 /// The chunks of a snapshot, in reverse order.
@@ -91,6 +92,7 @@ impl Machine for HashChainMachine {
         Ok(index)
     }
 
+    /// Hashes an entry that carries no command, such as a new leader's blank entry.
     fn skip(&mut self, index: u64) -> u64 {
         self.hash_entry(index, &[]);
         index
@@ -106,6 +108,7 @@ impl Machine for HashChainMachine {
             .is_some_and(|snapshot_interval| (self.applied - 1).is_multiple_of(snapshot_interval))
     }
 
+    /// Captures `snapshot_point` if there is one, and otherwise the current state.
     fn capture(&self) -> Capture {
         if let Some(snapshot_point) = &self.snapshot_point {
             let last_index = Some(snapshot_point.applied - 1);
@@ -118,6 +121,7 @@ impl Machine for HashChainMachine {
                 ..captured.capture()
             };
         }
+        // The header is `applied` and `chain_hash`. It is pushed last so that it is encoded first.
         let mut header = Vec::from(self.applied.to_le_bytes());
         header.extend_from_slice(&self.chain_hash.to_le_bytes());
         let mut chunks =
@@ -125,6 +129,7 @@ impl Machine for HashChainMachine {
         chunks.push(header);
         Capture {
             encoder: Box::new(ChunkEncoder(chunks)),
+            // `None` means that the snapshot ends at the newest applied entry.
             last_index: None,
         }
     }
@@ -155,6 +160,7 @@ impl Machine for HashChainMachine {
 pub struct TestStore {
     pub log: TestLog,
     pub state_machine: TestStateMachine,
+    /// The application state to which `state_machine` applies entries.
     pub machine: Arc<RwLock<HashChainMachine>>,
     pub worker: std::thread::JoinHandle<()>,
 }
@@ -242,6 +248,7 @@ pub fn entry_with_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry<Test
 }
 
 pub fn payload(index: u64) -> Vec<u8> {
+    // The periods are arbitrary. They mix in occasional large entries, of up to 8 MiB.
     let length = match index {
         _ if index % 1009 == 500 => 8 << 20,
         _ if index.is_multiple_of(97) => 300_000,

@@ -25,6 +25,7 @@ pub struct Acknowledged {
     pub log_end: u64,
     /// The last index included in the newest snapshot.
     pub snapshot: Option<u64>,
+    /// Whether the child opened the store successfully.
     pub opened: bool,
     /// Whether the child reached its entry limit without an error.
     pub done: bool,
@@ -41,7 +42,8 @@ pub struct WriterProcess {
 }
 
 impl WriterProcess {
-    /// Starts a child whose disk I/O goes through the fault-injection shim.
+    /// Starts a child whose disk I/O goes through `shim`, an `LD_PRELOAD` library that injects
+    /// faults.
     pub fn start_with_shim(shim: &Shim, engine_name: &str, max_entries: Option<u64>) -> Self {
         let environment = shim.environment(&shim.data_dir());
         let environment = environment
@@ -68,6 +70,7 @@ impl WriterProcess {
         if let Some(max_entries) = max_entries {
             command.env(child::ENTRIES_ENV, max_entries.to_string());
         }
+        // An earlier instance of the store may still hold the database's file lock.
         wait_until_unlocked(&directory.join("db"));
         let mut child = command.spawn().unwrap();
         let output = child.stdout.take().unwrap();
@@ -123,6 +126,7 @@ impl WriterProcess {
 }
 
 impl Acknowledged {
+    /// Records one line of the child's output: a keyword, optionally followed by a value.
     fn record_line(&mut self, line: &str) {
         let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
         let number = rest.parse::<u64>();

@@ -35,6 +35,7 @@ impl Shim {
     /// under `root`.
     pub fn environment(&self, root: &Path) -> [(&'static str, String); 3] {
         let to_string = |path: &Path| path.to_str().unwrap().to_owned();
+        // Each is a name and a path: the file that selects the fault, and the affected directory.
         let [control_var, root_var] = self.disk.environment(root);
         let library = preload(&[self.disk.library()]);
         [

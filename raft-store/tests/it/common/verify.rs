@@ -1,5 +1,7 @@
-//! Checks that, after a crash, a store still holds every write that the child process reported as
-//! acknowledged.
+//! Checks that, after a crash, a Raft store still holds every write that it had acknowledged.
+//!
+//! The crash tests write from a child process, which reports its progress as `Acknowledged`. The
+//! child writes `payload(index)` as each entry, so the expected contents can be recomputed here.
 
 use std::path::Path;
 
@@ -59,8 +61,10 @@ async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(
             "the entries read end at {expected_index}, but the log ends at {end}"
         ));
     }
+    // The store has just been opened, so it has applied exactly what its snapshot holds.
     let (applied, _) = store.state_machine.applied_state().await.unwrap();
     let applied = applied.map(|applied| applied.index);
+    // The snapshot must be as new as the acknowledged one, and must leave no gap before the log.
     if applied < acknowledged.snapshot || applied.map_or(0, |index| index + 1) < start {
         let acknowledged_snapshot = acknowledged.snapshot;
         return Err(format!(
@@ -68,6 +72,8 @@ async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(
              and the log starts at {start}"
         ));
     }
+    // The test state machine hashes every entry that it applies, so replaying them must give the
+    // same state.
     let actual_machine = store.machine.read().unwrap().clone();
     let mut expected_machine = HashChainMachine::default();
     for index in 0..applied.map_or(0, |index| index + 1) {

@@ -1,5 +1,10 @@
-//! Turns the chronological event list of a test run into an [`IndexedHistory`], which groups the
-//! events by connection, session, message and fault for the property checkers.
+//! Turns the chronological event list of a fault-injection test run into an [`IndexedHistory`],
+//! which groups the events by connection, session, message and fault for the property checkers.
+//!
+//! As in Jepsen, each client operation appears as an `Invoke` event followed by `Ok`, `Fail` or
+//! `Info` (outcome unknown). A session records its subscriptions twice. `subscriptions` span SUBACK
+//! to UNSUBSCRIBE, when messages *must* arrive; `requested_filters` span SUBSCRIBE to UNSUBACK,
+//! when messages *may* arrive.
 //!
 //! The record types are defined in `records`.
 
@@ -19,14 +24,17 @@ use crate::history::{
 /// The history of a run, grouped by subject. Build it with [`IndexedHistory::from_entries`].
 #[derive(Debug, Default)]
 pub struct IndexedHistory {
+    /// By connection ID.
     pub connections: BTreeMap<u32, Connection>,
     pub sessions: Vec<Session>,
     /// Published messages and wills, by message ID.
     pub messages: BTreeMap<String, SentMessage>,
     pub subscribe_requests: Vec<SubscribeRequest>,
+    /// Reads of a topic's retained message, which a client makes by subscribing to the topic.
     pub reads: Vec<RetainedRead>,
     pub faults: Vec<Fault>,
-    /// The state digests that nodes reported.
+    /// The hashes of their replicated state that nodes reported, with the revision (Raft log index)
+    /// of each.
     pub views: Vec<View>,
     pub state_dumps: Vec<StateDump>,
     /// Time, node and cause of each unexpected node exit.
@@ -40,6 +48,7 @@ pub struct IndexedHistory {
     /// Number of operations that clients invoked.
     pub operations_invoked: usize,
     pub operations_succeeded: usize,
+    /// Every invoked operation, by operation ID. IDs increase in order of invocation.
     operations: BTreeMap<u64, Operation>,
     /// The ID of the latest UNSUBSCRIBE operation for each connection and filter.
     last_unsubscribe: BTreeMap<(u32, String), u64>,
@@ -93,6 +102,7 @@ impl IndexedHistory {
             let messages = &mut session.received;
             messages.sort_by_key(|(_, received)| received.connection);
         }
+        // A fault that was never healed lasts until the end of the run.
         for fault in &mut history.faults {
             fault.span.end = fault.span.end.min(history.end);
         }
@@ -198,6 +208,7 @@ impl IndexedHistory {
                 if let Some(will) = will {
                     self.add_message(at, *connection, will, true);
                 }
+                // A clean start discards the client's previous session.
                 if !is_persistent {
                     self.end_session(at, client);
                 }
@@ -264,6 +275,7 @@ impl IndexedHistory {
         }
     }
 
+    /// Records a message: the will of a CONNECT if `is_will` is set, and otherwise a PUBLISH.
     fn add_message(&mut self, at: Micros, connection: u32, message: &Message, is_will: bool) {
         let sent = SentMessage {
             message: message.clone(),
@@ -303,7 +315,8 @@ impl IndexedHistory {
                 let (request, qos) = (&mut self.subscribe_requests[*request], *qos);
                 request.granted_at = Some(at);
                 let (connection, filter) = (request.connection, request.filter.clone());
-                // A later UNSUBSCRIBE was sent before this SUBACK arrived.
+                // If the client has sent an UNSUBSCRIBE since this SUBSCRIBE, the subscription was
+                // never certain to be active.
                 let unsubscribe_id = self.last_unsubscribe.get(&(connection, filter.clone()));
                 if unsubscribe_id.is_some_and(|unsubscribe_id| *unsubscribe_id > operation_id) {
                     return;
@@ -338,6 +351,7 @@ impl IndexedHistory {
             }
             (Operation::Publish(id), _) => {
                 if let Some(sent) = self.messages.get_mut(id) {
+                    // A QoS 0 publish completes without an acknowledgement from the broker.
                     sent.acknowledged_at = Some(at).filter(|_| sent.message.qos > 0);
                 }
             }

@@ -1,5 +1,6 @@
 //! The records into which a test run's history is grouped: connections, sessions, subscriptions,
-//! messages and faults. All times are as observed by the clients.
+//! messages and faults. The checkers verify the run against them. All times are as observed by the
+//! clients, and connections are referred to by a `u32` ID.
 
 use std::ops::Range;
 
@@ -89,6 +90,7 @@ pub struct SentMessage {
     pub changed_node: bool,
 }
 
+/// A SUBSCRIBE for one filter, and when its SUBACK granted it.
 #[derive(Debug)]
 pub struct SubscribeRequest {
     pub connection: u32,
@@ -118,7 +120,7 @@ pub struct Fault {
     pub evidence: Option<String>,
 }
 
-/// The digest of a node's replicated state at a revision (Raft log index).
+/// A node's report of the digest (hash) of its replicated state at a revision (Raft log index).
 #[derive(Debug)]
 pub struct View {
     pub at: Micros,

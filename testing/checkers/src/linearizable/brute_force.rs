@@ -6,6 +6,8 @@
 
 use super::{Span, Specification};
 
+/// Each span is one operation (its `step`) with its invocation and completion times. It is pending
+/// if it never completed. `specification` is the sequential model that the steps must obey.
 pub(super) fn is_linearizable<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
@@ -13,6 +15,8 @@ pub(super) fn is_linearizable<S: Specification>(
     let pending: Vec<usize> = (0..spans.len())
         .filter(|&index| spans[index].completed.is_none())
         .collect();
+    // Each bit of the mask says whether one pending operation took effect. Completed operations are
+    // always included.
     (0..1_u32 << pending.len()).any(|subset_mask| {
         let mut order: Vec<usize> = (0..spans.len())
             .filter(|index| {

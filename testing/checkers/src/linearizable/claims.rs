@@ -1,7 +1,11 @@
-//! Sequential specification of the ownership of one client ID.
+//! Sequential specification of the ownership of one MQTT client ID, against which a recorded
+//! history is checked for linearizability.
 //!
 //! A node becomes the owner with a *claim*: a compare-and-set whose version number is the *epoch*.
 //! In each step, a `response` of `None` means that the caller never got one.
+//!
+//! Each transition returns `Option<State>`: `None` if the step is impossible in the given state,
+//! and `Some(None)` if it leaves the client ID unowned.
 
 use std::collections::BTreeSet;
 
@@ -71,6 +75,7 @@ pub enum ReleaseResponse {
     Conflict(Option<u64>),
 }
 
+/// The current owner, or `None` if the client ID is unowned.
 type State = Option<OwnerState>;
 
 impl Specification for Claims {
@@ -152,6 +157,8 @@ impl Claims {
             (None, None) => Some(None),
             (Some(current), Some(observed)) => match current.epoch {
                 Some(known) => (known == observed).then_some(state),
+                // The owner's claim got no response, so its epoch can be any that was not granted
+                // to another claim.
                 None => (!self.granted.contains(&observed)).then_some(Some(OwnerState {
                     epoch: Some(observed),
                     ..current

@@ -1,4 +1,5 @@
-//! Sequential specification of a register: one value that clients write, remove and read.
+//! Sequential specification of a register, for the linearizability checker: one value that clients
+//! write, remove and read.
 
 use super::Specification;
 
@@ -11,9 +12,11 @@ pub struct Register;
 pub enum RegisterStep {
     /// `None` removes the value.
     Write(Option<u64>),
+    /// A read and the value that it returned.
     Read(Option<u64>),
-    /// Removes the value if it is less than the given one. This models how a node that restarts or
-    /// rejoins drops its old routes; the values are then its incarnations (restart counts).
+    /// Removes the value if it is less than the given one. This models a node's registration of a
+    /// topic filter: the value is the node's restart count at the time, and a restart drops the
+    /// registrations with a lower count.
     Expire(u64),
 }
 
@@ -25,6 +28,7 @@ impl Specification for Register {
         None
     }
 
+    /// Returns the state after `step`, or `None` if `step` is impossible in `state`.
     fn apply(&self, state: &Self::State, step: &Self::Step) -> Option<Self::State> {
         match step {
             RegisterStep::Write(value) => Some(*value),

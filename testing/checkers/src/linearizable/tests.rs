@@ -1,5 +1,9 @@
 //! Tests the linearizability checkers against the brute-force reference, on random histories and on
 //! known anomalies.
+//!
+//! A history is a list of spans: operations with the times of their invocation and completion. It
+//! is checked against one of two specifications. `Register` holds a single value. `Claims` models
+//! which node owns a client ID, where a node's incarnation counts its restarts.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -75,6 +79,7 @@ fn compare_with_brute_force<S: Specification>(
 #[test]
 fn search_matches_brute_force_for_registers() {
     let linearizable_count = compare_with_brute_force(1, &Register, |rng, _| match rng.below(6) {
+        // `Write(None)` clears the register, and `Expire(n)` does so if its value is less than `n`.
         0 => RegisterStep::Write(None),
         1 => RegisterStep::Expire(rng.below(3)),
         2 | 3 => RegisterStep::Write(Some(rng.below(3))),
@@ -90,6 +95,7 @@ fn search_matches_brute_force_for_registers() {
 #[test]
 fn search_matches_brute_force_for_claims() {
     let specification = Claims {
+        // The epochs that successful claims return in the generated histories.
         granted: [0, 1].into(),
     };
     let random_epoch = |rng: &mut Rng| [None, Some(0), Some(1), Some(7)][rng.below(4) as usize];
@@ -121,6 +127,7 @@ fn search_matches_brute_force_for_claims() {
                     _ => Some(ReleaseResponse::Conflict(random_epoch(rng))),
                 },
             },
+            // Registering a new incarnation releases the claims of the node's earlier ones.
             5 => ClaimsStep::Register(random_owner(rng)),
             _ => {
                 let owner = random_owner(rng);
@@ -247,6 +254,7 @@ fn claim_anomalies_are_rejected() {
     assert!(!is_violation(&specification, &takeover));
 }
 
+/// Covers the faster checker for registers whose writes all have distinct values.
 #[test]
 fn unique_value_checker_matches_brute_force() {
     use super::unique::{Access, check};

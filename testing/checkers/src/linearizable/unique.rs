@@ -57,6 +57,7 @@ impl ValueGroup {
 pub fn check<V: Ord + Clone>(spans: &[Span<Access<V>>]) -> Result<(), Contradiction> {
     let mut groups = group_by_value(spans)?;
     groups.sort_by_key(|group| group.first_completed);
+    // Two forward zones must not overlap, since the register holds one value at a time.
     let forward: Vec<ValueGroup> = groups
         .iter()
         .filter(|group| group.is_forward())

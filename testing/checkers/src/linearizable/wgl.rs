@@ -1,5 +1,9 @@
 //! The Wing and Gong linearizability search, with Lowe's memoisation.
 //!
+//! The input is a list of *spans*: operations with the times of their call and return. A span
+//! without a return may take effect at any later time, or never. A `Specification` defines the
+//! sequential behaviour that the operations must match.
+//!
 //! The search walks calls and returns in time order and tries to linearize each pending call. On
 //! reaching the return of a call that is not yet linearized, it backtracks. Each pair of
 //! (linearized calls, state) is visited only once.
@@ -79,6 +83,7 @@ struct Search<'a, S: Specification> {
 
 impl<'a, S: Specification> Search<'a, S> {
     fn new(specification: &'a S, spans: &'a [Span<S::Step>]) -> Self {
+        // Each element is (time, is a return, span index).
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(spans.len() * 2);
         for (index, span) in spans.iter().enumerate() {
             order.push((span.invoked, false, index));

@@ -1,9 +1,12 @@
-//! Checks that every acknowledged message reaches all matching QoS 1 and QoS 2 subscriptions.
+//! Checks, in the recorded history of a test run, that every acknowledged message reached all
+//! matching QoS 1 and QoS 2 subscriptions.
 
 use super::{CheckResult, missing_deliveries};
 use crate::indexed::IndexedHistory;
 
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    // The closure returns the time from which delivery is required: when the publisher got its
+    // acknowledgement. It returns `None` for an unacknowledged message or a QoS 0 subscription.
     missing_deliveries::check(history, |sent, _, subscription| {
         sent.acknowledged_at.filter(|_| subscription.qos > 0)
     })
@@ -16,6 +19,8 @@ mod tests {
     use crate::history::FaultEffect;
     use crate::script::Script;
 
+    /// Checks a hand-written history. In a `Script`, the leading number of a step identifies a
+    /// connection, the trailing one is a QoS, and `rep1` and `rep2` are broker nodes.
     fn violation_count(script: &Script) -> usize {
         let result = check(&script.to_history());
         result.violations.len()
@@ -48,6 +53,8 @@ mod tests {
 
     #[test]
     fn gap_before_last_received_message_is_a_violation_despite_disconnect() {
+        // The subscriber's connection ends early, which excuses missing messages unless a later one
+        // has arrived: receiving `m3` shows that `m2` was lost.
         for (last_received, expected) in [("m1", 0), ("m3", 1)] {
             let script = Script::new()
                 .connect(1, "subscriber", "rep1")

@@ -1,5 +1,9 @@
-//! Checks that clients of healthy nodes are unaffected by faults elsewhere: they stay connected,
-//! and their CONNECT, SUBSCRIBE and PUBLISH packets are answered in time.
+//! Checks, from the recorded history of a fault-injection run, that clients of healthy nodes are
+//! unaffected by faults elsewhere: they stay connected, and their CONNECT, SUBSCRIBE and PUBLISH
+//! packets are answered in time.
+//!
+//! A node is *disrupted*, and so excused, while it is crashed or unreachable and for
+//! `DISCONNECT_GRACE` afterwards, the time it may take to notice what it missed.
 
 use std::collections::BTreeMap;
 
@@ -75,6 +79,8 @@ fn is_taken_over(
     later.any(|later| later.client == connection.client)
 }
 
+/// The subscribes, and the QoS 1 and 2 publishes that were sent only once. Wills are not
+/// acknowledged, so they are left out.
 fn client_requests(history: &IndexedHistory) -> impl Iterator<Item = ClientRequest<'_>> {
     let messages = history.messages.values();
     let messages = messages
@@ -116,6 +122,8 @@ fn check_response_time(
         .closed
         .is_none_or(|(closed_at, _)| deadline < closed_at)
         && deadline < history.end;
+    // No answer is owed if the connection or the run ended before the deadline, or if the node was
+    // disrupted.
     if !outlives_deadline
         || history.is_disrupted(
             &[&connection.node],
@@ -187,6 +195,7 @@ mod tests {
 
     #[test]
     fn disconnect_without_fault_or_takeover_is_a_violation() {
+        // `expected` is the number of violations. The client is connected to the node `rep1`.
         for (faulty_node, expected) in [("core1", 1), ("rep1", 0)] {
             let script = Script::new()
                 .connect(1, "client", "rep1")
@@ -220,6 +229,7 @@ mod tests {
 
     #[test]
     fn missing_response_is_a_violation_unless_own_node_is_faulty() {
+        // Three violations: the publish, the subscribe and the late connect.
         for (faulty_node, expected) in [("rep2", 3), ("rep1", 0)] {
             let script = Script::new()
                 .connect(1, "client", "rep1")

@@ -1,5 +1,9 @@
 //! Finds a small counterexample in a non-linearizable register history and describes it. Shared by
 //! the checkers that model a property as a register.
+//!
+//! A `Span` is one read or write with its invocation and completion times. `unique::check`, a fast
+//! check that relies on every write having a distinct value, finds the contradiction. `wgl::check`,
+//! the general Wing and Gong search, then confirms it.
 
 use std::ops::Range;
 
@@ -25,6 +29,8 @@ pub(super) fn find_contradiction<V: Ord + Clone>(
         Contradiction::NeverWritten { read } => vec![read],
         Contradiction::ReadBeforeWrite { read, write } => vec![read, write],
         Contradiction::Interleaved { first, second } => {
+            // Each group is the write and the reads of one value. The `.1` fields are indices into
+            // `spans`.
             let groups = [first, second].into_iter();
             groups
                 .flat_map(|group| [group.write, group.first_completed.1, group.last_invoked.1])
@@ -33,6 +39,7 @@ pub(super) fn find_contradiction<V: Ord + Clone>(
     };
     indices.sort_by_key(|&index| (spans[index].completed.unwrap_or(Micros::MAX), index));
     indices.dedup();
+    // The general search takes integer values, so number the distinct values.
     let mut values: Vec<&V> = Vec::new();
     let steps = indices.iter().map(|&index| {
         let (Access::Write(value) | Access::Read(value)) = &spans[index].step;

@@ -11,6 +11,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let mut first_by_revision = BTreeMap::<u64, &View>::new();
     for view in &history.views {
         let first = *first_by_revision.entry(view.revision).or_insert(view);
+        // Only a comparison between two different nodes counts as a checked case.
         result.checked += u64::from(first.node != view.node);
         if first.digest != view.digest {
             result.add_violation(

@@ -10,7 +10,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         let mut seen_ids = BTreeSet::new();
-        // For each stream: the newest message received so far, and when it arrived.
+        // For each stream (publisher connection, topic and QoS): the most recently published
+        // message received so far, and when it arrived.
         let mut latest = BTreeMap::<(u32, &str, u8), (&SentMessage, u64)>::new();
         for (received_at, received) in session
             .received

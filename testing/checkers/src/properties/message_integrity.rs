@@ -63,6 +63,7 @@ mod tests {
 
     #[test]
     fn unpublished_or_unsubscribed_message_is_a_violation() {
+        // Each step starts with a connection number; `subscribe` and `publish` end with the QoS.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")

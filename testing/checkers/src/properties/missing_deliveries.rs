@@ -1,5 +1,6 @@
-//! Finds messages that a subscriber should have received but did not. Shared by the delivery
-//! checkers, each of which supplies its own rule for when a delivery is required.
+//! Finds messages that a subscriber should have received but did not, in the recorded history of a
+//! fault-injection test run. Shared by the delivery checkers, each of which supplies its own rule
+//! for when a delivery is required.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,6 +54,7 @@ pub(super) fn check(
                 let has_later_message = newest
                     .get(&stream(sent))
                     .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
+                // A missing message counts only if it can no longer be on its way.
                 let is_overdue = || {
                     stayed_connected(history, session)
                         || has_later_message && is_fault_free(history, session, sent, required_at)
@@ -120,8 +122,9 @@ fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
     !has_left && history.phase(Phase::Finished).is_some()
 }
 
-/// Whether no fault disrupted the subscriber's node. A partitioned node may miss messages and still
-/// deliver later ones before it disconnects its clients.
+/// Whether no fault disrupted the subscriber's node between the publish and `required_at`. A
+/// partitioned node may miss messages and still deliver later ones before it disconnects its
+/// clients, so a fault counts until `DISCONNECT_GRACE` after it was healed.
 fn is_fault_free(
     history: &IndexedHistory,
     session: &Session,

@@ -2,8 +2,8 @@
 //! report violations.
 //!
 //! [`ALL`] lists the properties. Each has its own module with a `check` function over an
-//! [`IndexedHistory`]. The modules `missing_deliveries` and `contradiction` hold logic that several
-//! checkers share.
+//! [`IndexedHistory`]: the recorded client operations and injected faults of one test run. The
+//! modules `missing_deliveries` and `contradiction` hold logic that several checkers share.
 
 mod acknowledged_delivery;
 mod admin_commands;
@@ -87,6 +87,8 @@ impl CheckResult {
     }
 }
 
+/// Every property. In the descriptions, a revision is a Raft log index, a core is a node that runs
+/// Raft, and a route records that a node has subscribers for a topic filter.
 pub const ALL: &[Property] = &[
     Property {
         name: "acknowledged delivery",

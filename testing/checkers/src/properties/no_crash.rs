@@ -5,6 +5,7 @@ use crate::indexed::IndexedHistory;
 
 /// An exit caused by an injected disk failure is expected, and is not recorded as a crash.
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    // The whole run counts as one check.
     let mut result = CheckResult {
         checked: 1,
         ..CheckResult::default()

@@ -1,5 +1,8 @@
-//! Checks that no session receives a message twice, except for QoS 1 redeliveries with the DUP flag
-//! and certain retransmissions by the publisher.
+//! Checks, in the recorded history of a test run, that no session receives a message twice.
+//!
+//! A second copy is allowed if it is a QoS 1 redelivery with the DUP flag, if the publisher
+//! retransmitted the message and the broker could not be expected to deduplicate it, or if the
+//! client read the original only after it had reconnected.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +39,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                     && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
             });
             let is_marked_duplicate = received.duplicate && received.qos == 1;
-            // The other copy came from the previous connection but was read after this one, so the
-            // client had not seen it when this one was sent.
+            // The history lists the other copy first, but the client read it later, from its
+            // previous connection. So the client had not seen that copy when this one was sent.
             let connection = history.connections.get(&received.connection);
             let connected_at = connection.and_then(|connection| connection.connected_at);
             let is_late_read = previous_at > *received_at
@@ -70,6 +73,8 @@ mod tests {
 
     #[test]
     fn duplicate_is_a_violation_unless_redelivery_is_allowed() {
+        // In these scripts, the first argument of each step is a connection number, and `rep1` and
+        // `rep2` are nodes. `expected` is the number of violations.
         for (qos, has_dup_flag, expected) in
             [(2, false, 1), (1, false, 1), (1, true, 0), (2, true, 1)]
         {
@@ -85,6 +90,7 @@ mod tests {
             let result = check(&script.finish().to_history());
             assert_eq!(result.violations.len(), expected, "{qos} {has_dup_flag}");
         }
+        // The publisher reconnects to `node` and retransmits a QoS 2 message.
         for (is_persistent, node, expected) in
             [(false, "rep1", 1), (false, "rep2", 0), (true, "rep2", 1)]
         {
@@ -103,6 +109,7 @@ mod tests {
             let result = check(&script.receive(1, "m1").to_history());
             assert_eq!(result.violations.len(), expected, "{is_persistent} {node}");
         }
+        // The subscriber reconnects and gets a redelivery, before or after it reads the original.
         for (qos, expected) in [(1, 0), (2, 1)] {
             let script = Script::new()
                 .connect_persistent(1, "subscriber", "rep1")

@@ -1,5 +1,6 @@
-//! Checks the route and client tables that nodes list at the end of a run: they must contain every
-//! connected client and its subscriptions, and nothing left over from disconnected clients.
+//! Checks the route and client tables that nodes list at the end of a test run: they must contain
+//! every connected client and its subscriptions, and nothing left over from disconnected clients. A
+//! *route* records that a node has subscribers for a topic filter.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,9 @@ type TableEntry<'a> = (&'a str, &'a str);
 struct Expected<'a> {
     /// "route" or "client", for violation messages.
     kind: &'static str,
+    /// Entries that must be listed.
     required: BTreeSet<TableEntry<'a>>,
+    /// Entries that may be listed. Any other entry is stale.
     allowed: BTreeSet<TableEntry<'a>>,
 }
 
@@ -152,6 +155,7 @@ mod tests {
             (&["a"], &["online", "offline"], 1),
             (&[], &["online"], 1),
         ] {
+            // Node `core1` lists these routes and clients as belonging to node `rep1`.
             let script = script().state_dump("core1", "rep1", routes, clients);
             let result = check(&script.to_history());
             assert_eq!(result.violations.len(), expected, "{result:?}");

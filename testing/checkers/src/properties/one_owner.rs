@@ -1,4 +1,5 @@
-//! Checks that only one connection per client ID is served at a time.
+//! Checks, from the recorded history of a fault-injection run, that only one connection per client
+//! ID is served at a time.
 //!
 //! Each client ID is modelled as a register that must be linearizable: a CONNECT writes its
 //! connection ID, and every acknowledgement or delivery on a connection reads that ID.
@@ -13,12 +14,14 @@ use crate::indexed::{Connection, IndexedHistory};
 use crate::linearizable::Span;
 use crate::linearizable::unique::Access;
 
-/// The node lease. A partitioned node may keep acknowledging for this long before it stops.
+/// How long a node may serve clients without contact with the cluster's leader. A partitioned node
+/// may keep acknowledging for this long before it stops.
 const LEASE_DURATION: Micros = 6 * SECOND;
 
 /// The register operations of one client ID, each with a description for reports.
 #[derive(Default)]
 struct ClientRegister {
+    /// Each operation with the times at which it was invoked and completed.
     spans: Vec<Span<Access<u32>>>,
     descriptions: Vec<String>,
 }
@@ -120,7 +123,8 @@ fn deliveries(history: &IndexedHistory) -> impl Iterator<Item = ServedMessage<'_
     })
 }
 
-/// Whether the node was unreachable and so could not have known about a newer connection.
+/// Whether the node was unreachable and so could not have known about a newer connection. A fault
+/// counts until `LEASE_DURATION` after it was healed.
 fn is_excused(
     history: &IndexedHistory,
     connection: &Connection,
@@ -131,8 +135,8 @@ fn is_excused(
     let mut faults = history.faults_affecting(&nodes, start..end + 1, LEASE_DURATION);
     faults.any(|fault| {
         // Once its lease has expired, the node must stop acknowledging until it rejoins.
-        let is_fenced = fault.span.start + LEASE_DURATION < start;
-        fault.effect == FaultEffect::Unreachable && !(served.is_ack && is_fenced)
+        let lease_has_expired = fault.span.start + LEASE_DURATION < start;
+        fault.effect == FaultEffect::Unreachable && !(served.is_ack && lease_has_expired)
     })
 }
 
@@ -143,6 +147,7 @@ mod tests {
 
     #[test]
     fn serving_a_superseded_connection_is_a_violation() {
+        // `connect` and `publish` start with a connection ID; `rep1` and `rep2` are broker nodes.
         let script = || Script::new().connect(1, "client", "rep1");
         let acknowledged = script()
             .connect(2, "client", "rep2")

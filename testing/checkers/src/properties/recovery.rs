@@ -1,5 +1,8 @@
-//! Checks that the cluster converges in time once all faults are healed, and then accepts every
-//! connection and message.
+//! Checks, from the recorded history of a fault-injection run, that the cluster converges in time
+//! once all faults are healed, and then accepts every connection and message.
+//!
+//! The history marks when the run reached each `Phase`. `Converged` means that all nodes serve the
+//! same state and all clients are connected; `Finished` that the run ended without being aborted.
 
 use super::{CheckResult, SECOND, format_seconds};
 use crate::history::{Micros, Phase};
@@ -28,6 +31,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             format!("{outcome} {elapsed} after the load ended and all faults were healed."),
         );
     }
+    // In an aborted run, requests may be unanswered only because the run was cut short.
     if let Some(converged_at) = converged_at.filter(|_| history.phase(Phase::Finished).is_some()) {
         check_requests_after_recovery(&mut result, history, converged_at);
     }

@@ -1,5 +1,6 @@
-//! Checks that, after the cluster has converged, all nodes return the same retained message for a
-//! topic and no acknowledged message has been replaced by an older one.
+//! Checks the recorded history of a fault-injection run: once the faults have ended and the cluster
+//! has converged, all nodes must return the same retained message for a topic, and no acknowledged
+//! message may have been replaced by an older one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,7 +73,7 @@ fn returned_id(read: &RetainedRead) -> Option<&str> {
 }
 
 /// Finds a write that was acknowledged before `read_at` and is definitely newer than the retained
-/// message, so that it cannot have been overwritten by it.
+/// message `retained_id`, which therefore should not have survived.
 fn find_lost_write<'a>(
     writes: &[&'a SentMessage],
     retained_id: Option<&str>,
@@ -81,6 +82,8 @@ fn find_lost_write<'a>(
     let retained = writes
         .iter()
         .find(|sent| Some(&*sent.message.id) == retained_id);
+    // The latest time at which the retained message can have taken effect. If nothing is retained,
+    // this is 0, so every acknowledged write counts as lost.
     let applied_by = retained.map_or(0, |retained| {
         let last_sent_at = retained.retransmitted_at.unwrap_or(retained.sent_at);
         retained

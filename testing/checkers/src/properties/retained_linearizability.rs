@@ -12,6 +12,7 @@ use crate::linearizable::unique::Access;
 /// The writes and reads of one topic, each with a description for reports.
 #[derive(Default)]
 struct TopicRegister<'a> {
+    /// Each operation with its start and end time. A value is the ID of a message.
     spans: Vec<Span<Access<&'a str>>>,
     descriptions: Vec<String>,
 }
@@ -25,6 +26,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             .add_read(history, read);
     }
     for sent in history.messages.values().filter(|sent| sent.message.retain) {
+        // A topic that was never read cannot violate linearizability.
         if let Some(topic) = topics.get_mut(sent.message.topic.as_str()) {
             topic.add_write(history, sent);
         }
@@ -62,6 +64,7 @@ impl<'a> TopicRegister<'a> {
     }
 
     fn add_read(&mut self, history: &IndexedHistory, read: &'a RetainedRead) {
+        // Only a read that received a retained message is checked.
         let Some((received_at, message_id)) = &read.response else {
             return;
         };

@@ -1,4 +1,8 @@
-//! Checks that each message reaches exactly one member of every matching shared subscription group.
+//! Checks, in the recorded history of a test run, that each message reaches exactly one member of
+//! every matching shared subscription group.
+//!
+//! A group is *persistent* once a member with a persistent session has subscribed with QoS 1 or 2.
+//! The cluster then stores the group's messages, so a node fault is no excuse for losing them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +15,7 @@ use crate::indexed::{IndexedHistory, SentMessage, Session};
 const FAULT_GRACE: Micros = 8 * SECOND;
 
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    // The members of each group, by group name and filter.
     let mut groups = BTreeMap::<(&str, &str), Vec<&Session>>::new();
     for session in &history.sessions {
         for subscription in &session.subscriptions {
@@ -39,9 +44,12 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         let persistent_since = persistent_since(&members, filter);
         let stable_since = stable_member_since(history, &members, filter);
         for sent in history.messages.values() {
+            // Skip messages that may legitimately arrive twice: through a member's own
+            // subscription, or because the publisher sent them again.
             if !is_only_for_group(sent, filter, &members) || sent.retransmitted_at.is_some() {
                 continue;
             }
+            // Delivery is guaranteed only if a member that never left had subscribed by then.
             let must_arrive = sent.acknowledged_at.is_some()
                 && stable_since.is_some_and(|stable_since| stable_since <= sent.sent_at);
             let receivers = receivers.get(sent.message.id.as_str());
@@ -84,8 +92,7 @@ fn is_only_for_group(sent: &SentMessage, filter: &str, members: &[&Session]) -> 
     matches_group && !matches_non_shared
 }
 
-/// The time from which the cluster stores the group's messages in its log, because a member with a
-/// persistent session has subscribed with QoS 1 or 2.
+/// The time from which the group is persistent, if it is.
 fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
     let persistent = members.iter().filter(|member| member.is_persistent);
     let subscriptions = persistent.flat_map(|member| &member.subscriptions);
@@ -95,7 +102,8 @@ fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
     active.map(|subscription| subscription.since).min()
 }
 
-/// The earliest subscription time among members that stayed connected until the run finished.
+/// The earliest subscription time among members that stayed subscribed and connected until the run
+/// finished. `None` if there is no such member or the run did not finish.
 fn stable_member_since(
     history: &IndexedHistory,
     members: &[&Session],

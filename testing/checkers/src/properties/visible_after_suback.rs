@@ -11,10 +11,12 @@ const READ_GRACE: Micros = SECOND;
 const FAULT_GRACE: Micros = 10 * SECOND;
 
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+    // For each message and matching subscription, the closure returns the time from which the
+    // delivery is required, or `None` if the message may be lost.
     missing_deliveries::check(history, |sent, session, subscription| {
         let sent_at = sent.sent_at;
         let publisher = history.publisher_connection(sent)?;
-        let was_read = publisher
+        let was_read_by_node = publisher
             .closed
             .is_none_or(|(closed_at, _)| sent_at + READ_GRACE < closed_at);
         // A node may hold back a message that it cannot acknowledge yet, and drop it when the
@@ -34,7 +36,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                     .is_some_and(|connected_at| connected_at <= sent_at);
             was_connected.then_some(connection)
         })?;
-        // Faults that only cause delay do not excuse the loss of an acknowledged message.
+        // Faults that only cause delay do not excuse the loss of an acknowledged message. The
+        // acknowledgement guarantees nothing to a QoS 0 subscription, so it is ignored there.
         let acknowledged_at = sent.acknowledged_at.filter(|_| subscription.qos > 0);
         let is_fault_free = || {
             let nodes = [publisher.node.as_str(), &subscriber.node];
@@ -42,7 +45,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                 history.faults_affecting(&nodes, sent_at..sent_at + READ_GRACE, FAULT_GRACE);
             faults.all(|fault| fault.effect == FaultEffect::Delay && acknowledged_at.is_some())
         };
-        (was_read && !may_be_dropped && is_fault_free())
+        (was_read_by_node && !may_be_dropped && is_fault_free())
             .then(|| acknowledged_at.unwrap_or(sent_at + READ_GRACE))
     })
 }

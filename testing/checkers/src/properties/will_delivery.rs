@@ -13,6 +13,7 @@ const FAULT_GRACE: Micros = 8 * SECOND;
 
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let mut result = CheckResult::default();
+    // If the run did not finish, wills may still have been outstanding.
     if history.phase(Phase::Finished).is_none() {
         return result;
     }
@@ -30,12 +31,14 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         };
         result.checked += 1;
         let counts = deliveries.get(will.message.id.as_str());
+        // Delivered when it must not be, or more than once.
         for (index, count) in counts.into_iter().flatten() {
             if !must_publish || *count > 1 {
                 let session = &history.sessions[*index];
                 report_violation(&mut result, session, connection, will, *count);
             }
         }
+        // Not delivered to a subscriber that was connected throughout.
         let has_received = |index| counts.is_some_and(|counts| counts.contains_key(index));
         for (index, session) in stable_sessions.iter().filter(|_| must_publish) {
             if !has_received(index) && is_subscribed(session, connection, will) {

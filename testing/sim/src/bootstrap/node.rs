@@ -1,8 +1,9 @@
-//! One node of the simulator's bootstrap scenario: its durable state, which survives crashes, and
-//! the volatile state of its running process.
+//! One node of the simulator's bootstrap scenario, in which new cores (Raft nodes) agree on which
+//! of them creates the cluster. A node has durable state, which survives crashes, and the volatile
+//! state of its running process.
 //!
-//! New cores (Raft nodes) probe each other in rounds. A founder forms the cluster once enough of
-//! them have promised to support it.
+//! The cores *probe* each other in rounds, asking for each other's state. Each gives a durable
+//! *promise* to support one *founder*, which forms the cluster once it has enough promises.
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
@@ -13,9 +14,10 @@ use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 
 pub(super) struct Node {
-    /// Zero-based index of the node in the plan.
+    /// Zero-based index of the node in the simulation.
     pub(super) id: u64,
     roles: Roles,
+    /// The configured number of cores that form the cluster.
     expected_cores: u16,
     pub(super) disk: Disk,
     /// `None` while the node is down.
@@ -34,6 +36,7 @@ pub(super) struct Disk {
 }
 
 pub(super) struct Process {
+    /// The production state machine under test.
     pub(super) bootstrap: BootstrapState,
     /// The cluster that this node has decided to join but has not joined yet.
     pub(super) joining: Option<ClusterId>,
@@ -45,7 +48,9 @@ pub(super) struct Process {
 /// The state of the current round of probes.
 #[derive(Default)]
 pub(super) struct RoundProgress {
+    /// This node's own promise when the round began.
     pub(super) promise_at_start: Option<BootstrapPromise>,
+    /// The indices of the nodes whose responses are outstanding.
     pub(super) pending_nodes: Vec<u64>,
     pub(super) responses: Vec<ProbeResponse>,
 }
@@ -62,6 +67,8 @@ impl Node {
         }
     }
 
+    /// Starts a new process. `mutant` selects a deliberate bug, if any, that the simulation must
+    /// detect.
     pub(super) fn start(&mut self, mutant: ActiveMutant) {
         self.incarnation += 1;
         let expected_cores = Some(self.expected_cores);

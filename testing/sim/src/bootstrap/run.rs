@@ -1,8 +1,10 @@
-//! Event loop of the simulator's bootstrap scenario. New cores (Raft nodes) probe each other in
-//! rounds, and a founder forms the cluster once enough cores have durably promised to support it
-//! and no other.
+//! Event loop of the simulator's bootstrap scenario, in which new cores (Raft nodes) agree on which
+//! of them creates the cluster. They probe each other in rounds. A core that proposes itself is a
+//! *founder*, and forms the cluster once enough cores have durably *promised* to support it and no
+//! other. Replicants (nodes outside Raft) only answer probes.
 //!
-//! A run fails if two clusters form, or if some core has not joined a cluster by the deadline.
+//! A run starts with a phase of crashes, partitions and message loss. It fails if two clusters
+//! form, or if some core has not joined a cluster by the deadline.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -59,7 +61,8 @@ struct Run<'a> {
     mutant: ActiveMutant,
     rng: Rng,
     now_ms: u64,
-    /// Min-heap of `(time, sequence number, node incarnation, event)`.
+    /// Min-heap of `(time, sequence number, node incarnation, event)`. The incarnation tells a
+    /// node's runs apart, so that events from before a crash can be dropped.
     events: BinaryHeap<Reverse<(u64, u64, u64, Event)>>,
     next_seq: u64,
     nodes: Vec<Node>,
@@ -210,6 +213,7 @@ impl Run<'_> {
         let node = &mut self.nodes[id as usize];
         if node.process.take().is_some() {
             self.outcome.crashes += 1;
+            // The injected bug: a promise was never synced, so the crash loses it.
             if self.mutant.is(Mutant::PromiseNotSynced) && node.disk.cluster.is_none() {
                 node.disk = Disk::default();
             }
@@ -323,6 +327,7 @@ impl Run<'_> {
         }
     }
 
+    /// Passes the round's responses to the production bootstrap logic and acts on its decision.
     fn end_round(&mut self, id: u64, round: u64) {
         let now_ms = self.now_ms;
         let node = &mut self.nodes[id as usize];
@@ -348,6 +353,7 @@ impl Run<'_> {
         self.execute(id, action, promise);
     }
 
+    /// Carries out `action` for node `id`, which holds `promise`, and schedules its next step.
     fn execute(&mut self, id: u64, action: BootstrapAction, promise: Option<BootstrapPromise>) {
         match (action, promise) {
             (BootstrapAction::Propose, None) => {
@@ -362,6 +368,7 @@ impl Run<'_> {
             (BootstrapAction::RequestPromises(nodes), Some(promise)) => {
                 self.promises.push(promise);
                 let index = self.promises.len() - 1;
+                // A `NodeId` is the node's index plus one.
                 let targets = nodes.iter().map(|node| node.get() - 1).collect();
                 return self.send_probes(id, targets, Some(index));
             }

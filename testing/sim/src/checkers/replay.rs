@@ -1,12 +1,15 @@
 //! Computes which final values of each object are consistent with the responses that the
-//! simulator's clients received.
+//! simulator's clients received. An *object* is an item of replicated state: a setting, a retained
+//! message, a route (a node's subscription to a topic filter) or the ownership of an MQTT client
+//! ID.
 //!
 //! Acknowledged operations are replayed in order of revision (Raft log index). Operations with the
 //! same revision share one Raft entry in unknown order, so any of them may be last. An
 //! unacknowledged operation may have taken effect after all the others.
 //!
 //! A *claim* makes a node the owner of an MQTT client ID, and its revision is the owner's *epoch*.
-//! A restarted node registers a new *incarnation*, which expires its earlier routes and claims.
+//! Each run of a node is a numbered *incarnation*, called a `process` here. A restarted node
+//! registers its new incarnation with `MemberUp`, which expires its earlier routes and claims.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +23,11 @@ pub struct Replay<'a> {
     journal: &'a Journal,
     /// The acknowledged values, by object and revision.
     effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Response>>>,
-    /// The newest acknowledged incarnation of each node.
+    /// The newest acknowledged incarnation, by node ID.
     latest_incarnations: BTreeMap<u64, u64>,
     /// The `(client ID, epoch)` of each acknowledged claim.
     granted_claims: BTreeSet<(u32, u64)>,
+    /// Operations whose outcome is unknown. Those that definitely failed are left out.
     unacknowledged: Vec<&'a Operation>,
 }
 
@@ -75,6 +79,7 @@ impl<'a> Replay<'a> {
         Some((*revision, values))
     }
 
+    /// Replays an acknowledged operation.
     fn add(&mut self, operation: &Operation, revision: u64, response: Response) {
         let process = operation.process;
         let effect = match (operation.action, response) {
@@ -198,7 +203,8 @@ fn empty_value(object: Object) -> Response {
     }
 }
 
-/// Returns the incarnation that owns a route or client ID.
+/// Returns the incarnation that owns a route or client ID. A route's value is the number of the
+/// incarnation that added it.
 fn owning_process(object: Object, value: Response) -> Option<NodeIncarnation> {
     match (object, value) {
         (Object::Route(_, node), Response::Value(Some(incarnation))) => {

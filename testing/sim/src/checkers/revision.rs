@@ -1,7 +1,10 @@
-//! A fast consistency check based on the revision (Raft log index) that every response carries.
+//! A fast consistency check for the simulator, based on the revision (Raft log index) that every
+//! response carries.
 //!
-//! Each read must return the committed value at its revision. Revisions must also respect real
-//! time: an operation that starts after another has completed must not be ordered before it.
+//! The *history* holds the clients' operations and responses, and the *journal* holds the committed
+//! value of each object at each revision. Each read must return the committed value at its
+//! revision. Revisions must also respect real time: an operation that starts after another has
+//! completed must not be ordered before it.
 
 use crate::history::{Action, History, Object, Operation, Response};
 use crate::journal::Journal;
@@ -32,6 +35,7 @@ fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), Stri
     Err(format!("{operation:?} should have read {expected:?}"))
 }
 
+/// Considers only acknowledged operations, and skips local reads, which are allowed to be stale.
 fn check_real_time_order(history: &History) -> Result<(), String> {
     let mut by_completion: Vec<(u64, &Operation)> = history
         .operations()
@@ -47,6 +51,7 @@ fn check_real_time_order(history: &History) -> Result<(), String> {
     by_invocation.sort_by_key(|operation| operation.invoked_at);
 
     let mut by_completion = by_completion.into_iter().peekable();
+    // The highest revision, with its operation, among those completed before `operation` started.
     let mut highest: Option<(u64, &Operation)> = None;
     for operation in by_invocation {
         while let Some((_, earlier)) =

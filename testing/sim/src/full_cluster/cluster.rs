@@ -1,9 +1,10 @@
-//! Driver of the full-cluster simulation (`--full-cluster`): executes one plan on cores (Raft nodes),
-//! replicants (non-Raft broker nodes) and MQTT clients.
+//! Driver of the full-cluster simulation (`--full-cluster`): executes one *plan* (a schedule of
+//! load and faults) on cores (Raft nodes), replicants (non-Raft broker nodes) and MQTT clients.
 //!
 //! A run waits until all nodes serve, applies the planned load and faults, and heals the faults.
 //! Once the cluster has settled (all nodes and clients are healthy and idle), it publishes a final
-//! round of messages and reads back the retained messages. The oracle checks invariants throughout.
+//! round of messages and reads back the retained messages. Throughout, every event is reported to
+//! the *oracle*, which checks the invariants. The driver reports its own events as machine 0.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -87,6 +88,7 @@ pub fn run(plan: &FullClusterPlan, mutant: ActiveMutant, log_events: bool) -> Fu
 }
 
 pub(super) struct Cluster {
+    /// The plan, oracle and network faults, shared with all nodes and clients.
     pub(super) world: Arc<World>,
     pub(super) sim: turmoil::Sim<'static>,
     pub(super) machines: Vec<Arc<Machine>>,
@@ -105,6 +107,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(world: Arc<World>) -> Self {
         let plan = &world.plan;
+        // The arbitrary label selects a random stream that is independent of the others.
         let mut rng = Rng::derive(plan.seed, &[204]);
         let mut sim = simulation::build(&mut rng);
         let serving = plan.serving_machines();
@@ -114,6 +117,7 @@ impl Cluster {
                 (true, false) => Roles::Core,
                 (false, _) => Roles::Replicant,
             };
+            // Only the benchmark charges computation to simulated time.
             let cpu = plan.benchmark_rate.map(|_| Arc::default());
             Arc::new(Machine::new(id, roles, cpu))
         });
@@ -170,7 +174,8 @@ impl Cluster {
         self.add_retained_readers();
         self.wait_in_stage(Stage::Idle, |cluster| cluster.pending_problems().is_empty())?;
         self.run_idle_for(RETAINED_DELIVERY_WAIT)?;
-        // The last cursor commit may have just missed a retention pass.
+        // Let the message log be trimmed: the sessions' last progress may have been committed just
+        // after a trimming pass.
         let next_pass = self.sim.elapsed() + RETENTION_INTERVAL;
         while self.sim.elapsed() < next_pass
             && !convergence::untrimmed_shards(&self.machines).is_empty()
@@ -297,6 +302,7 @@ impl Cluster {
             .saturating_sub(self.load_started_at)
             .as_millis() as u64;
         let step_ms = TICK.as_millis() as u64;
+        // The faults that overlap the coming tick.
         let active: Vec<Fault> = self
             .world
             .plan
@@ -305,6 +311,7 @@ impl Cluster {
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .cloned()
             .collect();
+        // Those that start in this tick may also have a one-off effect.
         for fault in active.iter().filter(|fault| now_ms <= fault.from_ms) {
             let description = fault.kind.to_string();
             self.world
@@ -342,6 +349,7 @@ impl Cluster {
             (&previous, &next),
             paths,
         );
+        // A machine's tasks are not polled while its gate is closed.
         for machine in next.paused.difference(&previous.paused) {
             self.machine(*machine).gate.close();
         }

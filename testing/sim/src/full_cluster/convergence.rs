@@ -1,8 +1,10 @@
 //! Inspects the nodes of the full-cluster simulation from outside: decides whether they have
 //! converged to one healthy cluster, and collects their state for the invariant checks.
 //!
-//! Cores are the Raft nodes. Replicants copy part of their state, the *view*, and serve MQTT
-//! clients. A revision is a Raft log index.
+//! Cores are the Raft nodes. They hold the cluster state and the sharded *message log*, which
+//! stores MQTT messages for persistent sessions. Replicants copy part of the state, the *view*, and
+//! serve MQTT clients. A revision is a Raft log index, and a route maps a topic filter to a node
+//! with subscribers for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,6 +75,7 @@ pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {
         }
         ClusterHandle::Replicant(node) => {
             let revision = node.report().applied;
+            // How often the replicant found that its view differed from its core's.
             let divergences = node.divergences();
             let mut observation = None;
             node.view(|view| {
@@ -127,6 +130,7 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
     let shards = node.message_log_usage().into_iter().zip(0..);
     let untrimmed = shards.filter_map(|((stored, _), shard)| {
+        // The lowest offset in this shard that any session still needs.
         let slowest_cursor = sessions.slowest(shard);
         let first_needed = slowest_cursor.map_or(stored.end, |(next, _)| next.min(stored.end));
         (stored.start < first_needed).then(|| {
@@ -139,6 +143,7 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
 fn routes(view: &ClusterView) -> BTreeSet<Route> {
     let routes = view.routes().map(|(node, filter, incarnation)| {
         let filter = filter.as_str().to_owned();
+        // A route to this pseudo ID marks a filter whose messages must go into the message log.
         if node == NodeId::LOG {
             return Route {
                 target: RouteTarget::Log,
@@ -161,6 +166,8 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
             target,
             machine: member.map_or(0, |member| member.machine),
             filter,
+            // A route to clients is stale once its node has restarted or rejoined, which starts a
+            // new incarnation. A route to log readers is not tied to an incarnation.
             is_alive: member.is_some_and(|member| {
                 member.is_up && (log_reader.is_some() || member.incarnation == incarnation.get())
             }),
@@ -219,6 +226,7 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
     if up_count.value != machines.len() {
         return Err(format!("sees only {} members up", up_count.value));
     }
+    // Asking at the end of time finds every will that awaits publication, whatever its delay.
     let has_wills = core.read_stale(|state| state.has_due_wills(Timestamp::new(u64::MAX)));
     if has_wills.value {
         return Err(String::from("has unpublished wills"));

@@ -10,10 +10,13 @@ use crate::full_cluster::event::{ClientEvent, CloseReason, Event, Observation};
 pub struct FullClusterCoverage {
     pub crashes: u64,
     pub connections: u64,
+    /// Connections closed because the same client ID connected again.
     pub takeovers: u64,
     pub subscriptions: u64,
     pub published: u64,
+    /// Publishes acknowledged with a success code.
     pub acknowledged: u64,
+    /// Publishes acknowledged with an error code.
     pub refused: u64,
     pub received: u64,
 }

@@ -42,7 +42,8 @@ pub enum Observation {
         /// How often the replicant has detected that its view differed from its core's.
         divergences: u64,
     },
-    /// A periodic sample of the `(machine, incarnation)` pairs that own routes on a core.
+    /// A periodic sample, taken on a core, of the `(machine, incarnation)` pairs that have routes.
+    /// A route records that a node has subscribers for a topic filter.
     RouteOwners { incarnations: BTreeSet<(u64, u64)> },
     /// An action or observation of the MQTT client with this ID.
     Client {
@@ -58,10 +59,12 @@ pub struct AppliedState {
     pub digest: ViewDigest,
     /// The members that the entry changed, or all members after a snapshot.
     pub members: Vec<MemberStatus>,
+    /// The cursors of all persistent sessions.
     pub cursors: Vec<Cursor>,
 }
 
-/// A persistent session's read position in one shard of the message log.
+/// A persistent session's read position in one shard (partition) of the message log, the replicated
+/// store of messages for such sessions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Cursor {
     pub session: u64,

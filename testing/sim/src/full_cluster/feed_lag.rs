@@ -63,23 +63,28 @@ pub fn measure(
     mutant: ActiveMutant,
 ) -> Result<FeedLag, String> {
     let plan = FullClusterPlan::for_benchmark(replicants, changes_per_second);
+    // `false` disables the human-readable event log.
     let world = Arc::new(World::new(plan, mutant, false));
     let mut cluster = Cluster::new(Arc::clone(&world));
     run_benchmark(&mut cluster).ok_or_else(|| {
+        // The oracle checks the invariants. Without a violation, report what had not converged.
         let violation = lock(&world.oracle).violation().cloned();
         let problems = convergence::pending_problems(&cluster.machines);
         violation.map_or_else(|| problems.join("; "), |violation| violation.detail)
     })
 }
 
+/// Returns `None` if an invariant is violated or the cluster does not converge.
 fn run_benchmark(cluster: &mut Cluster) -> Option<FeedLag> {
     // Constant latency prevents reordering, as on a local network.
     cluster.sim.set_max_message_latency(TICK);
     cluster.wait_until(|cluster| convergence::pending_problems(&cluster.machines).is_empty())?;
     let rebalanced_at = cluster.sim.elapsed() + REBALANCE_WAIT;
     while cluster.sim.elapsed() < rebalanced_at {
+        // `None`: there are no MQTT clients to step.
         cluster.step(None)?;
     }
+    // Starts the load; see `add_routes`.
     cluster.world.is_measuring.store(true, Ordering::Relaxed);
     let mut tracker = LagTracker::new(&cluster.machines);
     let measure_from = cluster.sim.elapsed() + WARM_UP;
@@ -145,7 +150,8 @@ impl Counters {
     }
 }
 
-/// Records when each revision was first applied by a core, and how much later by each replicant.
+/// Records when each revision (Raft log index) was first applied by a core, and how much later by
+/// each replicant.
 struct LagTracker {
     machines: Vec<Arc<Machine>>,
     first_revision: u64,

@@ -1,5 +1,8 @@
 //! Client history of the full-cluster simulation: indexes the event stream by connection, session
 //! and message, and records node failures. The invariant checks query it.
+//!
+//! Each simulated *machine* runs one node. The *message log* is the replicated store from which
+//! persistent sessions read their QoS 1 and 2 messages.
 
 use std::collections::BTreeMap;
 
@@ -87,6 +90,7 @@ impl History {
     pub fn observe(&mut self, event: &Event) {
         match &event.observation {
             Observation::Crashed => self.record_failure(event.machine, event.at),
+            // A node has applied a Raft entry and reports the members in its cluster state.
             Observation::Applied(state) => {
                 for member in &state.members {
                     let latest = self.incarnations.entry(member.machine).or_default();

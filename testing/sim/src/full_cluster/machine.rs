@@ -33,9 +33,10 @@ pub struct Machine {
     pub cpu: Option<Arc<SimCpu>>,
     pub storage: MachineStorage,
     boot_count: AtomicU64,
+    /// A handle to the node that the current process runs.
     node: Mutex<Option<ClusterHandle>>,
-    /// Whether the broker may serve clients. The process publishes this because lease expiry
-    /// depends on its own clock.
+    /// Whether the broker may serve clients, for which it needs an unexpired lease from the leader.
+    /// The process reports this itself because expiry depends on its own clock.
     is_serving: AtomicBool,
     /// Client connections waiting to be accepted; `None` while no broker is listening.
     accept_queue: Mutex<Option<VecDeque<UnixStream>>>,
@@ -104,10 +105,15 @@ impl Machine {
         lock(&self.accept_queue).as_mut()?.pop_front()
     }
 
-    /// Starts a process and runs it until it exits. turmoil calls this on every boot.
+    /// Starts a process and runs it until it exits. turmoil, the network simulator, calls this on
+    /// every boot. `world` is the state shared by the whole run.
     pub async fn run(self: Arc<Self>, world: Arc<World>) -> turmoil::Result {
         let boot_count = self.boot_count.fetch_add(1, Ordering::Relaxed) + 1;
+        // Each boot gets its own random stream. 201 is an arbitrary label that keeps it apart from
+        // the other streams of the same seed.
         let rng = Rng::derive(world.plan.seed, &[201, self.id, boot_count]);
+        // Every task of the process runs in this context, which supplies its randomness, pausing,
+        // clock and CPU.
         let context = NodeContext::new(rng, Arc::clone(&self.gate));
         let context = context.with_clock(Arc::clone(&self.clock));
         let context = context.with_cpu(self.cpu.clone());

@@ -1,5 +1,6 @@
 //! State machine hook of a core (Raft node) in the full-cluster simulation. Passes each state
-//! change to the production broker observer, then reports it to the oracle for invariant checking.
+//! change to the production observer, which forwards it to the broker, then reports it to the
+//! simulation's invariant checks.
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use crate::full_cluster::process::Process;
 const VALIDATE_INTERVAL: u64 = 64;
 
 pub struct Observer {
+    /// The simulated node that this observer belongs to.
     process: Arc<Process>,
     broker_observer: BrokerObserver,
 }
@@ -30,6 +32,9 @@ impl Observer {
         }
     }
 
+    /// Reports the state's revision (Raft log index), the hash of its view (the part that all nodes
+    /// replicate), the changed `members`, and each persistent session's cursors (read offsets in
+    /// the shards of the message store).
     fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
         let sessions = state.sessions_snapshot();
         let cursors = sessions.cursors().map(|(session, position)| Cursor {
@@ -49,6 +54,7 @@ impl Observer {
 impl ApplyObserver for Observer {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         self.broker_observer.applied(state, applied);
+        // A benchmark run measures replication lag and skips the checks.
         if self.process.world.plan.benchmark_rate.is_some() {
             return;
         }

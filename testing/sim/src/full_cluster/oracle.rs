@@ -23,8 +23,8 @@ pub struct Oracle {
     event_count: u64,
     /// Human-readable events; `None` unless requested.
     event_log: Option<Vec<String>>,
-    /// The time set by the simulation driver. Used between steps, when turmoil's clock is
-    /// unavailable.
+    /// The time set by the simulation driver. Used between steps, when the clock of turmoil (the
+    /// simulation framework) is unavailable.
     driver_time: Micros,
 }
 
@@ -46,6 +46,7 @@ impl Oracle {
         }
     }
 
+    /// Records an event on `machine`. Machine 0 stands for the clients and the simulation driver.
     pub fn observe(&mut self, machine: u64, observation: Observation) {
         let event = Event {
             at: self.now(),

@@ -32,8 +32,8 @@ pub struct FullClusterPlan {
     pub reactors: usize,
     /// Maximum duration of a disk sync.
     pub max_sync_ms: u64,
-    /// Maximum time a SUBACK waits for all nodes to apply its route. Longer than any fault, so that
-    /// a SUBACK always guarantees that the route is visible.
+    /// Maximum time a SUBACK waits for all nodes to learn of its subscription. Longer than any
+    /// fault, so that a SUBACK always guarantees that every node routes messages to the subscriber.
     pub visibility_wait_ms: u64,
     pub snapshots: SnapshotPolicy,
     /// Duration of the load stage, from when all nodes serve. Faults and client behaviours end with
@@ -41,8 +41,8 @@ pub struct FullClusterPlan {
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
-    /// Set only for the feed lag benchmark: the number of routes added per second. Each node then
-    /// runs on its own simulated CPU.
+    /// Set only for the benchmark of replication lag: the number of routes (a topic filter and its
+    /// subscribed node) added per second. Each node then runs on its own simulated CPU.
     pub benchmark_rate: Option<u64>,
 }
 
@@ -113,6 +113,8 @@ impl Behaviour {
 
 impl FullClusterPlan {
     pub fn new(seed: u64) -> Self {
+        // The numbers passed to `derive` are arbitrary labels of independent random streams, so
+        // that changing one part of the plan does not alter the others.
         let mut rng = Rng::derive(seed, &[200]);
         let cores = 3;
         let replicants = rng.between(2, 4);
@@ -143,7 +145,7 @@ impl FullClusterPlan {
         plan
     }
 
-    /// A plan for the feed lag benchmark, without clients or faults.
+    /// A plan for the benchmark of replication lag, without clients or faults.
     pub fn for_benchmark(replicants: u64, changes_per_second: u64) -> Self {
         Self {
             replicants,

@@ -33,9 +33,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// busy machine.
 const MAX_TURN_DELAY_MS: u64 = 6;
 
+/// One run of a node, from boot until it crashes.
 pub struct Process {
+    /// The simulated host, whose disk and clock outlive the process.
     pub machine: Arc<Machine>,
+    /// State shared by the whole simulation: the plan (the run's parameters), the network faults
+    /// and the recorded observations.
     pub world: Arc<World>,
+    /// This process's source of deterministic randomness and time.
     context: NodeContext,
 }
 
@@ -48,6 +53,7 @@ impl Process {
         }
     }
 
+    /// Records an event for the invariant checks.
     pub fn observe(&self, observation: Observation) {
         self.world.observe(self.machine.id, observation);
     }
@@ -55,17 +61,22 @@ impl Process {
     /// Runs the node. Returns only if the node fails, which is an invariant violation.
     pub async fn run(self: Arc<Self>, boot_count: u64) -> turmoil::Result {
         self.observe(Observation::Started { boot_count });
+        // The broker's links to other nodes, which also carry whether it may serve clients.
         let peers = Peers::default();
         let handle = match self.start(&peers).await {
             Ok(handle) => handle,
             Err(error) => return self.report_exit(&error),
         };
         self.machine.set_node(handle.clone());
+        // A node that is only a core runs no broker.
         if !self.machine.roles.is_replicant() {
             return self.report_exit(&handle.failed().await);
         }
+        // The broker is *fenced* (acknowledges nothing) unless the node holds a lease from the
+        // leader. `run_fencing` keeps that up to date; `false` fences an isolated node too.
         peers.set_lease(ServingLease::Expired);
         quorate_core::spawn(run_fencing(handle.clone(), peers.clone(), false));
+        // Generates load in the replication lag benchmark; returns at once in other runs.
         let (id, world) = (self.machine.id, Arc::clone(&self.world));
         quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));
         let failure = tokio::select! {
@@ -151,6 +162,7 @@ impl Process {
         }))
     }
 
+    /// Opens a simulated UDP socket on which the network faults may drop or duplicate datagrams.
     fn bind(self: &Arc<Self>, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(self);
         SimSocket::bind(port, move || {
@@ -170,6 +182,7 @@ async fn join(node: CoreNode) {
         if node.phase() == Phase::Idle {
             let options = JoinOptions {
                 core: format!("{}:{PORT}", address(1)),
+                // No token is needed, because all simulated nodes share a secret.
                 token: None,
                 may_wipe: true,
             };
@@ -249,6 +262,7 @@ impl Platform for SimPlatform {
         self.0.random()
     }
 
+    // This simulation injects no crashes at specific protocol steps.
     fn fault_point(&self, _: FaultPoint) {}
 }
 

@@ -1,5 +1,10 @@
-//! Configuration of the cores (Raft nodes), replicants (non-Raft nodes) and brokers in the
-//! full-cluster simulation.
+//! Configuration of the nodes in the full-cluster simulation: cores (Raft nodes), replicants (nodes
+//! that copy the cluster state from a core) and their MQTT brokers.
+//!
+//! Each function configures one simulated `Process`. Its `world` is the state shared by the whole
+//! run, including the *plan* (the run's parameters) and the *mutant* (an injected bug, if any).
+//! `Peers` is the broker's handle to its links with other nodes. Hash seeds come from the simulated
+//! node's seeded random number generator, which keeps runs reproducible.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -27,8 +32,8 @@ use quorate_checkers::rng::Rng;
 
 const CLUSTER_NAME: &str = "mesh";
 
-/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
-/// slow.
+/// Key derived from the shared secret that admits nodes to the cluster. Cached because key
+/// derivation is deliberately slow.
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 
 pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
@@ -41,11 +46,14 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
         advertise: vec![format!("{}:{PORT}", address(machine.id))],
         version: String::from("sim"),
         cookie: Some(COOKIE.clone()),
+        // Use the cluster's built-in CA.
         pki: None,
+        // Machine 1 forms the cluster; the others wait to be told to join it.
         bootstrap_mode: match machine.id {
             1 => BootstrapMode::SingleNode,
             _ => BootstrapMode::Manual,
         },
+        // Partitions of the log that stores messages for persistent sessions.
         shards: 2,
         timing: Timing::DEFAULT,
         transport: transport(),
@@ -72,6 +80,7 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
     ReplicantSettings {
         name: machine.name(),
         cluster_name: cluster_name(),
+        // A fixed list, so only the receiving end of the channel is kept.
         discovered_cores: watch::channel(Some(core_addresses.collect())).1,
         advertise: vec![format!("{}:{PORT}", address(machine.id))],
         version: String::from("sim"),
@@ -110,6 +119,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
         },
         shared_strategy: SharedStrategy::RoundRobin,
         keep_qos_0: false,
+        // A reactor is one event loop of the broker.
         threads: process.world.plan.reactors,
         server_reference: None,
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
@@ -124,6 +134,7 @@ fn cluster_name() -> ClusterName {
 
 fn transport() -> TransportConfig {
     TransportConfig {
+        // The simulated network has no MTU.
         enable_mtu_discovery: false,
         ..TransportConfig::default()
     }

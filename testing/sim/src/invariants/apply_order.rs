@@ -1,5 +1,5 @@
-//! Invariant: between two restarts, a node applies revisions (Raft log indices) consecutively, and
-//! restoring a snapshot never moves it backwards.
+//! An invariant of the Raft simulation: between two restarts, a node applies revisions (Raft log
+//! indices) consecutively, and restoring a snapshot never moves it backwards.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,7 @@ impl Invariant for ApplyOrder {
             }
             Observation::Applied(summary) => {
                 let last = self.last_applied.insert(event.node, summary.revision);
+                // A node that has just started and has restored no snapshot begins at entry 0.
                 let expected = last.map_or(0, |last| last + 1);
                 if summary.revision == expected {
                     Ok(())

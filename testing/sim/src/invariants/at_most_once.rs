@@ -1,8 +1,9 @@
-//! Invariant: a retried command takes effect at most once, and the retry receives the original
-//! reply.
+//! An invariant of the Raft simulation: a retried command takes effect at most once, and the retry
+//! receives the original reply.
 //!
-//! Every state change must be matched by its own client operation: either one acknowledged at that
-//! revision (Raft log index), or one that was never acknowledged.
+//! Simulated clients write to *objects*, items of the replicated state such as settings and
+//! retained messages. Every change to an object must be matched by its own client operation: either
+//! one acknowledged at that revision (Raft log index), or one that was never acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -53,9 +54,11 @@ impl Invariant for AtMostOnceApply {
 
     fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
         let mut unmatched = count_writes(record.history);
+        // The journal lists the committed changes of each object. A value of `None` is a deletion.
         for (object, changes) in record.journal.registers() {
             for (revision, value) in changes {
-                // Routes are also removed without a write, when their node restarts.
+                // A route (a node's subscription to a topic filter) is also removed without a
+                // write, when its node restarts.
                 let may_be_route_expiry = matches!(object, Object::Route(..)) && value.is_none();
                 let writes = unmatched.entry((object, *value)).or_default();
                 if !may_be_route_expiry && !writes.take(*revision) {
@@ -85,12 +88,15 @@ impl UnmatchedWrites {
     }
 }
 
+/// The replies to the requests that first took effect in this entry. Replies to retries carry an
+/// earlier revision.
 fn new_replies(summary: &StateSummary) -> Vec<Replies> {
     let accepted = summary.outcomes.iter().flatten();
     let original = accepted.filter(|replies| replies.revision.get() == summary.revision);
     original.cloned().collect()
 }
 
+/// Counts the clients' writes by object and value, leaving out those known to have failed.
 fn count_writes(history: &History) -> BTreeMap<(Object, Option<u64>), UnmatchedWrites> {
     let mut unmatched: BTreeMap<_, UnmatchedWrites> = BTreeMap::new();
     for operation in history.operations() {

@@ -1,6 +1,10 @@
-//! Invariant: no acknowledged operation is lost. Each appears in the journal of committed changes
-//! at its acknowledged revision (Raft log index), and every node ends at or beyond that revision
-//! with values that the acknowledged operations allow.
+//! Simulator invariant: no acknowledged operation is lost.
+//!
+//! Simulated clients write to objects in the replicated state, such as settings and retained
+//! messages, and the *history* records their operations and responses. The *journal* records what
+//! the cluster really committed at each revision (Raft log index). An acknowledged operation must
+//! appear in the journal at the revision that its response named. Every node must end the run at or
+//! beyond that revision, with values that a replay of the history allows.
 
 use super::{FinalState, Invariant, RunRecord};
 use crate::checkers::replay::Replay;
@@ -27,7 +31,8 @@ impl Invariant for Durability {
                 return Err(format!("{operation:?} is missing from revision {revision}"));
             }
         }
-        // A failure to catch up is reported by the liveness invariant instead.
+        // `recovery` is `None` if the cluster never recovered from the injected faults. Nodes may
+        // then lag, which the liveness invariant reports instead.
         if record.recovery.is_none() {
             return Ok(());
         }
@@ -61,6 +66,7 @@ fn check_final_values(replay: &Replay<'_>, state: &FinalState) -> Result<(), Str
     Ok(())
 }
 
+/// Whether the journal shows the effect of the acknowledged `operation` at `revision`.
 fn is_in_journal(
     journal: &Journal,
     operation: &Operation,
@@ -72,7 +78,8 @@ fn is_in_journal(
         (Action::Write(object @ (Object::Setting(_) | Object::Retained(_)), Some(value)), _) => {
             journal.was_set_at(object, Some(value), revision)
         }
-        // A claim takes ownership of an MQTT client ID. Its epoch is the revision that granted it.
+        // A claim makes the issuing node (`operation.process`) the owner of an MQTT client ID. The
+        // owner's epoch is the revision that granted the claim.
         (Action::Claim { client, .. }, Response::Claimed(epoch)) => {
             epoch == revision
                 && journal.owner_at(client, revision)

@@ -7,6 +7,7 @@ use crate::event::{Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct ElectionSafety {
+    /// The ID of the first node that became leader in each term.
     leader_by_term: BTreeMap<u64, u64>,
 }
 

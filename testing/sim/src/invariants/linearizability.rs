@@ -1,6 +1,10 @@
-//! Invariant: reads, writes and ownership claims on MQTT client IDs are linearizable. Checked first
-//! against the revision (Raft log index) in each response, then by a Wing-Gong-Lowe (`wgl`) search
-//! over each object's history.
+//! Simulation invariant: operations on the cluster state are linearizable. The operations are reads
+//! and writes of objects that act as registers, and the claims by which nodes take ownership of
+//! MQTT client IDs.
+//!
+//! Each response is first checked against the journal, which holds the committed values at every
+//! revision (Raft log index). A Wing-Gong-Lowe (`wgl`) search then checks each object's history,
+//! given as *spans*: operations with their start and end times.
 
 use super::{Invariant, RunRecord};
 use crate::checkers::revision;

@@ -1,5 +1,5 @@
-//! Invariant: within a bounded time after the faults end, every node serves writes and reads again
-//! and all nodes reach the same revision (Raft log index).
+//! An invariant of the Raft simulation: within a bounded time after the injected faults end, every
+//! node serves writes and reads again and all nodes reach the same revision (Raft log index).
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! The invariants of the Raft scenario, one per submodule. Each checks events as they happen, the
-//! complete record at the end of the run, or both.
+//! The invariants of the simulator's Raft scenario, in which Raft nodes (*cores*) serve a
+//! read/write workload while faults are injected.
+//!
+//! There is one invariant per submodule. Each checks events as they happen, the complete record at
+//! the end of the run, or both.
 
 mod apply_order;
 mod at_most_once;
@@ -41,7 +44,9 @@ pub trait Invariant: Debug + Send {
 /// Everything recorded about a finished run.
 #[derive(Debug)]
 pub struct RunRecord<'a> {
+    /// The operations that clients invoked, with their responses and times.
     pub history: &'a History,
+    /// The committed value of every workload object at each Raft log index.
     pub journal: &'a Journal,
     /// The final state of each running core.
     pub final_states: &'a [FinalState],
@@ -53,8 +58,10 @@ pub struct RunRecord<'a> {
 #[derive(Debug)]
 pub struct FinalState {
     pub node: u64,
+    /// The index of the last Raft entry that the core applied.
     pub revision: u64,
-    /// The value of every object that a client operation referred to.
+    /// The value of every object, such as a setting or retained message, that a client operation
+    /// referred to.
     pub values: BTreeMap<Object, Response>,
     /// The unpurged Raft log, as raw key-value rows from the disk.
     pub log: BTreeMap<Vec<u8>, Vec<u8>>,

@@ -1,7 +1,9 @@
-//! Invariant: all nodes have the same state at the same revision (Raft log index).
+//! Simulator invariant: all nodes have the same replicated state at the same revision (Raft log
+//! index), as compared by digest (hash).
 //!
 //! The *view* is the part of the state that replicants (non-Raft nodes) hold. They build it from
-//! the changes that each entry emits, so applying those to an empty view must reproduce it.
+//! the changes that each Raft entry emits, so applying those changes to an empty view must
+//! reproduce the view of the Raft members.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +24,7 @@ impl Default for StateMachineSafety {
     fn default() -> Self {
         Self {
             digests: BTreeMap::new(),
+            // The argument is a hash seed, which does not affect the digest.
             replica_view: ClusterView::new(0),
         }
     }
@@ -41,6 +44,7 @@ impl Invariant for StateMachineSafety {
         if let Some(expected) = self.digests.get(&summary.revision) {
             return check_digests(summary, *expected);
         }
+        // This is the first report of the revision, so its changes reach `replica_view` only once.
         let first_report = (summary.state_digest, summary.view_digest, event.node);
         self.digests.insert(summary.revision, first_report);
         if is_restored {

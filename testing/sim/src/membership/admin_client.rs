@@ -1,5 +1,8 @@
-//! Admin client of the core membership simulation. One runs beside each node and executes requests
-//! from the shared admin state: creating join tokens and force-removing other members.
+//! Plays the operator in the simulation of cores (Raft members) joining and leaving a cluster.
+//!
+//! One admin client runs beside each simulated node. It polls `world.admin`, the state that all
+//! simulated operators share, and executes the requests queued there on its node: creating join
+//! tokens (credentials that admit a new node) and force-removing other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +21,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub struct AdminClient {
+    /// The current run of the simulated node, which leads to its host (`machine`) and to the state
+    /// of the whole simulation (`world`).
     process: Arc<Process>,
+    /// The real node under test.
     node: CoreNode,
 }
 

@@ -1,5 +1,9 @@
-//! State shared by the simulated operators of the core membership simulation: the desired and
-//! actual membership, pending admin requests, and the join tokens issued so far.
+//! State shared by the operators in the membership simulation, where simulated administrators add
+//! Raft nodes to a cluster, remove them and rotate its certificate authority (CA). Each node runs
+//! on a simulated host, a *machine*, which is identified by a `u64`.
+//!
+//! The state holds the desired and actual membership, pending admin requests, and the join tokens
+//! (credentials that admit a node) issued so far.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +25,13 @@ pub struct AdminState {
     pub pending_removals: Vec<NodeName>,
     /// The next step of the CA rotation in progress, if any.
     pub rotation: Option<RotationStep>,
-    /// Keys of the acknowledged setting writes. Each setting's value equals its key.
+    /// Keys of the acknowledged writes to the cluster's replicated key-value settings. Each
+    /// setting's value equals its key.
     pub acked_keys: Vec<String>,
     /// Machines that aborted a join whose outcome was unknown. The cluster may still list a member
     /// under their name.
     aborted_joins: BTreeSet<u64>,
+    /// Requests that their issuer has not picked up yet.
     token_requests: Vec<TokenRequest>,
     /// Issued tokens, by request ID.
     tokens: BTreeMap<u64, JoinToken>,
@@ -34,6 +40,7 @@ pub struct AdminState {
     last_request_id: u64,
 }
 
+/// A CA rotation begins by adding a new CA and finishes by removing the old one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RotationStep {
     Begin,

@@ -1,9 +1,10 @@
-//! Driver of the core membership simulation (`--membership`), in which Raft nodes join, leave and move:
-//! executes one plan.
+//! Driver of the membership simulation (`--membership`), in which Raft nodes join, leave and change
+//! address. It executes one *plan*: the admin actions and faults generated from a seed.
 //!
-//! It steps simulated time, applies the planned admin actions and faults, and kills processes that
-//! hit a crash point (a place in the code where the plan injects a crash). It then heals all faults
-//! and waits for the cluster to settle (converge).
+//! The driver steps simulated time, applies the planned actions and faults, and kills processes
+//! that hit a crash point (a place in the code where the plan injects a crash). It then heals all
+//! faults and waits for the cluster to settle (converge). Throughout, the *oracle* receives every
+//! event and checks the invariants.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,6 +53,8 @@ pub fn run(plan: &MembershipPlan, log_events: bool) -> MembershipOutcome {
         pending_problems: convergence::pending_problems(&world, &cluster.machines),
         final_states: convergence::final_states(&world, &cluster.machines),
     };
+    // The message log is the replicated store of MQTT messages, not the Raft log of the cluster
+    // state.
     if let Err(detail) = lock(&world.log_checker).check_order() {
         world.fail("message log ordering", detail);
     }
@@ -71,8 +74,10 @@ pub fn run(plan: &MembershipPlan, log_events: bool) -> MembershipOutcome {
 }
 
 struct Cluster {
+    /// State shared with the nodes: the plan, the oracle and the simulated operators' goals.
     world: Arc<World>,
     sim: turmoil::Sim<'static>,
+    /// The simulated hosts, which outlive their node's process. IDs start at 1.
     machines: Vec<Arc<Machine>>,
     /// The faults currently in effect.
     conditions: Conditions,
@@ -86,6 +91,7 @@ struct Cluster {
 impl Cluster {
     fn new(world: Arc<World>) -> Self {
         let plan = &world.plan;
+        // 102 is an arbitrary label that selects an independent random stream.
         let mut rng = Rng::derive(plan.seed, &[102]);
         let mut sim = simulation::build(&mut rng);
         let new_machines = plan
@@ -94,6 +100,8 @@ impl Cluster {
             .map(|id| Machine::new(id, plan.max_sync_ms));
         let machines: Vec<Arc<Machine>> = new_machines.map(Arc::new).collect();
         for machine in &machines {
+            // To change its address, a machine moves to another subnet. It has one turmoil host in
+            // each, of which only one runs at a time.
             for subnet in SUBNETS {
                 let (machine, world) = (Arc::clone(machine), Arc::clone(&world));
                 sim.host(address(machine.id, subnet), move || {
@@ -101,6 +109,8 @@ impl Cluster {
                 });
             }
         }
+        // With discovery, all machines form the cluster together. Otherwise machine 1 creates it,
+        // and the others join when the plan says so.
         let initial_members = match plan.discovery {
             Some(_) => plan.machines(),
             None => vec![1],
@@ -212,6 +222,7 @@ impl Cluster {
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .cloned()
             .collect();
+        // One-off effects of the faults that start in this step.
         for fault in active.iter().filter(|fault| now_ms <= fault.from_ms) {
             self.log(fault.kind.to_string());
             if let FaultKind::PowerLoss(machines) = &fault.kind {
@@ -241,6 +252,7 @@ impl Cluster {
             } = crash_point;
             let now_ms = self.now_ms();
             self.faults.push(Fault {
+                // Backdated, so that `apply_faults` does not treat the fault as newly started.
                 from_ms: now_ms.saturating_sub(1),
                 to_ms: (now_ms + down_ms).min(self.world.plan.load_ms),
                 kind: FaultKind::Kill(vec![machine]),
@@ -265,6 +277,7 @@ impl Cluster {
             let max_sync_ms = max_sync_ms.unwrap_or(&self.world.plan.max_sync_ms);
             machine.max_sync_ms.store(*max_sync_ms, Ordering::Relaxed);
         }
+        // Closing a machine's gate stops its tasks from being polled.
         for machine in next.paused.difference(&previous.paused) {
             self.machine(*machine).gate.close();
         }
@@ -321,6 +334,7 @@ impl Cluster {
 
     fn log(&self, text: String) {
         self.world.set_time(self.sim.elapsed());
+        // Machine 0 stands for the driver itself.
         self.world.observe(0, Observation::Log { text });
     }
 }

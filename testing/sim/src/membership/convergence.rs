@@ -1,6 +1,10 @@
-//! Convergence check of the core membership simulation. Inspects the nodes from outside after the
-//! faults: each must be in or out of the target cluster (the one that the plan's joins and leaves
-//! refer to) as planned, with no operation half done.
+//! Convergence check of the membership simulation, in which cores (the nodes that run Raft) join
+//! and leave a cluster under injected faults.
+//!
+//! Inspects the nodes from outside after the faults. Each must be in or out of the *target*
+//! cluster, the one that machine 1 formed, as the simulated operators intended, with no operation
+//! half done. Every member runs several Raft groups: one for the cluster state, and one per shard
+//! of the *message log*, which stores MQTT messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,8 +20,9 @@ use crate::membership::plan::Goal;
 use crate::membership::world::World;
 use crate::runtime::lock;
 
-/// Describes everything that has not converged yet. Empty once the cluster has settled.
+/// Describes everything that has not converged yet. Empty once the cluster has converged.
 pub fn pending_problems(world: &World, machines: &[Arc<Machine>]) -> Vec<String> {
+    // The simulated operators' record of which machines should be members.
     let admin = lock(&world.admin);
     let Some(target) = admin.target_cluster else {
         return vec![String::from("machine 1 has not formed a cluster")];
@@ -43,6 +48,7 @@ pub fn pending_problems(world: &World, machines: &[Arc<Machine>]) -> Vec<String>
     }
     if problems.is_empty() {
         problems.extend(find_disagreement(&members));
+        // Every acknowledged message must also have been read back from the message log.
         problems.extend(lock(&world.log_checker).find_unread());
     }
     problems
@@ -61,6 +67,8 @@ pub fn final_states(world: &World, machines: &[Arc<Machine>]) -> Vec<FinalState>
             cluster,
             revision: state.revision().get(),
             digest: state.digest().get(),
+            // The acknowledged writes that survived. Each wrote a setting whose value equals its
+            // key.
             present_keys: {
                 let is_present = |key: &&String| state.view().setting(key) == Some(key);
                 admin
@@ -111,6 +119,8 @@ fn check_non_member(node: &CoreNode, target: ClusterId) -> Result<(), String> {
     check_membership(node, &core, &BTreeSet::from([membership.node]))
 }
 
+/// Returns the node's stored membership and its running Raft service, or an error unless the node
+/// is a member with no join or leave in progress.
 fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     let identity = node.identity();
     let phase = node.phase();
@@ -126,8 +136,8 @@ fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     }
 }
 
-/// Checks that the member table and the voters of every Raft group (metadata and message log
-/// shards) equal `expected_ids`, and that no membership change is in progress.
+/// Checks that the member table and the voters of every Raft group equal `expected_ids`, and that
+/// no membership change is in progress.
 fn check_membership(
     node: &CoreNode,
     core: &Core,
@@ -179,7 +189,7 @@ fn check_voters(metrics: &CoreMetrics, expected_ids: &BTreeSet<NodeId>) -> Resul
     Ok(())
 }
 
-/// Checks that the node trusts exactly the cluster's CAs and that the newest signed its
+/// Checks that the node trusts exactly the cluster's CAs, and that the newest CA signed the node's
 /// certificate.
 fn check_trust(membership: &Membership, core: &Core) -> Result<(), String> {
     let cluster_cas = core.read_stale(|state| {
@@ -189,6 +199,7 @@ fn check_trust(membership: &Membership, core: &Core) -> Result<(), String> {
     });
     let credentials = &membership.credentials;
     let mut trusted = credentials.authorities.clone();
+    // The node lists the CA that issued its certificate first.
     let signer = trusted.first().map(|(serial, _)| *serial);
     trusted.sort_unstable();
     let newest = cluster_cas.value.last().map(|(serial, _)| *serial);

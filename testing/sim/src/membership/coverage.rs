@@ -1,5 +1,5 @@
-//! Coverage counters of the core membership simulation (`--membership`). They reveal runs that pass only
-//! because they exercise nothing.
+//! Coverage counters of the membership simulation (`--membership`), in which Raft nodes join, leave
+//! and move. They reveal runs that pass only because they exercise nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -24,7 +24,8 @@ pub struct MembershipCoverage {
     pub writes: u64,
     /// How often each fault point (a protocol step at which a crash can be injected) was reached.
     pub fault_points: BTreeMap<String, u64>,
-    /// Every member reports each revision; this set ensures that it is counted once.
+    /// The Raft entries, by cluster and revision (log index), whose membership events have been
+    /// counted. Every member reports each entry, but it must count only once.
     counted_revisions: BTreeSet<(ClusterId, u64)>,
 }
 
@@ -47,6 +48,7 @@ impl MembershipCoverage {
                 for entry in &state.membership_events {
                     self.admitted += u64::from(matches!(entry, EventKind::Admitted { .. }));
                     self.removed += u64::from(matches!(entry, EventKind::Removed { .. }));
+                    // A rotation ends with the removal of the old certificate authority.
                     let is_rotation = matches!(entry, EventKind::AuthorityRemoved { .. });
                     self.rotations += u64::from(is_rotation);
                 }

@@ -1,5 +1,6 @@
-//! Fake node discovery for the core membership simulation. Each machine discovers each other
-//! machine at a time set by the plan, so nodes bootstrap with incomplete and differing peer lists.
+//! Fake node discovery for the simulation of cores (Raft members) joining and leaving a cluster.
+//! Each machine discovers each other machine at a time set by the run's plan, so nodes form the
+//! cluster with incomplete and differing peer lists.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use crate::membership::process::Process;
 use crate::membership::world::World;
 
 pub struct FakeDiscovery {
+    /// This machine's ID, starting at 1.
     machine: u64,
     world: Arc<World>,
 }
@@ -28,6 +30,8 @@ impl FakeDiscovery {
 }
 
 impl BootstrapDiscovery for FakeDiscovery {
+    /// Returns the addresses discovered so far, each in the first of the subnets between which
+    /// machines can move. The channel is never updated.
     fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
         let now_ms = turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
         let discovery = self.world.plan.discovery.as_ref();

@@ -1,5 +1,5 @@
 //! Deterministic runtime, clock, resolver and random seeds for the QUIC transport of a simulated
-//! node. Used by both the core membership and the full-cluster simulation.
+//! node. Used by both the membership and the full-cluster simulation.
 
 use std::future::Future;
 use std::io;

@@ -1,7 +1,8 @@
-//! Events that the nodes of the core membership simulation report for invariant checking.
+//! Events that the nodes of the membership simulation report for invariant checking. In that
+//! simulation, Raft nodes join, leave and move while faults are injected.
 //!
 //! Events are hashed to verify that a seed always produces the same run, so their `Hash` must not
-//! depend on unseeded randomness such as keys and state digests.
+//! depend on unseeded randomness such as cryptographic keys and state digests.
 
 use std::hash::{Hash, Hasher};
 
@@ -41,7 +42,7 @@ pub enum Observation {
     },
     /// The node applied a Raft entry or installed a snapshot.
     Applied(AppliedState),
-    /// A write of the setting `key` was acknowledged.
+    /// A write of the cluster setting `key` was acknowledged, with `revision` as its Raft index.
     WriteAcked {
         cluster: ClusterId,
         key: String,

@@ -1,5 +1,6 @@
-//! Message log checker of the core membership simulation. The message log stores MQTT messages in
-//! shards, each replicated by a Raft group.
+//! Checks the message log in the simulation of cores (Raft nodes) that join and leave a cluster.
+//! The message log stores MQTT messages in shards, each replicated by a Raft group; an *offset* is
+//! a message's position in its shard.
 //!
 //! The checker compares what all cores read from one shard: they must agree on the message at each
 //! offset, no message may be stored twice, no acknowledged message may be lost, and each writer's
@@ -28,7 +29,7 @@ pub struct LogChecker {
     topic_by_offset: BTreeMap<Offset, String>,
     offset_by_topic: BTreeMap<String, Offset>,
     acknowledged: Vec<String>,
-    /// Messages before this offset may have been trimmed.
+    /// Messages before this offset may have been trimmed (deleted from the shard).
     trim_offset: Offset,
     /// Unacknowledged messages waiting to be retransmitted.
     retransmissions: Vec<TestMessage>,

@@ -1,6 +1,9 @@
-//! Workload for the replicated log of MQTT messages in the core membership simulation. On each
-//! core, one task appends test messages, including retransmissions, and another reads the log back,
-//! passes it to the shared log checker and occasionally trims it.
+//! Workload for the replicated log of MQTT messages, in the simulation that tests membership
+//! changes among cores (the nodes that run Raft).
+//!
+//! On each core, one task appends test messages, including retransmissions, which the log must
+//! deduplicate by their IDs. Another task reads the log back, passes it to the checker that all
+//! nodes share, and occasionally *trims* it: discards the messages before an offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +17,17 @@ use crate::membership::log_checker::{RETRANSMIT_PREFIX, TestMessage};
 use crate::membership::process::Process;
 use crate::runtime::{NodeContext, lock};
 
-/// The only shard in this simulation.
+/// The log is split into shards, each a Raft group. This simulation has only one.
 const SHARD: u8 = 0;
 /// Message body size, large enough that the Raft log is purged from time to time.
 const BODY_BYTES: usize = 2_000;
 
 pub struct LogWorkload {
+    /// The current run of the node on its simulated machine. Its `world` is the state shared by the
+    /// whole simulation.
     process: Arc<Process>,
     node: CoreNode,
+    /// How many times the machine has started. Keeps message IDs unique across restarts.
     boot_count: u64,
     sequence: u64,
 }
@@ -70,10 +76,12 @@ impl LogWorkload {
             });
         }
         let mut commands = vec![Command::Append {
+            // The cluster state version that the publisher had seen. Arbitrary here, since there
+            // are no subscribers.
             view_revision: Revision::new(1),
             messages: messages.into_bytes(),
         }];
-        // The retransmission gets acknowledged and is not sent again, so release its ID.
+        // The retransmission gets acknowledged and is not sent again, so the log can forget its ID.
         commands.extend(retransmitted.iter().map(|message| Command::ReleaseIds {
             ids: vec![message.id],
         }));
@@ -92,6 +100,8 @@ impl LogWorkload {
         let session = (machine << 40) + (self.boot_count << 20) + self.sequence;
         TestMessage {
             topic: format!("{prefix}{machine}/{}/{}", self.boot_count, self.sequence),
+            // The ID of a QoS 2 message that awaits PUBREL. `epoch` orders the nodes that have
+            // owned the publisher, and never changes here.
             id: PublishId {
                 unreleased: UnreleasedId {
                     session: SessionId::new(session),

@@ -1,5 +1,6 @@
-//! A host in the core membership simulation. It owns what survives a crash (disk, clock and network
-//! address) and gives the simulation driver access to the node that currently runs on it.
+//! A host in the membership simulation, in which cores (the nodes that run Raft) join and leave a
+//! cluster on turmoil's simulated network. The host owns what survives a crash (disk, clock and
+//! network address) and gives the simulation driver access to the node that currently runs on it.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -88,6 +89,7 @@ impl Machine {
         let boot_count = self.boot_count.fetch_add(1, Ordering::Relaxed) + 1;
         // The labels select an independent random stream for each boot of each machine.
         let rng = Rng::derive(world.plan.seed, &[1, self.id, boot_count]);
+        // The random stream, pause gate and clock that all tasks of this process use.
         let context = NodeContext::new(rng, Arc::clone(&self.gate));
         let context = context.with_clock(Arc::clone(&self.clock));
         let process = Arc::new(Process::new(self, context.clone(), world));

@@ -1,5 +1,6 @@
-//! Apply hook of a node in the core membership simulation. Reports the replicated state to the
-//! oracle, for invariant checking, after every applied entry and installed snapshot.
+//! Watches one node's replicated state in the simulation of cores (Raft nodes) that join and leave
+//! a cluster. After every applied entry and installed snapshot, it reports the state to the
+//! *oracle*, which checks invariants across all nodes.
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use crate::membership::process::Process;
 const VALIDATE_INTERVAL: u64 = 64;
 
 pub struct Observer {
+    /// The simulated node process, which passes observations to the oracle.
     process: Arc<Process>,
 }
 
@@ -23,9 +25,11 @@ impl Observer {
     }
 
     fn report(&self, state: &ClusterState, is_from_snapshot: bool) {
+        // There is nothing to report until the cluster has been formed.
         let Some(cluster) = state.view().cluster() else {
             return;
         };
+        // The Raft index of the last applied entry.
         let revision = state.revision();
         let new_events = state
             .events()
@@ -40,6 +44,7 @@ impl Observer {
                 .members()
                 .map(MemberRecord::from_member)
                 .collect(),
+            // The IDs of removed nodes.
             tombstones: state.tombstones().collect(),
             membership_events: new_events.map(|(_, event)| event.kind.clone()).collect(),
         }));

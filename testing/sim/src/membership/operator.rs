@@ -1,8 +1,10 @@
-//! Simulated operator of one machine in the core membership simulation. It issues join, leave and
-//! init commands until the node's membership matches the planned goal, retrying as a person would.
+//! Simulated operator of one machine in the membership simulation of the *cores* (the nodes that
+//! run Raft). It issues join, leave and init commands until the node's membership matches the goal
+//! in the run's *plan* (its schedule of actions and faults), retrying as a person would.
 //!
 //! The *target cluster*, which machines join and leave, is the one that machine 1 forms first. If
-//! the plan uses discovery, the nodes form it themselves and the operator only observes.
+//! the plan uses discovery, the nodes form it themselves and the operator only observes. The
+//! operators of all machines share their goals, join tokens and list of members in `world.admin`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +25,7 @@ const MAX_TOKEN_POLLS: usize = 100;
 const MAX_OPERATION_POLLS: usize = 200;
 
 pub struct Operator {
+    /// The simulated process that runs `node`. Its `world` is the state shared by the whole run.
     process: Arc<Process>,
     node: CoreNode,
     last_status: Option<Observation>,
@@ -63,8 +66,8 @@ impl Operator {
         }
     }
 
-    /// Publishes the node's status to the shared admin state and the oracle. Returns whether the
-    /// node is a member of the target cluster.
+    /// Publishes the node's status to the shared admin state and to the oracle, which checks the
+    /// run's invariants. Returns whether the node is a member of the target cluster.
     fn report_status(&mut self) -> bool {
         let identity = self.node.identity();
         let machine_id = self.process.machine.id;
@@ -136,6 +139,7 @@ impl Operator {
         }
     }
 
+    /// Gives the pending join another member's address to try.
     async fn suggest_another_core(&self) {
         let members: Vec<String> = {
             let admin = lock(&self.process.world.admin);
@@ -156,6 +160,7 @@ impl Operator {
         }
     }
 
+    /// Obtains a join token from a member, joins with it and waits for the outcome.
     async fn join(&self) {
         let Some((request_id, core)) = self.prepare_join() else {
             return tokio::time::sleep(RETRY_DELAY).await;
@@ -220,6 +225,7 @@ impl Operator {
         let outcome = self.node.watch_operation().borrow().clone();
         if let Some(outcome) = outcome.and_then(|operation| operation.outcome) {
             if outcome.as_ref().is_err_and(is_name_taken) {
+                // An earlier, aborted join of this machine may hold the name; queue its removal.
                 let machine = &self.process.machine;
                 lock(&self.process.world.admin).release_name(machine.id, machine.name());
             }

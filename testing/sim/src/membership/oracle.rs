@@ -1,5 +1,6 @@
-//! Test oracle of the core membership simulation: receives every event, updates the coverage
-//! counters and checks the invariants. Only the first violation is kept.
+//! Test oracle of the membership simulation, in which Raft nodes join and leave a cluster under
+//! faults. It receives every event, updates the coverage counters and checks the invariants. Only
+//! the first violation is kept.
 
 use std::hash::Hash;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use crate::panics;
 
 #[derive(Debug)]
 pub struct Oracle {
+    /// Counts the situations of interest that the run has reached.
     pub coverage: MembershipCoverage,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
@@ -43,6 +45,8 @@ impl Oracle {
         }
     }
 
+    /// Records an observation from a simulated machine. Machine IDs start at 1; 0 is the simulation
+    /// driver.
     pub fn observe(&mut self, machine: u64, observation: Observation) {
         let event = Event {
             at: self.now(),
@@ -126,7 +130,8 @@ impl std::fmt::Debug for TraceHasher {
     }
 }
 
-/// Formats an event for the event log, or returns `None` for routine events.
+/// Formats an event for the event log, or returns `None` for routine events. A revision is a Raft
+/// log index.
 fn format_event(event: &Event) -> Option<String> {
     let text = match &event.observation {
         Observation::Started { boot_count } => format!("starts (boot {boot_count})"),

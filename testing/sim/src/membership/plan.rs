@@ -1,6 +1,8 @@
-//! Generates the plan of a run of the core membership simulation (`--membership`) from a seed: the
-//! machines, the admin actions (join, leave, move, CA rotation), the faults and the crash points.
-//! The same seed always gives the same plan.
+//! Generates the plan of one run of the membership simulation (`--membership`), in which each
+//! simulated machine runs a *core*: a node that takes part in Raft.
+//!
+//! A plan lists the admin actions (join, leave, change of address, rotation of the certificate
+//! authority), the faults and the crash points. The same seed always gives the same plan.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -53,13 +55,20 @@ pub struct ScheduledAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminAction {
     /// Makes the machine join or leave the cluster.
-    SetGoal { machine: u64, goal: Goal },
+    SetGoal {
+        machine: u64,
+        goal: Goal,
+    },
     /// Two machines try to join with the same single-use token.
     JoinRace([u64; 2]),
-    /// Force-removes the machine while it is down.
-    ForceLeave { machine: u64, next_goal: Goal },
+    ForceLeave {
+        machine: u64,
+        next_goal: Goal,
+    },
     /// Changes the machine's address while it is down.
-    ChangeAddress { machine: u64 },
+    ChangeAddress {
+        machine: u64,
+    },
     /// Rotates the cluster's certificate authority.
     RotateCa,
 }
@@ -86,6 +95,7 @@ pub struct CrashPoint {
 }
 
 impl MembershipPlan {
+    /// A plan in which the cluster grows from machine 1 and changes through admin actions.
     pub fn new(seed: u64) -> Self {
         // The label (100) separates this random stream from the others derived from the seed.
         let mut rng = Rng::derive(seed, &[100]);
@@ -106,6 +116,7 @@ impl MembershipPlan {
         };
         planner.plan_actions();
         planner.plan_faults();
+        // One seed in five.
         let rotates_ca = seed % 5 == 2;
         if rotates_ca {
             planner.plan_rotation();

@@ -1,6 +1,8 @@
-//! A node process in the core membership simulation: a core node plus the tasks that administer it
-//! and generate load. The process crashes when the node reaches a protocol step (`FaultPoint`) that
-//! the run's plan selects as a crash point.
+//! One process in the simulation of cluster membership changes. It runs a core (a Raft node) plus
+//! the tasks that administer it and generate load.
+//!
+//! The process crashes when the node reaches a protocol step (`FaultPoint`) that the run's plan
+//! selects as a crash point. A restart creates a new `Process` on the same `Machine`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,8 +33,11 @@ use crate::runtime::{NodeContext, lock};
 use quorate_checkers::rng::Rng;
 
 pub struct Process {
+    /// The simulated host, whose disk and clock outlive the process.
     pub machine: Arc<Machine>,
+    /// State shared by the whole run, including the invariant checkers.
     pub world: Arc<World>,
+    /// Provides this process's seeded random number generator.
     context: NodeContext,
     /// Set when the process crashes at a crash point. The running task continues until it yields,
     /// so its side effects must be suppressed.
@@ -76,6 +81,7 @@ impl Process {
         }
     }
 
+    /// Reports an event to the invariant checkers, unless the process has crashed.
     pub fn observe(&self, observation: Observation) {
         if !self.is_dead() {
             self.world.observe(self.machine.id, observation);
@@ -102,6 +108,7 @@ impl Process {
         quorate_core::spawn(
             SettingsWorkload::new(Arc::clone(&self), node.clone(), boot_count).run(),
         );
+        // Load on the message log, which stores the messages of persistent MQTT sessions.
         LogWorkload::start(&self, &node, boot_count);
         let failure = node.failed().await;
         self.report_exit(&failure)
@@ -126,12 +133,14 @@ impl Process {
     /// effects.
     fn crash(&self) {
         self.is_dead.store(true, Ordering::Relaxed);
+        // A closed gate stops the machine's tasks from being polled.
         self.machine.gate.close();
     }
 
     /// Makes each disk sync take a random amount of simulated time.
     fn io_mode(self: &Arc<Self>) -> IoMode {
         let process = Arc::clone(self);
+        // In this mode, the store awaits the returned future between each write and its sync.
         IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
             let max_micros = process.machine.max_sync_ms.load(Ordering::Relaxed) * 1_000;
             let micros = process.context.with_rng(|rng| rng.below(max_micros + 1));
@@ -177,6 +186,7 @@ impl Platform for SimPlatform {
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
     }
 
+    /// Opens one store for each shard (partition) of the message log.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let disks = self.0.machine.storage.open_shards(node, shards);
         Ok(ProcessDisk::wrap_all(disks, &self.0))

@@ -1,4 +1,8 @@
-//! Node configuration for the core membership simulation.
+//! Node configuration for the simulation that tests membership changes among cores, the nodes that
+//! run Raft.
+//!
+//! The run's `plan`, generated from its seed, says whether the cores find each other through
+//! discovery and form one cluster. Otherwise each starts as its own single-node cluster.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -25,6 +29,7 @@ const BOOTSTRAP_CLUSTER_NAME: &str = "together";
 static COOKIE: LazyLock<CookieKey> =
     LazyLock::new(|| CookieKey::derive("simulated", BOOTSTRAP_CLUSTER_NAME));
 
+/// Returns the settings for `process`, one run of a node on a simulated machine.
 pub fn node_settings(process: &Process) -> NodeSettings {
     let machine = &process.machine;
     let discovery = process.world.plan.discovery.as_ref();
@@ -45,6 +50,7 @@ pub fn node_settings(process: &Process) -> NodeSettings {
             Some(_) => BootstrapMode::Discovery(Arc::new(FakeDiscovery::new(process))),
             None => BootstrapMode::SingleNode,
         },
+        // The number of shards of the message log, which stores MQTT messages.
         shards: 1,
         timing: Timing::DEFAULT,
         transport: TransportConfig {
@@ -52,8 +58,10 @@ pub fn node_settings(process: &Process) -> NodeSettings {
             ..TransportConfig::default()
         },
         environment: environment(),
+        // These nodes have no MQTT broker, so they forward nothing and have no client count.
         forward_handler: Arc::new(NoForwarding),
         client_count: Arc::new(|| None),
+        // The deliberate bug, if any, that this run must detect.
         mutant: process.world.plan.mutant,
         adjust_config: Box::new(move |config| CoreConfig {
             propose_timeout: Duration::from_secs(3),

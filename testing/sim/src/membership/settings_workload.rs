@@ -1,5 +1,6 @@
-//! Write workload of the core membership simulation. Each member proposes cluster settings with
-//! unique keys and records the acknowledged ones, so that lost writes can be detected.
+//! Write workload of the membership simulation, in which Raft nodes join, leave and move. Each
+//! member proposes cluster settings (replicated key-value pairs) with unique keys and records the
+//! acknowledged ones, so that lost writes can be detected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +14,10 @@ use crate::membership::process::Process;
 use crate::runtime::{NodeContext, lock};
 
 pub struct SettingsWorkload {
+    /// The simulated process that runs the node. Its `world` is the state shared by the whole run.
     process: Arc<Process>,
     node: CoreNode,
+    /// How many times the machine has started. Keeps keys unique across restarts.
     boot_count: u64,
     sequence: u64,
 }
@@ -40,9 +43,12 @@ impl SettingsWorkload {
     async fn write(&mut self) {
         let identity = self.node.identity();
         let cluster = identity.membership().map(|membership| membership.cluster);
+        // Both are `None` while the node is not in a cluster. `core` is the handle to the
+        // replicated state.
         let (Some(core), Some(cluster)) = (self.node.core(), cluster) else {
             return;
         };
+        // Write only to the cluster that all machines are meant to join.
         if !self.process.is_in_target_cluster(&self.node) {
             return;
         }

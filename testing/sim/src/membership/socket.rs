@@ -1,5 +1,5 @@
-//! A quinn UDP socket on turmoil's simulated network, used by both the core membership and the
-//! full-cluster simulation. turmoil adds partitions and latency; this socket adds loss and
+//! A quinn UDP socket on the simulated network of the turmoil crate, used by the simulations that
+//! run real QUIC between nodes. turmoil adds partitions and latency; this socket adds loss and
 //! duplication.
 //!
 //! ```text

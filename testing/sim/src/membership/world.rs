@@ -1,4 +1,8 @@
-//! State shared by the driver and all machines of one core membership simulation run.
+//! The shared state of one run of the membership simulation, in which cores (Raft nodes) join and
+//! leave a cluster under faults.
+//!
+//! Each core runs as a process on a simulated *machine*. The *driver* steps the simulation and
+//! carries out the *plan*: the operator actions, faults and crashes generated from the run's seed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

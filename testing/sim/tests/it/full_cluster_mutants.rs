@@ -1,9 +1,11 @@
-//! Mutation tests of the full-cluster scenario (`--full-cluster`): each deliberate bug (mutant) must
-//! violate one of the expected invariants, and the same plan of faults and load must pass without
-//! it.
+//! Mutation tests of the simulator's full-cluster scenario (`--full-cluster`): each deliberate bug
+//! (mutant) must violate one of the expected invariants, and the same plan of faults and load must
+//! pass without it.
 //!
-//! The cluster consists of cores, which run Raft, and replicants, which follow the cores' changes
-//! and serve MQTT clients.
+//! The cluster consists of cores, which run Raft, and replicants, which follow the cores' feed of
+//! changes and serve MQTT clients for as long as they hold a lease. The cores also keep the message
+//! log, which stores messages for persistent sessions. The last argument of `run_full_cluster` says
+//! whether to record a timeline for debugging.
 
 #![cfg(debug_assertions)]
 #![allow(
@@ -28,14 +30,14 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::NoFencing, &["single owner", "acked delivery"]),
     (Mutant::ForgetBatches, &["no duplicates"]),
     (
-        // This mutant also skips the wait for all nodes to learn that a client has moved from
-        // another node.
+        // This mutant sends SUBACK before other nodes have applied the subscription. It also skips
+        // the wait for all nodes to learn that a client has moved from another node.
         Mutant::SubackAtCommit,
         &["subscriber delivery", "acked delivery", "single owner"],
     ),
     (Mutant::RetainedByClock, &["retained convergence"]),
-    // If a node has no subscriber of the shared subscription left, its copy goes to another node
-    // and arrives as a duplicate.
+    // Each node picks a member of the shared subscription by itself. If a node has no member left,
+    // its copy goes to another node and arrives as a duplicate.
     (Mutant::SharedPerNode, &["shared delivery", "no duplicates"]),
     (Mutant::WillTwice, &["will delivery", "no duplicates"]),
     (Mutant::WillNever, &["will delivery"]),
@@ -51,7 +53,7 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::NeverTrim, &["log trimming"]),
     (Mutant::CursorRegression, &["monotonic cursors"]),
     (Mutant::LateSessionExpiry, &["session expiry"]),
-    // The log mistakes a new message for a duplicate of one with the same ID.
+    // The message log mistakes a new message for a duplicate of one with the same ID.
     (Mutant::ShardByTopic, &["acked delivery"]),
     (Mutant::NoRedispatch, &["shared delivery"]),
 ];
@@ -70,10 +72,12 @@ fn plan_for(seed: u64, mutant: Mutant) -> FullClusterPlan {
         kind,
     };
     match mutant {
+        // The replicant is paused until its lease expires, and the mutant keeps serving afterwards.
         Mutant::NoFencing => {
             plan.load_ms = 11_000;
             plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
         }
+        // Messages that the isolated replicant acknowledged but could not forward die with it.
         Mutant::AckBeforePeerAck => {
             plan.load_ms = 6_000;
             plan.faults = vec![
@@ -90,6 +94,7 @@ fn plan_for(seed: u64, mutant: Mutant) -> FullClusterPlan {
                 fault(3_000, 4_000, FaultKind::Kill(replicants.collect())),
             ];
         }
+        // Repeated crashes interrupt deliveries that are in flight.
         Mutant::OmitQos2Receipts | Mutant::NoRedispatch => {
             plan.load_ms = 6_000;
             plan.faults = (1..5)
@@ -102,6 +107,7 @@ fn plan_for(seed: u64, mutant: Mutant) -> FullClusterPlan {
                 })
                 .collect();
         }
+        // The replicant stays down for long enough that it should be marked down.
         Mutant::NoLeaseExpiry => {
             plan.load_ms = 12_000;
             plan.faults = vec![fault(1_000, 11_000, FaultKind::Kill(vec![replicant]))];
@@ -162,11 +168,13 @@ fn tailored_plans_pass_without_mutant() {
     }
 }
 
-/// A replicant that misses a change detects the digest mismatch and recovers from a snapshot.
+/// A replicant that misses a change notices that the hash of its state differs from the core's, and
+/// recovers from a snapshot.
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
 fn diverged_replicant_recovers_and_keeps_up() {
     let mutant = ActiveMutant::new(Mutant::FeedOffByOne);
+    // Eight replicants, and a target of 4,000 changes per second.
     let measured = feed_lag::measure(8, 4_000, mutant).unwrap();
     assert!(measured.divergences > 0);
     // Throughput shows recovery, as new changes are proposed only once all nodes have applied the

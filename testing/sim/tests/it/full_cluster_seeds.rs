@@ -1,5 +1,10 @@
-//! Runs the full-cluster scenario (`--full-cluster`: cores, replicants, brokers and MQTT clients) on fixed
-//! seeds, checking its invariants and that runs are deterministic.
+//! Runs the simulator's full-cluster scenario on fixed seeds, checking its invariants and that runs
+//! are deterministic.
+//!
+//! The scenario simulates cores (Raft members), replicants (the nodes that serve MQTT clients) and
+//! the clients themselves in one process. A seed determines the plan of faults and load, so it must
+//! always produce the same event trace. `ActiveMutant::NONE` means that no deliberate bug is
+//! enabled.
 
 use quorate_faults::scale;
 use quorate_model::mutant::ActiveMutant;
@@ -11,16 +16,25 @@ use quorate_sim::runner;
 fn seeds_hold_invariants_and_are_deterministic() {
     let mut coverage = FullClusterCoverage::default();
     let mut traces = Vec::new();
-    let seeds = scale::rounds(1, 4);
-    runner::run_full_cluster_seeds(1001..=1000 + seeds, 2, ActiveMutant::NONE, |_, outcome| {
-        assert_eq!(outcome.violation, None);
-        coverage += outcome.coverage;
-        traces.push((outcome.trace_hash, outcome.event_count));
-        true
-    });
-    assert_eq!(traces.len() as u64, seeds);
+    // One seed, or four with `TEST_FULL=1`.
+    let seed_count = scale::rounds(1, 4);
+    // Runs two seeds at a time. The callback returns `true` to continue.
+    runner::run_full_cluster_seeds(
+        1001..=1000 + seed_count,
+        2,
+        ActiveMutant::NONE,
+        |_, outcome| {
+            assert_eq!(outcome.violation, None);
+            coverage += outcome.coverage;
+            traces.push((outcome.trace_hash, outcome.event_count));
+            true
+        },
+    );
+    assert_eq!(traces.len() as u64, seed_count);
+    // `false`: do not record a timeline of the events.
     let rerun = runner::run_full_cluster(&FullClusterPlan::new(1001), ActiveMutant::NONE, false);
     assert_eq!((rerun.trace_hash, rerun.event_count), traces[0]);
+    // The runs must have done enough for the invariants to mean something.
     if scale::is_full() {
         assert!(coverage.acknowledged > 200, "{coverage}");
         assert!(coverage.takeovers > 5, "{coverage}");
@@ -29,13 +43,14 @@ fn seeds_hold_invariants_and_are_deterministic() {
 
 /// Seeds that failed in the past, in order:
 /// 1. Replicants waited for responses on connections to cores that had since rejoined.
-/// 2. A core with no copy of the routes, about to rejoin, concluded that a message had no
-///    subscribers.
+/// 2. A core about to rejoin had no copy of the routing table, and concluded that a message had
+///    no subscribers.
 /// 3. A client resumed a session whose creation it had never seen acknowledged.
-/// 4. A node with no member of a shared subscription group left was assigned a message for it,
-///    because of an earlier request.
+/// 4. Because of an earlier request, a node was assigned a message for a shared subscription
+///    although its last member had left.
 /// 5. A core that the cluster had marked down kept polling for changes in a busy loop.
-/// 6. The run ended after sessions last saved their progress but before the log was trimmed.
+/// 6. The run ended after sessions last saved their progress, but before the messages that they
+///    had consumed were deleted.
 const REGRESSION_SEEDS: [u64; 6] = [2_827_029_838, 50_433, 70_200, 60_495, 720_154, 572_115_202];
 
 #[test]

@@ -1,7 +1,9 @@
-//! Runs the core membership scenario (`--membership`: nodes bootstrap, join, leave and move under faults)
-//! on fixed seeds, checking its invariants, its coverage and that runs are deterministic.
+//! Runs the simulator's membership scenario on fixed seeds, checking its invariants, its coverage
+//! and that runs are deterministic. In this scenario, cores (the Raft members) form a cluster,
+//! join, leave and change address under faults; each seed generates one plan of such events.
 //!
-//! A *fault point* is a protocol step at which a crash can be injected.
+//! A *fault point* is a protocol step at which a crash can be injected. `scale::rounds(quick,
+//! full)` selects the number of seeds for a quick or a full test run.
 
 use quorate_core::FaultPoint;
 use quorate_faults::scale;
@@ -14,6 +16,7 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
     let seeds = scale::rounds(3, 40);
     let mut runs = 0;
     let mut coverage = MembershipCoverage::default();
+    // Run on two threads. The callback returns `true` to continue with the next seed.
     runner::run_membership_seeds(
         2001..=2000 + seeds,
         2,
@@ -58,6 +61,7 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
 #[test]
 fn regression_seeds_pass_and_are_deterministic() {
     for seed in [3, 8, 19, 25, 39, 121, 165, 265, 466, 590] {
+        // `false`: do not record a timeline of the run.
         let first = runner::run_membership(&MembershipPlan::new(seed), false);
         assert_eq!(first.violation, None, "{}", MembershipPlan::new(seed));
         // Only seed 25 is a determinism regression.
@@ -75,6 +79,7 @@ fn regression_seeds_pass_and_are_deterministic() {
     }
 }
 
+/// In a bootstrap plan, all machines start together and must find each other through discovery.
 #[test]
 fn bootstrap_seeds_form_one_cluster_and_cover_fault_points() {
     let seeds = scale::rounds(3, 30);

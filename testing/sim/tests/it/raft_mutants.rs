@@ -1,4 +1,5 @@
-//! Mutation tests of the Raft scenario and the membership scenario (`--membership`): each deliberate bug
+//! Mutation tests of the simulator's Raft scenario and membership scenario (`--membership`), which
+//! run a cluster of cores (Raft nodes) under faults generated from a seed. Each deliberate bug
 //! (mutant) must violate one of the expected invariants, and the same seed must pass without it.
 
 #![cfg(debug_assertions)]
@@ -42,6 +43,7 @@ fn expected_violations(mutant: Mutant) -> &'static [&'static str] {
 fn find_violation(mutant: Mutant) -> Option<(u64, Violation)> {
     let mut failure = None;
     runner::run_seeds(SEEDS, JOBS, ActiveMutant::new(mutant), |seed, outcome| {
+        // Returning `false` stops the search at the first violation.
         failure = outcome.violation.map(|violation| (seed, violation));
         failure.is_none()
     });
@@ -104,8 +106,8 @@ fn detects_snapshot_off_by_one() {
     assert_detected(Mutant::SnapshotOffByOne);
 }
 
-/// During bootstrap, each core promises to support only one founder, which prevents two clusters.
-/// Few seeds detect a breach: two founders must start at once without seeing each other.
+/// During bootstrap, each core promises to support only one founder, the node that creates the
+/// cluster. Few seeds detect a breach: two founders must start at once without seeing each other.
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
 fn detects_promises_to_multiple_founders() {
@@ -114,12 +116,14 @@ fn detects_promises_to_multiple_founders() {
         ..MembershipPlan::bootstrap(seed)
     };
     let mut failure = None;
+    // Search the seeds on two threads, and stop at the first violation.
     runner::run_membership_seeds(420..=1_000, 2, plan, |seed, outcome| {
         failure = outcome.violation.map(|violation| (seed, violation));
         failure.is_none()
     });
     let (seed, violation) = failure.unwrap();
     assert_eq!(violation.invariant, "bootstrap forms one cluster");
+    // The same seed without the mutant; `false` turns off the debugging timeline.
     let control = runner::run_membership(&MembershipPlan::bootstrap(seed), false);
     assert_eq!(control.violation, None);
 }

@@ -1,5 +1,9 @@
-//! Runs the Raft scenario on fixed seeds and on the saved plans of past failures, and checks that
-//! runs are deterministic.
+//! Runs the simulator's Raft scenario on fixed seeds and on the saved plans of past failures (the
+//! corpus), and checks that runs are deterministic.
+//!
+//! The simulator runs a whole cluster in one process, following a plan of load and faults that is
+//! generated from the seed. `ActiveMutant::NONE` runs the code without any deliberately injected
+//! bug. `scale::rounds(quick, full)` selects the number of seeds for a quick or a full test run.
 
 use std::path::Path;
 
@@ -14,6 +18,7 @@ fn raft_seeds_hold_invariants_and_cover_faults() {
     let seeds = scale::rounds(4, 60);
     let mut runs = 0;
     let mut coverage = Coverage::default();
+    // Run on two threads. The callback returns `true` to continue with the next seed.
     runner::run_seeds(
         1001..=1000 + seeds,
         2,
@@ -67,6 +72,7 @@ fn corpus_plans_pass() {
         let path = file.expect("read corpus entry").path();
         let text = std::fs::read_to_string(&path).expect("read plan file");
         let plan = plan_file::parse(&text).expect("parse plan file");
+        // `false`: do not record a timeline of the run.
         let outcome = runner::run(&plan, ActiveMutant::NONE, false);
         assert_eq!(outcome.violation, None, "{}: {text}", path.display());
         plans += 1;

@@ -1,4 +1,5 @@
-//! Golden-file tests for the handshake messages.
+//! Golden-file tests for the handshake messages between nodes: the `Hello` with which a node
+//! introduces itself, and the response that welcomes or refuses it.
 //!
 //! Two builds exchange these before they know each other's protocol versions, so the encoding must
 //! not change: the stored version 1 bytes must still decode, and the encoder must still produce
@@ -22,8 +23,8 @@ fn hello() -> Hello {
     }
 }
 
-/// One refusal of each kind, with the name of its golden file. The files keep the names that they
-/// were created with.
+/// One refusal of each kind, with the name of its golden file. Some of the file names predate the
+/// current names of the variants.
 fn refusals() -> Vec<(&'static str, Refusal)> {
     let range = |min, max| ProtocolRange { min, max };
     vec![
@@ -114,6 +115,7 @@ fn responses_match_golden_files() {
 
 #[test]
 fn newer_format_is_refused_with_its_version_number() {
+    // A message with the magic bytes of a `Hello`, but format version 2.
     let newer_hello = frame::encode_raw(Format::new(*b"QHEL", 2), &[]);
     let error = Hello::decode(&newer_hello).unwrap_err().to_string();
     assert!(error.contains("version 2"), "{error}");

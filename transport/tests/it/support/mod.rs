@@ -1,4 +1,5 @@
-//! Test fixtures: in-process nodes that run a real transport on loopback sockets.
+//! Test fixtures: in-process nodes that run the real node-to-node transport (QUIC with mutual TLS)
+//! on loopback sockets.
 
 #![allow(dead_code)]
 
@@ -58,6 +59,7 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::new(since_epoch.unwrap().as_millis() as u64)
 }
 
+/// Creates a certificate authority with serial number 1 for the cluster with ID `cluster`.
 pub(crate) fn new_ca(cluster: u128) -> CertificateAuthority {
     CertificateAuthority::generate(ClusterId::new(cluster), 1, now()).unwrap()
 }
@@ -66,6 +68,7 @@ pub(crate) fn new_ca(cluster: u128) -> CertificateAuthority {
 pub(crate) struct NodeBuilder<'a> {
     pub(crate) id: u64,
     pub(crate) cluster: u128,
+    /// The node's restart counter. Peers refuse a value below the latest that they know.
     pub(crate) incarnation: u64,
     pub(crate) roles: Roles,
     pub(crate) ca: &'a CertificateAuthority,
@@ -75,6 +78,7 @@ pub(crate) struct NodeBuilder<'a> {
     pub(crate) key: Option<Vec<u8>>,
     /// Alters the node's handshake message after its certificate has been issued.
     pub(crate) modify_hello: fn(&mut Hello),
+    /// Answers the requests that the node receives.
     pub(crate) handler: Arc<dyn Serve>,
 }
 
@@ -82,6 +86,7 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) address: String,
     pub(crate) transport: Transport,
+    /// The names and addresses of the peers that this node knows.
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) key: Vec<u8>,
 }
@@ -161,6 +166,8 @@ impl Node {
         self.add_peer_at(other, &other.address);
     }
 
+    /// Like `add_peer`, with a different address. The entry has incarnation 0, so that no
+    /// incarnation of `other` counts as stale.
     pub(crate) fn add_peer_at(&self, other: &Node, address: &str) {
         let addresses = vec![address.to_owned()];
         let name = node_name(other.id.get());

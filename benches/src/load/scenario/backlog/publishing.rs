@@ -95,6 +95,7 @@ impl BacklogPublishers {
     }
 
     pub(super) fn connect(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        // Fails the run if the count passed to `check` stops growing.
         let mut watchdog = Watchdog::start();
         (0..self.publishers.len()).try_for_each(|client| pool.open(client))?;
         while self.connected < self.publishers.len() {
@@ -139,6 +140,8 @@ impl BacklogPublishers {
                 true => &self.matching_template,
                 false => &self.other_template,
             };
+            // All clients act as one publisher, and only matching messages are numbered, so that a
+            // subscriber expects a sequence without gaps.
             let header = PayloadHeader {
                 publisher: 0,
                 sequence: matching_before,

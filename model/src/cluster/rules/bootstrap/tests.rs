@@ -2,8 +2,11 @@
 //! that creates the cluster.
 //!
 //! The cores probe each other until the set of responders has been stable for the settle time. The
-//! core with the lowest ID then proposes itself and collects promises: durable votes, of which each
-//! core gives one at a time. Unless stated otherwise, three cores are expected.
+//! core with the lowest name then proposes itself and collects promises: durable votes, of which
+//! each core gives one at a time. Unless stated otherwise, three cores are expected.
+//!
+//! `BootstrapState::step` takes the time in milliseconds, the node's own promise and the latest
+//! round of probes, and returns what the node should do next.
 
 use super::*;
 use crate::cluster::member::Roles;
@@ -44,6 +47,8 @@ fn promised(id: u64, founder: u64) -> ProbeResponse {
     }
 }
 
+/// The initial state of core `id`, which expects three cores and has no deliberate bug (mutant)
+/// enabled.
 fn new_state(id: u64) -> BootstrapState {
     BootstrapState::new(
         NodeId::new(id),
@@ -54,6 +59,8 @@ fn new_state(id: u64) -> BootstrapState {
     )
 }
 
+/// A round in which every probe was answered. `promise` is the probing node's own promise when the
+/// round started.
 fn round(responses: &[ProbeResponse], promise: Option<BootstrapPromise>) -> ProbeRound {
     ProbeRound {
         promise_at_start: promise,
@@ -172,6 +179,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         settled_action(1, None, &responses),
         BootstrapAction::Propose
     );
+    // An unresponsive address may belong to a core, so it blocks the proposal indefinitely.
     let mut state = new_state(1);
     let incomplete_round = ProbeRound {
         failures: vec!["10.0.0.4:4370".to_owned()],
@@ -185,7 +193,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
 
 #[test]
 fn founder_requests_promises_until_it_has_enough() {
-    let own = Some(promise(2));
+    let own_promise = Some(promise(2));
     let request = |ids: &[u64]| {
         BootstrapAction::RequestPromises(ids.iter().copied().map(NodeId::new).collect())
     };
@@ -221,7 +229,7 @@ fn founder_requests_promises_until_it_has_enough() {
         ),
     ] {
         assert_eq!(
-            settled_action(2, own.clone(), &responses),
+            settled_action(2, own_promise.clone(), &responses),
             expected,
             "{responses:?}"
         );
@@ -250,6 +258,7 @@ fn promise_is_held_until_founder_drops_it() {
         ..response(1)
     };
     assert_eq!(settled_action(2, held.clone(), &[joining]), wait);
+    // A new node ID under the founder's name: the founder has lost its disk and its promise.
     let wiped_founder = ProbeResponse {
         node: NodeId::new(9),
         ..response(1)
@@ -280,6 +289,7 @@ fn existing_cluster_is_joined() {
     let (first, second) = (CLUSTER, ClusterId::new(78));
     let wait = BootstrapAction::Wait(WaitReason::TwoClusters { first, second });
     assert_eq!(settled_action(1, None, &two_clusters), wait);
+    // A node without an expected number of cores only joins, and never founds a cluster.
     let mut joiner = BootstrapState::new(
         NodeId::new(1),
         name(1),

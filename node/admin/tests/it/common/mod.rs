@@ -1,5 +1,5 @@
 //! Fixtures for the admin API tests: sample responses, and a test server backed by a
-//! `ScriptedNode`.
+//! `ScriptedNode`, a fake node that returns preset responses and records every call.
 
 pub(crate) mod http;
 #[allow(dead_code, reason = "shared with the node tests")]
@@ -28,6 +28,7 @@ pub(crate) fn sample_event() -> HistoryEvent {
     }
 }
 
+/// The progress report of a cluster join that is still running.
 pub(crate) fn sample_operation() -> Operation {
     Operation {
         kind: OperationKind::Join,
@@ -90,6 +91,7 @@ impl TestServer {
         server
     }
 
+    /// Returns a future that completes when `stop` drops its sender.
     fn shutdown_signal(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         self.shutdown_senders.push(sender);

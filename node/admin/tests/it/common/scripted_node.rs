@@ -17,13 +17,14 @@ use quorate_admin::{AdminService, ClientService, HealthCheck, Metric, PageReques
 /// The responses that a `ScriptedNode` returns.
 pub(crate) struct Script {
     pub(crate) status: ClusterStatus,
-    /// Each poll takes the next operation; the last one is repeated.
+    /// The progress reports of a join or leave. Each call of `operation` takes the next one; the
+    /// last one is repeated.
     pub(crate) operations: VecDeque<Operation>,
     pub(crate) tokens: Vec<TokenInfo>,
     pub(crate) history: Vec<HistoryEvent>,
     pub(crate) checks: Vec<HealthCheck>,
     pub(crate) metrics: Vec<Metric>,
-    /// If set, every fallible call fails with this problem.
+    /// If set, every fallible call fails with this error response.
     pub(crate) problem: Option<Problem>,
 }
 
@@ -182,7 +183,7 @@ impl AdminService for ScriptedNode {
     }
 }
 
-/// Returns the default scripted status: a healthy cluster of two cores.
+/// Returns the default scripted status: a healthy cluster of two cores (Raft members).
 pub(crate) fn status() -> ClusterStatus {
     let node = |name: &str, state| NodeStatus {
         name: name.to_owned(),

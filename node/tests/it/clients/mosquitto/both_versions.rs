@@ -210,6 +210,7 @@ pub(super) fn shared_subscription(connector: &Connector, prefix: &str) {
     assert_eq!(all_received, sent);
     // Once the first member is gone, the second receives every message.
     first.kill();
+    // Reuse the first member's client ID: once the broker accepts it, the old connection is gone.
     connector.publish(&format!("{prefix}-1"), &end_topic, "alone");
     for payload in &sent {
         connector.publish(&publisher_id, &topic, payload);

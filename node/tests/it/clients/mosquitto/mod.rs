@@ -104,6 +104,7 @@ fn skip_reason(scenario: Scenario) -> Option<&'static str> {
 }
 
 fn run_scenario(scenario: Scenario, connector: &Connector) {
+    // Tests share the cluster, so each run gives its client IDs and topics a unique prefix.
     let prefix = format!(
         "mosquitto-{}-{}-{}",
         scenario.name(),

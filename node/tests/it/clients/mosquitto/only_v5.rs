@@ -1,6 +1,8 @@
 //! Scenarios for MQTT 5.0 features, run with `mosquitto_pub` and `mosquitto_sub`.
 //!
 //! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs.
+//! `Connector` runs the two tools against it, given a client ID, topics and extra options: `-q`
+//! sets the QoS, `-r` the RETAIN flag, and `-D PACKET NAME VALUE` a property.
 
 use std::time::{Duration, Instant};
 
@@ -73,6 +75,7 @@ pub(super) fn message_expiry(connector: &Connector, prefix: &str) {
     let message = resumed.receive();
     assert_eq!(message.payload, b"long");
     let remaining_s: u32 = message.expiry_s.parse().unwrap();
+    // At least two of the 500 seconds have passed.
     assert!((1..=498).contains(&remaining_s), "{remaining_s}");
     connector.publish(&publisher_id, &topic, "end");
     assert!(resumed.receive_until("end").is_empty());

@@ -127,8 +127,10 @@ impl Subscriber {
     #[track_caller]
     fn wait_subscribed(&mut self) {
         let connack_line = self.wait_for_line(|line| line.contains(" received CONNACK (0)"));
+        // The line reads `Client <ID> received CONNACK (0)`.
         self.client_id = connack_line.split(' ').nth(1).unwrap().to_owned();
         let suback_line = self.wait_for_line(|line| line.starts_with("Subscribed "));
+        // The line reads `Subscribed (mid: 1): <QoS>, <QoS>, ...`.
         let codes = suback_line.split_once("): ").unwrap().1;
         self.granted_qos = codes.split(", ").next().unwrap().parse().unwrap();
     }

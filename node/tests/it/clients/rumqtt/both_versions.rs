@@ -2,6 +2,9 @@
 //!
 //! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 //! that a message is not delivered, they publish an `end` marker and check what precedes it.
+//!
+//! `subscribe` returns the granted QoS. `publish_with` takes the topic, QoS, retain flag, payload
+//! and properties, and returns the reason code of the acknowledgement, where 0 is success.
 
 use bytes::Bytes;
 

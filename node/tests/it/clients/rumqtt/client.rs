@@ -142,6 +142,7 @@ pub(super) enum Event {
     Closed,
 }
 
+/// The rumqttc handle through which requests are sent, for either protocol version.
 pub(super) enum RequestHandle {
     V3(rumqttc::AsyncClient),
     V5(rumqttc::v5::AsyncClient),

@@ -69,6 +69,7 @@ fn run_scenarios(transport: Transport) {
                         transport.name(),
                         version.name()
                     );
+                    // A task of its own turns a panic in the scenario into an error.
                     let result = tokio::spawn(run_scenario(scenario, connector)).await;
                     let has_failed = result.is_err();
                     println!("{} {label}", if has_failed { "FAILED" } else { "ok" });
@@ -96,6 +97,7 @@ fn tls_config(ca_path: &Path) -> Arc<ClientConfig> {
 }
 
 async fn run_scenario(scenario: Scenario, connector: Connector) {
+    // All scenarios share one cluster, so each needs a unique prefix for topics and client IDs.
     let prefix = format!(
         "{}-{}-{}",
         scenario.name(),

@@ -2,6 +2,10 @@
 //!
 //! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 //! that a message is not delivered, they publish an `end` marker and check what precedes it.
+//!
+//! `Connector` connects clients to the cluster. QoS levels are plain numbers, and `publish_with`
+//! takes the topic, QoS, RETAIN flag, payload and properties. Requests return the reason codes of
+//! their acknowledgement, which for a subscription is the granted QoS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -115,6 +119,7 @@ pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
     let message = resumed.receive().await;
     assert_eq!(message.payload, "long");
     let remaining_s = message.properties.message_expiry_interval.unwrap();
+    // At least two of the 500 seconds have passed.
     assert!((1..=498).contains(&remaining_s), "{remaining_s}");
     let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
     late_subscriber.subscribe(&filter, 1).await;

@@ -34,6 +34,7 @@ pub(super) fn start(
         let will = LastWill::new(topic, Will::PAYLOAD, QoS::AtLeastOnce, will.retain);
         options.set_last_will(will);
     }
+    // 10 is the capacity of rumqttc's request channel.
     let (requests, mut event_loop) = AsyncClient::new(options, 10);
     let mut network_options = NetworkOptions::new();
     network_options.set_connection_timeout(WAIT_TIMEOUT.as_secs());
@@ -74,11 +75,14 @@ fn convert_event(raw_event: RawEvent) -> Option<Event> {
             });
             Event::Subscribed(codes.collect())
         }
+        // MQTT 3.1.1 has no reason codes in UNSUBACK, PUBACK or PUBREC, so report none or Success
+        // (0).
         RawEvent::Incoming(Packet::UnsubAck(_)) => Event::Unsubscribed(Vec::new()),
         RawEvent::Incoming(Packet::PubAck(_)) => Event::Puback(0),
         RawEvent::Incoming(Packet::PubRec(_)) => Event::Pubrec(0),
         RawEvent::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
         RawEvent::Incoming(Packet::PubRel(_)) => Event::Pubrel,
+        // rumqttc uses packet ID 0 for a QoS 0 message.
         RawEvent::Outgoing(Outgoing::Publish(0)) => Event::Qos0Written,
         RawEvent::Incoming(_) | RawEvent::Outgoing(_) => return None,
     })

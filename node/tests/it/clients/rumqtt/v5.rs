@@ -49,6 +49,7 @@ pub(super) fn start(
             will.properties.clone(),
         ));
     }
+    // 10 is the capacity of rumqttc's request channel.
     let (requests, event_loop) = AsyncClient::new(options, 10);
     (requests, tokio::spawn(forward_events(event_loop, events)))
 }
@@ -106,6 +107,7 @@ fn convert_event(raw_event: RawEvent) -> Option<Event> {
         }),
         RawEvent::Incoming(Packet::PubComp(_)) => Event::Pubcomp,
         RawEvent::Incoming(Packet::PubRel(_)) => Event::Pubrel,
+        // rumqttc uses packet ID 0 for a QoS 0 message.
         RawEvent::Outgoing(Outgoing::Publish(0)) => Event::Qos0Written,
         RawEvent::Incoming(_) | RawEvent::Outgoing(_) => return None,
     })

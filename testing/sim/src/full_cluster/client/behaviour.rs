@@ -36,11 +36,13 @@ impl Client {
                     now_ms + self.rng.between(100, 2 * SHORT_SESSION_EXPIRY_S * 1_000);
             }
             Behaviour::Takeover { .. } => {
+                // Leave the old connection open: the cluster must close it.
                 self.old_connections.extend(self.connection.take());
                 self.pick_random_machine();
                 self.next_connect_ms = now_ms;
             }
             Behaviour::Resubscribe { .. } => {
+                // Skip this round while any packet awaits an acknowledgement.
                 if !self.session.is_idle() || self.plan.subscriptions.is_empty() {
                     return;
                 }
@@ -49,6 +51,7 @@ impl Client {
                     session: self.session.id,
                     filter: subscription.filter.clone(),
                 });
+                // The client subscribes again when the UNSUBACK arrives.
                 if let Some(connection) = &mut self.connection {
                     self.session
                         .unsubscribe(&mut connection.socket, &subscription);

@@ -1,6 +1,7 @@
 //! Simulated MQTT 5 client of the full-cluster simulation. It connects, subscribes and publishes
-//! according to its plan, reconnects after failures, and reports everything it sends and receives
-//! to the oracle for invariant checking.
+//! according to its *plan* (generated from the run's seed), and reconnects after failures. It
+//! reports everything it sends and receives to the *oracle*, which checks the invariants. A
+//! *machine* is a simulated host that runs one broker node.
 //!
 //! - `session` tracks packet IDs and unacknowledged packets across connections.
 //! - `socket` encodes and decodes packets on a non-blocking socket.
@@ -59,6 +60,7 @@ pub struct Client {
     last_id: u32,
     next_connect_ms: u64,
     next_publish_ms: u64,
+    /// When the next periodic action is due; 0 until the first has been scheduled.
     next_action_ms: u64,
     final_publish_sent: bool,
 }
@@ -143,6 +145,7 @@ impl Client {
         self.last_id
     }
 
+    /// Reports an event to the oracle. Machine 0 stands for events that come from no machine.
     fn observe(&self, client_event: ClientEvent) {
         let client = self.plan.id;
         self.world.observe(
@@ -335,6 +338,7 @@ impl Client {
             Packet::SubAck(suback) => {
                 let session_id = self.session.id;
                 let requested = self.session.on_suback(suback.packet_id);
+                // A refused subscription is requested again.
                 for (subscription, reason) in requested.into_iter().zip(suback.reasons.iter()) {
                     match is_error(reason) {
                         true => self
@@ -411,6 +415,7 @@ impl Client {
                 is_retained: false,
                 is_will: false,
             };
+            // The last argument is the DUP flag.
             session::send_publish(
                 &mut connection.socket,
                 &probe,

@@ -188,6 +188,7 @@ fn success_ack(id: PacketId) -> Acknowledgement<'static> {
     Acknowledgement::new(id, ReasonCode::Success)
 }
 
+/// Sends `publication`. Its payload is its message ID, by which subscribers identify it.
 pub(super) fn send_publish(
     socket: &mut PacketSocket,
     publication: &Publication,

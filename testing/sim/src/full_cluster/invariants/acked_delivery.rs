@@ -14,9 +14,12 @@ impl Invariant for AckedDelivery {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // `settle_time` is `None` if the cluster never recovered from the faults. Messages may then
+        // still be undelivered rather than lost.
         if summary.settle_time.is_none() {
             return Ok(());
         }
+        // Require delivery of every message whose publisher got a successful acknowledgement.
         expected_delivery::check(history, |message, _| Message::was_accepted(message))
     }
 }

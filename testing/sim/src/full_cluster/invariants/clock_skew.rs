@@ -1,6 +1,8 @@
-//! Full-cluster simulation invariant: wall clock jumps alone never get a node marked down. As long
-//! as only a minority of the cores (Raft nodes) jumps forwards, the time in the replicated state
-//! (cluster time) does not run ahead, so nothing expires early.
+//! An invariant of the full-cluster simulation: the cluster tolerates wall clock jumps.
+//!
+//! Clock jumps alone must never get a node marked down. Also, *cluster time*, the time in the
+//! replicated state, must not run ahead as long as only a minority of the cores (Raft nodes) jumps
+//! forwards. Otherwise, things would expire early.
 
 use crate::fault::FaultKind;
 use crate::full_cluster::history::History;
@@ -19,11 +21,13 @@ impl Invariant for ClockSkewTolerance {
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
         let failed = history.failed_machines();
+        // Disruptions are all faults other than clock jumps.
         if summary.disruptions().next().is_none() && !failed.is_empty() {
             return Err(format!(
                 "machines {failed:?} were marked down without a fault"
             ));
         }
+        // The cores are the nodes numbered `1..=summary.cores`.
         let is_forward_core_jump = |kind: &FaultKind| match kind {
             FaultKind::ClockJump { node, by_ms } => *node <= summary.cores && *by_ms > 0,
             _ => false,

@@ -1,13 +1,14 @@
-//! Full-cluster simulation invariant: within a bounded time after the last fault, all nodes serve
-//! again and every client is connected and subscribed.
+//! An invariant of the full-cluster simulation: within a bounded time after the last fault, the
+//! cluster *settles*. All nodes then serve again, and every client is connected and subscribed.
 
 use std::time::Duration;
 
 use super::{Invariant, RunSummary};
 use crate::full_cluster::history::History;
 
-/// Maximum time to recover. A failed node's lease takes 6 s to expire, a new leader grants every
-/// node a full lease, and a client is blocked for as long as its broker waits for another node.
+/// Maximum time to settle. It allows for several delays in a row: a failed node is marked down only
+/// when its 6 s lease (its permission to serve clients) expires, a new Raft leader restarts every
+/// lease, and a client is blocked for as long as its broker waits for another node.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]

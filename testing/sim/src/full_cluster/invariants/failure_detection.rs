@@ -1,6 +1,8 @@
 //! Full-cluster simulation invariant: within a bounded time after a node crashes, no core (Raft
-//! node) holds subscription routes of the crashed incarnation (one run of that node). Conversely, a
-//! short outage never gets a node marked down, which happens when its lease expires.
+//! node) holds subscription routes of the crashed incarnation (one run of that node).
+//!
+//! Conversely, a short outage never gets a node marked down. Each node keeps renewing a *lease*
+//! with the leader, which marks the node down when that lease expires.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +42,7 @@ impl Invariant for FailureDetection {
                 let key = (event.machine, history.incarnation(event.machine));
                 self.crashed_at.entry(key).or_insert(event.at);
             }
+            // A periodic sample of the `(machine, incarnation)` pairs that have routes on a core.
             Observation::RouteOwners { incarnations } => {
                 for owner in incarnations {
                     let crashed_at = self.crashed_at.get(owner);
@@ -100,6 +103,7 @@ impl Invariant for FailureDetection {
     }
 }
 
+/// Whether the fault can disturb a core. The cores are machines `1..=core_count`.
 fn affects_cores(kind: &FaultKind, core_count: u64) -> bool {
     match kind {
         FaultKind::Kill(machines)

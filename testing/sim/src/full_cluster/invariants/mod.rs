@@ -1,5 +1,8 @@
 //! Invariants checked in every run of the full-cluster simulation, one per submodule.
 //!
+//! The simulation runs nodes, each on a numbered *machine*, and MQTT clients while it injects
+//! faults. The *message log* is the cluster's sharded store of messages for persistent sessions.
+//!
 //! - Delivery: `acked_delivery`, `subscriber_delivery` (both built on `expected_delivery`),
 //!   `no_duplicates`, `ordering`, `shared_delivery`, `will_delivery`, `retained_convergence`.
 //! - Sessions and the message log: `single_owner`, `session_expiry`, `monotonic_cursors`,

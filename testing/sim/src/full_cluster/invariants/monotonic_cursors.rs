@@ -1,6 +1,8 @@
-//! Full-cluster simulation invariant: a persistent session's cursor (its read offset in one shard
-//! of the message log) never moves backwards on any core (Raft node), so a message recorded as
-//! delivered stays delivered.
+//! Full-cluster simulation invariant: a persistent session's cursor never moves backwards on any
+//! core (Raft node), so a message recorded as delivered stays delivered.
+//!
+//! Messages for persistent sessions are stored in a replicated log that is split into shards. A
+//! cursor is the offset up to which a session has consumed one shard.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,7 @@ use crate::full_cluster::history::History;
 pub(super) struct MonotonicCursors {
     /// The latest cursor offset, keyed by `(core, session, shard)`.
     offsets: BTreeMap<(u64, u64, u8), u64>,
-    /// The last Raft log index applied by each core.
+    /// The last revision (Raft log index) applied by each core.
     last_applied: BTreeMap<u64, u64>,
 }
 

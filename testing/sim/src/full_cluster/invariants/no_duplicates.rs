@@ -44,6 +44,8 @@ impl Invariant for NoDuplicates {
         // Persistent sessions read from the replicated message log, which stores a message only
         // once.
         let is_from_log = history.is_from_log(delivery);
+        // A publisher's retransmission creates a second copy below QoS 2. At QoS 2 it does so only
+        // if it went to another node that did not know the message.
         let was_published_twice = |message: &Message| {
             let is_republished = !is_from_log && history.may_be_republished(message);
             message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished

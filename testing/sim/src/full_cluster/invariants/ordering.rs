@@ -45,14 +45,16 @@ impl Invariant for MessageOrdering {
         let is_new = self
             .received
             .insert((delivery.session, delivery.message_id));
-        // A client that subscribed between a message and its retransmission receives only the
-        // retransmission, possibly after newer messages.
+        // Retransmissions are exempt. At QoS 2 the broker deduplicates them, so the exemption
+        // applies only to a client that subscribed after the original was published: it receives
+        // just the retransmission, possibly after newer messages.
         let was_subscribed = history.was_subscribed_at(delivery, message.published_at);
         let may_be_retransmission =
             message.is_retransmitted && (message.qos != QoS::ExactlyOnce || !was_subscribed);
         // A QoS 0 message may have travelled through the subscriber's previous node.
         let may_be_rerouted = delivery.qos == QoS::AtMostOnce
             && history.has_reconnected_since(delivery.session, message.published_at);
+        // `is_for_group` identifies the topics that are used for shared subscriptions.
         let may_be_reordered = may_be_retransmission || may_be_rerouted || message.is_for_group();
         if delivery.is_retained || may_be_reordered || !is_new {
             return Ok(());

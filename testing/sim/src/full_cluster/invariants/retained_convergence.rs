@@ -15,6 +15,8 @@ impl Invariant for RetainedConvergence {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // Nothing to check unless the cluster recovered from the faults (`settle_time`) and new
+        // clients then connected to read the retained messages (`retained_check_at`).
         let Some(check_started_at) = summary
             .retained_check_at
             .filter(|_| summary.settle_time.is_some())
@@ -37,6 +39,8 @@ impl Invariant for RetainedConvergence {
                 ));
             }
         }
+        // `summary.retained` maps each topic to the ID of the message that the cluster state
+        // retains.
         for (topic, message_id) in &summary.retained {
             let retained = history.messages.get(message_id);
             let retained =

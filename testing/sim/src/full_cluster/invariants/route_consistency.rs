@@ -1,7 +1,9 @@
 //! Full-cluster simulation invariant: at the end of a run, the cluster state holds exactly the
-//! routes (topic filter and destination) that the active subscriptions need, none of them left over
-//! from before a node restarted or rejoined. It records an owning node for exactly the connected
-//! clients.
+//! routes that the active subscriptions need, none of them left over from before a node restarted
+//! or rejoined. The state also records an owning node for exactly the connected clients.
+//!
+//! A *route* directs messages that match a topic filter to a machine, or into the *message log*,
+//! the replicated store from which persistent sessions read their QoS 1 and 2 messages.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +21,8 @@ impl Invariant for RouteConsistency {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // The run never reached its last phase, in which retained messages are read back, so routes
+        // may still be changing.
         if summary.retained_check_at.is_none() {
             return Ok(());
         }
@@ -32,8 +36,8 @@ impl Invariant for RouteConsistency {
             {
                 let filter = subscription.filter.as_str().to_owned();
                 let (target, machine) = (RouteTarget::Clients, session.machine);
-                // A persistent session needs one route to its node and one into the message log,
-                // which has no machine (0).
+                // A persistent session that reads from the message log needs one route to its
+                // machine and one into the log, which has no machine (0).
                 let log_targets = [(RouteTarget::LogReaders, machine), (RouteTarget::Log, 0)];
                 let targets = match session.is_persistent && subscription.uses_log() {
                     true => &log_targets[..],
@@ -43,7 +47,9 @@ impl Invariant for RouteConsistency {
                     && subscription.is_shared()
                     && subscription.qos != QoS::AtMostOnce
                 {
-                    // A persistent group member also needs its messages routed to the message log.
+                    // A persistent member of a shared subscription also needs routes into the
+                    // message log: one for the `$share/` filter and one for the same filter without
+                    // that prefix.
                     let filters = [subscription.filter.clone(), subscription.filter.unshared()];
                     expected_routes.extend(filters.map(|filter| Route {
                         target: RouteTarget::Log,

@@ -21,7 +21,9 @@ pub(super) struct SessionExpiry {
 #[derive(Debug)]
 struct Connection {
     id: u32,
+    /// Identifies the session. The number stays the same if a later connection resumes it.
     session: u32,
+    /// The session expiry interval; 0 unless the session is persistent.
     expiry: Micros,
     disconnected_at: Option<Micros>,
 }
@@ -86,10 +88,11 @@ impl Invariant for SessionExpiry {
     }
 
     fn check_final(&mut self, _: &History, summary: &RunSummary) -> Result<(), String> {
+        // The cores (Raft nodes) are the machines numbered `1..=summary.cores`.
         let core_clock_jumps = summary.faults.iter().filter(
             |(_, kind)| matches!(kind, FaultKind::ClockJump { node, .. } if *node <= summary.cores),
         );
-        // Expiry is only accurate while a majority of the cores (Raft nodes) has the correct time.
+        // Expiry is only accurate while a majority of the cores has the correct time.
         let is_time_reliable = core_clock_jumps.count() as u64 * 2 < summary.cores;
         for reconnect in self.reconnects.iter().filter(|_| is_time_reliable) {
             let Reconnect {

@@ -1,6 +1,8 @@
 //! Full-cluster simulation invariant: a message for a shared subscription reaches exactly one
 //! member of the group. If that member's node fails, another member may receive it too. If a member
 //! has a persistent session, such a redelivery is marked with DUP and no message is lost.
+//!
+//! A *machine* is the simulated host of one node, identified by number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +20,7 @@ impl Invariant for SharedDelivery {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // The cluster never recovered from the faults, so deliveries may still be outstanding.
         if summary.settle_time.is_none() {
             return Ok(());
         }
@@ -57,6 +60,8 @@ impl Invariant for SharedDelivery {
             let receivers = receivers.get(message_id).map_or(&[][..], Vec::as_slice);
             let node_failed =
                 |(_, machine): &(u32, u64)| !history.is_up_since(*machine, message.published_at);
+            // The publisher's own retransmission may be delivered again: below QoS 2, or at any QoS
+            // if it went to another node that lacked the publisher's session state.
             let is_republished = history.may_be_republished(message);
             let may_repeat =
                 message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished;
@@ -66,6 +71,8 @@ impl Invariant for SharedDelivery {
                 ));
             }
             let had_member = stable_member_since.is_some_and(|since| since <= message.published_at);
+            // The cluster stores the message for a persistent member, and some member is there to
+            // receive it.
             let is_stored = message.qos != QoS::AtMostOnce
                 && stable_member_since.is_some()
                 && persistent_since.is_some_and(|since| since <= message.published_at);

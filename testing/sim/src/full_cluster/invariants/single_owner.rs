@@ -13,7 +13,8 @@ const IN_TRANSIT_MARGIN: Micros = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct SingleOwner {
-    /// The ID and CONNACK time of each client's latest connection.
+    /// The ID and CONNACK time of each client's latest connection, by client number. Later
+    /// connections have higher IDs.
     latest: BTreeMap<u32, (u32, Micros)>,
 }
 
@@ -34,6 +35,8 @@ impl Invariant for SingleOwner {
             ClientEvent::Connected { connection, .. } => {
                 self.latest.insert(*client, (*connection, event.at));
             }
+            // The client received a successful PUBACK or a stored message on a connection that it
+            // has replaced.
             ClientEvent::ServedOnOldConnection {
                 connection,
                 packet_type,
@@ -56,6 +59,8 @@ impl Invariant for SingleOwner {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // The cluster never recovered from the faults, so old connections need not have been closed
+        // yet.
         if summary.settle_time.is_none() {
             return Ok(());
         }

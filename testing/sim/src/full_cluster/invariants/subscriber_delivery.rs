@@ -21,9 +21,13 @@ impl Invariant for SubscriberDelivery {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // The cluster never recovered from the faults, so messages may still be on their way.
         if summary.settle_time.is_none() {
             return Ok(());
         }
+        // For each message published after a matching SUBACK (at `subscribed_at`), the closure
+        // decides whether it must have been delivered. A message was *accepted* if the broker
+        // acknowledged it with a success code.
         expected_delivery::check(history, |message, subscribed_at| {
             let reached_broker = !message.is_will && was_read_by_broker(history, summary, message);
             // An unacknowledged QoS 2 message may be dropped if its publisher loses its session.

@@ -10,7 +10,7 @@ use crate::full_cluster::history::History;
 
 #[derive(Debug, Default)]
 pub(super) struct ViewConsistency {
-    /// The digest reported by the first core that applied each revision.
+    /// For each revision, the digest (hash of the view) reported by the first core that applied it.
     digests: BTreeMap<u64, ViewDigest>,
 }
 
@@ -21,10 +21,13 @@ impl Invariant for ViewConsistency {
 
     fn observe(&mut self, event: &Event, _: &History) -> Result<(), String> {
         let (revision, digest) = match &event.observation {
+            // Reported by a core.
             Observation::Applied(state) => {
                 self.digests.entry(state.revision).or_insert(state.digest);
                 (state.revision, state.digest)
             }
+            // The replicant itself has detected at least one mismatch with the core that it copies
+            // from.
             Observation::ReplicantView {
                 divergences: 1.., ..
             } => {

@@ -5,7 +5,7 @@ use super::{Invariant, RunSummary};
 use crate::full_cluster::event::CloseReason;
 use crate::full_cluster::history::{History, Message, Micros};
 
-/// Time for a DISCONNECT to be recorded in the cluster state.
+/// Time for a DISCONNECT to be committed to the replicated cluster state, which holds the wills.
 const DISCONNECT_COMMIT_DELAY: Micros = 100_000;
 
 #[derive(Debug)]
@@ -17,6 +17,7 @@ impl Invariant for WillDelivery {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // If the cluster never recovered from the faults, wills may still be pending.
         if summary.settle_time.is_none() {
             return Ok(());
         }
@@ -26,6 +27,7 @@ impl Invariant for WillDelivery {
             .filter(|(_, message)| message.is_will);
         for (message_id, will) in wills {
             let connection = &history.connections[&will.connection];
+            // A will is registered only if its CONNECT was accepted.
             let Some(connected_at) = connection.connected_at else {
                 continue;
             };
@@ -41,14 +43,16 @@ impl Invariant for WillDelivery {
                         && summary.is_fault_free_at(closed_at + DISCONNECT_COMMIT_DELAY);
                     is_fault_free.then_some(false)
                 }
+                // The client closed the socket without a DISCONNECT, and its node stayed up.
                 Some((closed_at, CloseReason::Abrupt))
                     if history.is_up_since(will.machine, connected_at) =>
                 {
                     check_delivered_once(history, *message_id, will, closed_at)?;
                     Some(true)
                 }
-                // Only required if no other node fails: the will can be lost with the node that
-                // publishes it on behalf of the crashed one.
+                // The broker's side closed without a reason code, as in a crash. The will is
+                // required only if no other node fails: it can be lost with the node that publishes
+                // it on behalf of the crashed one.
                 Some((closed_at, CloseReason::ByBroker(None)))
                     if history.is_only_failure(will.machine, closed_at) =>
                 {

@@ -1,5 +1,8 @@
-//! Core membership simulation invariant: at the end of a run, every member holds every acknowledged
-//! write.
+//! Durability invariant of the membership simulation, in which simulated machines join and leave
+//! Raft clusters while faults are injected.
+//!
+//! The workload writes keys to the replicated state. At the end of a run, every member must hold
+//! every key whose write its cluster acknowledged.
 
 use quorate_model::ids::ClusterId;
 
@@ -8,7 +11,7 @@ use crate::membership::event::{Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct Durability {
-    /// The `(cluster, key, revision)` of each acknowledged write.
+    /// The `(cluster, key, revision)` of each acknowledged write. A revision is a Raft log index.
     acked_writes: Vec<(ClusterId, String, u64)>,
 }
 
@@ -30,7 +33,8 @@ impl Invariant for Durability {
     }
 
     fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
-        // Members may still lag if the cluster did not converge; another invariant reports that.
+        // There is no settle time if the cluster did not converge after the faults. Members may
+        // then still lag, and another invariant reports the failure.
         if summary.settle_time.is_none() {
             return Ok(());
         }

@@ -1,5 +1,8 @@
-//! Core membership simulation invariant: replaying the admissions and removals in a cluster's
-//! membership log always yields its current set of members.
+//! An invariant of the membership simulation, in which Raft nodes join and leave: replaying the
+//! admissions and removals in a cluster's *membership log* always yields its current set of
+//! members.
+//!
+//! The membership log is the history of membership events that is kept in the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +17,7 @@ pub(super) struct MembershipLog {
     clusters: BTreeMap<ClusterId, ReplayedMembers>,
 }
 
-/// The members according to the log, replayed up to `revision`.
+/// The members according to the membership log, replayed up to `revision`, a Raft index.
 #[derive(Debug)]
 struct ReplayedMembers {
     revision: u64,
@@ -39,6 +42,7 @@ impl Invariant for MembershipLog {
             return Ok(());
         };
         if state.revision <= replayed.revision {
+            // Every node reports each Raft entry; replay it only once.
             return Ok(());
         }
         replayed.revision = state.revision;

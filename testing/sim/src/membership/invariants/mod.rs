@@ -1,4 +1,5 @@
-//! Invariants checked in every run of the core membership simulation, one per submodule.
+//! Invariants checked in every run of the membership simulation, in which cores (the nodes that run
+//! Raft) join and leave a cluster under faults. There is one invariant per submodule.
 //!
 //! - Membership: `single_cluster`, `unique_identity`, `single_use_tokens`, `permanent_removal`,
 //!   `membership_log`.
@@ -53,9 +54,12 @@ pub struct RunSummary {
 pub struct FinalState {
     pub machine: u64,
     pub cluster: ClusterId,
+    /// The Raft log index of the last applied entry.
     pub revision: u64,
+    /// A hash of the state, for comparing members.
     pub digest: u128,
-    /// The keys of the acknowledged setting writes that are present on this member.
+    /// Of the cluster settings that the workload wrote and had acknowledged, the keys that are
+    /// present on this member.
     pub present_keys: BTreeSet<String>,
 }
 

@@ -1,5 +1,8 @@
-//! Core membership simulation invariant: a removed node's ID gets a tombstone and never becomes a
-//! member again.
+//! An invariant of the membership simulation, in which simulated machines join and leave Raft
+//! clusters while faults are injected.
+//!
+//! A removed node's ID must get a *tombstone*, a record of the removal in the replicated state, and
+//! must never become a member again. A *revision* is a Raft log index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +32,7 @@ impl Invariant for PermanentRemoval {
             state.members.iter().map(|member| member.id).collect();
         for node in &current_members {
             let removed_at = self.removed_at.get(&(state.cluster, *node));
+            // A lagging node may still report the membership from before the removal.
             if let Some(revision) = removed_at.filter(|revision| **revision <= state.revision) {
                 return Err(format!(
                     "{node} is a member at revision {}, but was removed at revision {revision}",

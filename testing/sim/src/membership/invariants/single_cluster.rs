@@ -1,6 +1,6 @@
-//! Core membership simulation invariant: only one cluster ever has more than one member, so no node
-//! joins the wrong cluster. Single-node clusters are allowed, because a node may form its own
-//! before it joins or after it leaves.
+//! Invariant of the simulation in which Raft nodes join and leave clusters: only one cluster ever
+//! has more than one member, so no node joins the wrong cluster. Single-node clusters are allowed,
+//! because a node may form its own before it joins or after it leaves.
 
 use quorate_model::ids::ClusterId;
 
@@ -9,6 +9,7 @@ use crate::membership::event::{Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct SingleCluster {
+    /// The first cluster that was seen with several members.
     multi_node_cluster: Option<ClusterId>,
 }
 
@@ -18,6 +19,7 @@ impl Invariant for SingleCluster {
     }
 
     fn observe(&mut self, event: &Event) -> Result<(), String> {
+        // `state` describes a node's replicated state after it applied a Raft entry or a snapshot.
         let Observation::Applied(state) = &event.observation else {
             return Ok(());
         };

@@ -1,5 +1,6 @@
-//! Core membership simulation invariant: a join token for a core admits only one node, even if
-//! several nodes present it.
+//! An invariant of the simulation in which cores (Raft members) join and leave a cluster: a join
+//! token, the credential with which a core asks to join, admits only one node, even if several
+//! nodes present it.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use crate::membership::event::{Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct SingleUseTokens {
+    /// The first node that each token admitted.
     admitted: BTreeMap<TokenId, NodeId>,
 }
 
@@ -21,6 +23,7 @@ impl Invariant for SingleUseTokens {
     }
 
     fn observe(&mut self, event: &Event) -> Result<(), String> {
+        // A node applied a Raft entry; `membership_events` are the changes that the entry recorded.
         let Observation::Applied(state) = &event.observation else {
             return Ok(());
         };

@@ -1,5 +1,6 @@
-//! Core membership simulation invariant: nodes of one cluster that have applied the same revision
-//! (Raft index) have the same state digest.
+//! An invariant of the simulation of cluster membership changes: nodes of one cluster that have
+//! applied the same revision (Raft index) have the same digest (hash) of their state. Each node
+//! runs on a numbered simulated machine.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Core membership simulation invariant: a node ID is bound to one name and one machine forever,
-//! and no two members have the same name at the same time.
+//! An invariant of the simulation in which nodes join and leave clusters: a node ID is bound to one
+//! name and one simulated machine forever, and no two members have the same name at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use crate::membership::event::{AppliedState, Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct UniqueIdentity {
+    /// The name with which each node ID was first seen.
     names: BTreeMap<(ClusterId, NodeId), NodeName>,
     /// The machine that first used each node ID.
     machines: BTreeMap<(ClusterId, NodeId), u64>,
@@ -46,6 +47,7 @@ impl Invariant for UniqueIdentity {
 }
 
 impl UniqueIdentity {
+    /// Checks the member table that a node has after applying a Raft entry or a snapshot.
     fn check_members(&mut self, state: &AppliedState) -> Result<(), String> {
         let mut seen_names = BTreeSet::new();
         for member in &state.members {
