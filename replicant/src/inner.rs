@@ -334,7 +334,6 @@ impl Inner {
             let changed = next != *readiness;
             match next {
                 Readiness::Fenced if changed => tracing::warn!(
-                    from = ?readiness, to = ?next,
                     "node fenced: it has no valid lease or is out of sync with the cores; \
                      publishes are not acknowledged until it recovers"
                 ),

@@ -109,7 +109,7 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
             Some(Interruption::UpstreamFailed(reason)) => {
                 match failures {
                     0 => tracing::info!(
-                        core = inner.node_name(core), core_id = %core, reason,
+                        lost_core = inner.node_name(core), lost_core_id = %core, reason,
                         "lost the upstream core; looking for another"
                     ),
                     _ => tracing::debug!(%core, reason, "core unavailable; trying the next"),

@@ -95,7 +95,10 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         .map_or_else(String::new, |membership| {
             membership.cluster_name.to_string()
         });
-    tracing::info!(cluster, "joined cluster as a voter");
+    let cluster_id = identity
+        .membership()
+        .map(|membership| tracing::field::display(membership.cluster));
+    tracing::info!(cluster, cluster_id, "joined cluster as a voter");
     let operation = MembershipOperation {
         outcome: Some(Ok(format!("joined the cluster {cluster}"))),
         ..MembershipOperation::new(OperationStep::Promoting)

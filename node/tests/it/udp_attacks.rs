@@ -104,7 +104,7 @@ impl AttackFixture {
         let log = self.cluster.nodes[0]
             .full_log()
             .split_off(self.initial_log_bytes);
-        let markers = [" WARN ", " ERROR ", "peer connection rejected"];
+        let markers = [" WARN ", " ERROR ", "peer connection failed"];
         let is_relevant = |line: &&str| markers.iter().any(|marker| line.contains(marker));
         log.lines().filter(is_relevant).map(str::to_owned).collect()
     }

@@ -182,7 +182,10 @@ impl From<ConnectionError> for HandshakeError {
                 CERTIFICATE_EXPIRED => Self::CertificateExpired,
                 _ if local_error.code == TransportErrorCode::PROTOCOL_VIOLATION => {
                     let reason = &local_error.reason;
-                    Self::Connection(format!("the peer sent an invalid QUIC packet: {reason}"))
+                    Self::Connection(format!(
+                        "invalid QUIC packet ({reason}); stale packets can cause this after a \
+                         node has stalled"
+                    ))
                 }
                 _ => Self::Connection(error.to_string()),
             },

@@ -153,6 +153,9 @@ impl Connection {
             channel.call(request).await
         };
         response.map_err(|_| match self.context.quic.close_reason() {
+            Some(quinn::ConnectionError::LocallyClosed) => {
+                String::from("this node closed the connection")
+            }
             Some(reason) => reason.to_string(),
             None => String::from("the peer closed the stream"),
         })

@@ -71,16 +71,16 @@ impl RefusalLog {
         // The field is omitted unless the rate limit has hidden some lines.
         let suppressed_lines = (suppressed > 0).then_some(suppressed);
         match level {
-            LogLevel::Debug => tracing::debug!(from, detail, "peer {kind} rejected"),
+            LogLevel::Debug => tracing::debug!(from, detail, "peer {kind} failed"),
             LogLevel::Info => {
-                tracing::info!(from, detail, suppressed_lines, "peer {kind} rejected")
+                tracing::info!(from, detail, suppressed_lines, "peer {kind} failed")
             }
             LogLevel::Warning => {
                 tracing::warn!(
                     from,
                     detail,
                     suppressed_lines,
-                    "peer {kind} rejected repeatedly"
+                    "peer {kind} failed repeatedly"
                 );
             }
         }
