@@ -31,7 +31,8 @@ pub trait ControlPlane: Send + Sync + 'static {
     );
 
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
-    /// one call per shard may be in flight, and only once the view has the log's shard layout.
+    /// one call per shard may be in flight. Must not be called until the view has the log's shard
+    /// layout.
     fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: ProposalCallback) {
         done(Err(no_log_error()));
     }

@@ -1,5 +1,5 @@
-//! A thread-safe count of the commands that have been proposed to the cluster but have not
-//! completed, by key.
+//! A thread-safe count, per key, of the commands that have been proposed to the cluster but have
+//! not completed.
 
 use std::collections::HashMap;
 use std::hash::Hash;

@@ -5,7 +5,8 @@
 //! 3. `formation` joins the cores (Raft members) into one cluster and waits for the replicants
 //!    (the nodes that serve MQTT clients).
 //! 4. `summary` prints the result.
-//! 5. `log_tail` and `report` relay the nodes' warnings and report their exits until a signal stops the cluster.
+//! 5. `log_tail` and `report` relay the nodes' warnings and report their exits until a signal
+//!    stops the cluster.
 
 mod formation;
 mod log_tail;
