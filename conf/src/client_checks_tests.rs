@@ -2,7 +2,8 @@
 //!
 //! The fixture's `set` adds a `--set` flag, and `touch` creates an empty file. `problems` returns
 //! the errors that prevent loading, which read `message (origin); hint`. `FILE` stands for the
-//! configuration file and `DIR` for the fixture's temporary directory.
+//! configuration file and `DIR` for the fixture's temporary directory; `set_in_dir` is like `set`,
+//! but expands `DIR`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

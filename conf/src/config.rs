@@ -2,8 +2,8 @@
 //! `examples/single.toml` documents every key and its default.
 //!
 //! A node is a *core* (a Raft member), a *replicant* (it serves MQTT clients from a copy of a
-//! core's state), or both. Each node holds a *lease*; if that expires, the Raft leader marks the
-//! node down.
+//! core's state), or both. A node that serves clients holds a *lease*, which it must keep renewing
+//! with the Raft leader; if the lease expires, the leader marks the node down.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -74,7 +74,9 @@ pub struct EtcdConfig {
     pub node_ttl: HumanDuration,
     pub user: Option<String>,
     pub password: Option<Secret>,
+    /// PEM file with the CA certificate that verifies the etcd servers.
     pub ca: Option<PathBuf>,
+    /// PEM file with the client certificate to present to etcd; `key` holds its private key.
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
 }
@@ -82,11 +84,13 @@ pub struct EtcdConfig {
 #[derive(Clone, Debug)]
 pub struct K8sConfig {
     pub apiserver: ServerUrl,
+    /// The Kubernetes Service that selects the core pods.
     pub service_name: String,
     pub namespace: String,
     pub address_type: PodAddress,
     /// Domain suffix of pod DNS names; unused with [`PodAddress::Ip`].
     pub suffix: String,
+    /// PEM file with the CA certificate that verifies the API server.
     pub ca: PathBuf,
     /// File that holds the service account token.
     pub token: PathBuf,

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// The paths name PEM files. Loading checks only that they are readable; the broker parses them.
+/// The paths name PEM files. Loading the configuration checks only that they are readable; the
+/// broker parses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerTls {
     /// The server certificate, followed by any intermediate certificates.

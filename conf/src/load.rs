@@ -51,6 +51,7 @@ fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
         .chain(layers.settings);
     let merged = MergedLayers::new(settings, layers.named_sections);
     let mut problems = layers.problems;
+    // The reader parses the merged values into a `Config`, collecting problems as it goes.
     let mut reader = Reader::new(&merged);
     let config = reader.config();
     problems.extend(reader.problems);
@@ -79,7 +80,8 @@ fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
 }
 
 /// Lists the keys whose default is derived from other keys, each with the origin to report when it
-/// is not set explicitly.
+/// is not set explicitly. An *origin* says where a value came from; `NAME_AND_BIND` stands for
+/// `node.name` and `transport.bind`.
 fn derived_origins(config: &Config) -> Vec<(String, Origin)> {
     let mut origins = vec![
         ("transport.advertise".to_owned(), Origin::NAME_AND_BIND),

@@ -21,6 +21,7 @@ pub struct MqttConfig {
     pub receive_maximum: u16,
     /// Maximum total size of the messages queued for one session.
     pub max_queue_bytes: ByteSize,
+    /// Maximum number of messages queued for one session.
     pub max_queue_messages: u32,
     /// Whether QoS 0 messages are stored for offline persistent sessions.
     pub keep_qos_0: bool,
@@ -47,9 +48,13 @@ pub struct MqttConfig {
     pub max_retained_bytes: ByteSize,
     /// 0, 1 or 2.
     pub max_qos: u8,
+    /// Whether clients may publish retained messages.
     pub retain_available: bool,
+    /// Whether clients may subscribe to filters that contain `+` or `#`.
     pub wildcard_subscription: bool,
+    /// Whether clients may use shared subscriptions.
     pub shared_subscription: bool,
+    /// How the member of a shared subscription that receives a message is chosen.
     pub shared_subscription_strategy: SharedStrategy,
     /// Prefix of the Response Information sent to MQTT 5 clients; the client ID is appended.
     pub response_prefix: Option<String>,

@@ -23,14 +23,18 @@ fn unset_keys_have_expected_defaults() {
     let duration = |text: &str| text.parse().unwrap();
     let expected = MqttConfig {
         max_packet_size: size("1MB"),
+        // Limits the partially received packets of all clients together.
         max_partial_packet_bytes: size("1GB"),
         max_sessions: 1_000_000,
+        // Unacknowledged messages to one client, and from one client.
         max_inflight: 32,
         receive_maximum: 1024,
         max_queue_bytes: size("1MB"),
         max_queue_messages: 10_000,
+        // Whether QoS 0 messages are stored for offline persistent sessions.
         keep_qos_0: false,
         session_expiry_max: duration("7d"),
+        // For MQTT 3.1.1 clients, which cannot request an expiry.
         session_expiry_v3: duration("7d"),
         keepalive_multiplier: 1.5,
         server_keepalive: None,
@@ -38,6 +42,7 @@ fn unset_keys_have_expected_defaults() {
         max_topic_levels: 128,
         max_topic_alias: 64,
         max_subscriptions: 100_000,
+        // The total size of one client's topic filters.
         max_subscription_bytes: size("16MB"),
         max_retained_messages: 1_000_000,
         max_retained_bytes: size("1GB"),
@@ -46,12 +51,15 @@ fn unset_keys_have_expected_defaults() {
         wildcard_subscription: true,
         shared_subscription: true,
         shared_subscription_strategy: SharedStrategy::RoundRobin,
+        // The prefix of the MQTT 5 Response Information.
         response_prefix: None,
         server_reference: None,
+        // The time allowed for closing client connections at shutdown.
         drain_timeout: duration("10s"),
     };
     assert_eq!(config.mqtt, expected);
     assert_eq!(config.broker.threads, None);
+    // The longest that a SUBACK waits for the subscription to reach all nodes.
     assert_eq!(config.subscribe.visibility_wait, duration("250ms"));
     assert!(config.auth.allow_anonymous && config.auth.scram_users.is_none());
 }

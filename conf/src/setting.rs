@@ -25,6 +25,7 @@ pub(crate) struct Setting {
     /// Name of the entry, if the key is a table such as `transport.dial`.
     entry: Option<String>,
     value: Value,
+    /// Where the value was set: a line of the file, a variable, a flag or the defaults.
     origin: Origin,
 }
 

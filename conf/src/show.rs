@@ -1,5 +1,7 @@
 //! Renders the effective configuration as TOML for `quorate config show`. Apart from redacted
 //! secrets, loading the output gives the same configuration.
+//!
+//! This module only copies values to their keys; `examples/single.toml` explains each key.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -114,6 +116,7 @@ fn collect_lines(config: &Config) -> Vec<Line> {
     }
     add_mqtt(&mut lines, &config.mqtt);
     lines.start_section("subscribe");
+    // How long a SUBACK may wait for the subscription to reach all nodes.
     lines.add_string("visibility_wait", config.subscribe.visibility_wait);
     lines.start_section("sessions");
     lines.add_string("max_log_bytes", config.sessions.max_log_bytes);
@@ -140,6 +143,7 @@ fn add_node_and_cluster(lines: &mut Lines, config: &Config) {
     lines.add_string("name", &node.name);
     lines.add("roles", role_names(node.roles));
     lines.add_string("data_dir", node.data_dir.display());
+    // The cookie (shared cluster secret) and the join token display in redacted form.
     lines.add_optional("cookie", node.cookie.as_ref());
     lines.add_optional("token", node.token.as_ref());
     lines.start_section("cluster");
@@ -149,8 +153,11 @@ fn add_node_and_cluster(lines: &mut Lines, config: &Config) {
     if let Some(expect) = config.cluster.bootstrap_expect {
         lines.add("bootstrap_expect", u32::from(expect));
     }
+    // How long a replicant (non-Raft node) or a core (Raft member) may be down before it is
+    // removed.
     lines.add_string_or_off("autoclean", config.cluster.autoclean);
     lines.add_string_or_off("autoclean_cores", config.cluster.autoclean_cores);
+    // How a node that is cut off from the cluster treats its clients.
     lines.add_string("isolation", config.cluster.isolation.as_str());
     lines.add_string("isolation_grace", config.cluster.isolation_grace);
     lines.add_string("timing", config.cluster.timing.as_str());
@@ -205,7 +212,8 @@ fn add_discovery(lines: &mut Lines, discovery: &Discovery) {
     }
 }
 
-/// Writes `dial` entries as dotted keys, so that each has its own line and origin.
+/// Writes `dial` entries (per-peer address overrides) as dotted keys, so that each has its own line
+/// and origin.
 fn add_transport(lines: &mut Lines, config: &Config) {
     let transport = &config.transport;
     lines.start_section("transport");

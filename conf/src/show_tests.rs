@@ -41,6 +41,11 @@ fn every_line_shows_its_origin() {
     assert_eq!(output, EXPECTED);
 }
 
+/// The output with origins. Its less obvious keys are `autoclean` and `autoclean_cores` (how long a
+/// replicant, which is outside Raft, or a core, which is a Raft member, may be down before it is
+/// removed), `isolation` (what a node does with its clients when it is cut off from the leader),
+/// `dial` (overrides of peers' addresses) and `visibility_wait` (how long a SUBACK waits for the
+/// subscription to reach all nodes).
 const EXPECTED: &str = r#"[node]
 name = "core1@127.0.0.1"  # FILE:2
 roles = ["core", "replicant"]  # default

@@ -12,7 +12,7 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Decodes and validates a request. Any input must either be rejected or decode to a value that
-/// survives an encoding round trip.
+/// survives an encoding round trip. `from` is the sender's node ID.
 pub fn peer_request(from: u64, bytes: &[u8]) -> Result<(), String> {
     let request =
         PeerRequest::decode(bytes, MAX_MESSAGE_BYTES).map_err(|refusal| refusal.to_string())?;
@@ -131,6 +131,7 @@ mod tests {
                     body.truncate(truncate_at.index(body.len()));
                 }
                 let magic = framed.first_chunk::<4>().unwrap();
+                // Keep the message's magic bytes; 1 is the format version.
                 let framed = frame::encode_raw(Format::new(*magic, 1), &body);
                 // Both `Ok` and `Err` are acceptable; only a panic fails the test.
                 let _ = match kind {

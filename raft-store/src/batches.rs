@@ -1,10 +1,11 @@
-//! Splits writes into small batches and passes them to the engine in order.
+//! Splits writes into small batches and passes them in order to the key-value storage engine.
 //!
 //! Two properties of sled limit how much it may be given at once:
 //!
 //! - It waits for file truncation while holding a lock that each of its seven I/O threads needs to
 //!   finish a write. With seven buffers queued ahead of the truncation, it would deadlock.
-//! - It reuses a segment two segments after moving its contents, even if the copy is not durable.
+//! - After moving the contents of a segment (a region of its file) elsewhere, it fills only two
+//!   more segments before it reuses that one, even if the copy is not durable yet.
 //!
 //! This crate does not need large atomic batches: a crash leaves a prefix of the batches, and
 //! writes are ordered so that every prefix is a consistent store.

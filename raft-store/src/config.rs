@@ -11,7 +11,8 @@ pub struct StoreConfig {
     /// Maximum total size of the cached entries. This limit applies first under load, when one
     /// entry holds thousands of requests.
     pub cache_bytes: usize,
-    /// Capacity of the I/O worker's job queue. Senders wait while it is full.
+    /// Capacity of the job queue of the I/O worker, which performs all of the store's disk writes
+    /// in order. Senders wait while it is full.
     pub queue_capacity: usize,
     /// Snapshot chunks are written and synced about this many bytes at a time, so that a log write
     /// never waits for a whole snapshot.

@@ -1,7 +1,8 @@
 //! The event loop that performs all writes of the Raft store, on a thread or as an async task.
 //!
 //! Queued jobs are collected into a write group that shares one sync (group commit). No job is
-//! acknowledged before that sync. Obsolete keys are deleted between groups.
+//! acknowledged before that sync. Obsolete keys, such as those of purged log entries, are deleted
+//! from the key-value `Engine` between groups.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -23,6 +24,7 @@ const MAX_GROUP_JOBS: usize = 4096;
 /// acknowledges them. Exits when the log store and the state machine store are dropped.
 pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
+    /// Executes the jobs against the engine. The worker only decides when each step runs.
     writer: Writer<C>,
     /// The deliberate bug, if any, that is injected to verify that the tests detect it.
     mutant: ActiveMutant,
@@ -118,8 +120,8 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.recv().await.map(Some)
     }
 
-    /// Like `next_blocking`, but does not wait. Jobs that had to wait for a snapshot and can now
-    /// run come first.
+    /// Like `next_blocking`, but does not wait. Jobs that were held back behind a log purge, until
+    /// a durable snapshot covered it, come first.
     fn try_next(&mut self) -> Option<Option<Job<C>>> {
         if let Some(job) = self.writer.pop_ready_job() {
             return Some(Some(job));

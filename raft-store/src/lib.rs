@@ -8,19 +8,23 @@
 //!                   Machine
 //! ```
 //!
+//! `Machine` is the application's state machine. The *message log* holds the MQTT messages of
+//! persistent sessions, in Raft groups separate from that of the cluster state.
+//!
 //! A single [`IoWorker`] performs all writes. It drains the job queue, writes the jobs in order,
-//! syncs once, and only then acknowledges them. [`open()`] cleans up after a crash and rejects stores
-//! that are corrupt or in an unknown format.
+//! syncs once, and only then acknowledges them. [`open()`] cleans up after a crash and rejects
+//! stores that are corrupt or in an unknown format.
 //!
 //! # Modules
 //!
-//! - Log: `log_store`, `log_reader`, `log_cache`, `payload`.
-//! - State machine and snapshots: `machine`, `state_machine_store`, `snapshot_*`, `meter`.
-//! - Write path: `job`, `io_worker`, `writer`, `batches`.
-//! - Storage format: `keys`, `record`, `parts`.
+//! - Log: `log_store`, `log_reader`, `log_cache`, `payload` (the data in an entry).
+//! - State machine and snapshots: `machine`, `state_machine_store`, `snapshot_*`, `meter` (how much
+//!   log has been applied since the last snapshot).
+//! - Write path: `job`, `io_worker`, `writer` (executes the worker's jobs), `batches`.
+//! - Storage format: `keys`, `record`, `parts` (splits large values across several keys).
 //! - Startup: `open`, `recovery`.
 //! - Engines: `engine`, `sled_*`, `segments`, `memory_engine`, and the helpers `disk` and
-//!   `watermark`.
+//!   `watermark` (records how much was acknowledged, to detect lost writes).
 //! - Shared types: `config`, `error`, `health`, `types`.
 
 mod batches;

@@ -130,6 +130,8 @@ mod tests {
         bytes: 1_000,
     };
 
+    /// A cache of the unwritten entries in `range`, each of size `bytes`. `GoldenTypes` is an
+    /// openraft type configuration for tests.
     fn cache_with(range: std::ops::Range<u64>, bytes: usize) -> LogCache<GoldenTypes> {
         let mut cache = LogCache::new(LIMITS, range.start);
         for index in range {

@@ -1,4 +1,5 @@
-//! Read path of the Raft log, and the in-memory log state shared by readers and the writer.
+//! Read path of the Raft log, and the in-memory log state shared by readers and the *I/O worker*,
+//! which performs all of the store's disk writes.
 //!
 //! Recent entries come from the cache and older ones from the storage engine. An appended entry is
 //! readable at once, even before it is synced.
@@ -147,6 +148,7 @@ pub(crate) fn read_entry<C: StoreTypes>(
     index: u64,
 ) -> Result<(Entry<C>, usize), StoreError> {
     let location = || format!("log entry {index}");
+    // A large entry is stored in parts under consecutive keys, which `parts::get` joins.
     let bytes = parts::get(engine, Tree::Log, &keys::log(index))?;
     let bytes = bytes.ok_or_else(|| StoreError::corrupt(location(), "it is missing"))?;
     let entry: Entry<C> = record::decode_entry(&bytes)

@@ -100,7 +100,8 @@ impl<C: StoreTypes> LogStore<C> {
                 continue;
             }
             let bytes = record::encode_entry(&entry);
-            // A large entry is split into several rows, whose keys share this prefix.
+            // `parts::put` adds the writes for the entry to `staged`. It splits a large entry into
+            // several values, whose keys share this prefix.
             let prefix = keys::log(log_id.index);
             parts::put(&mut staged.writes, Tree::Log, &prefix, &bytes)?;
             staged.index_range = match staged.index_range {

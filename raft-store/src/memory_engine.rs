@@ -14,6 +14,7 @@ pub struct MemoryEngine {
     state: Mutex<State>,
 }
 
+/// Values by keyspace (`Tree`) and key.
 type Contents = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 #[derive(Default)]

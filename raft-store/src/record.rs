@@ -17,7 +17,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{Payload, StoreTypes};
 
-// The magic bytes and current format version of each kind of record.
+// The magic bytes and current format version of each kind of record. `COMMITTED` and `PURGED` hold
+// the IDs of the last committed and last purged log entries, `LOG` holds one entry, and `CHUNK`
+// holds one piece of a snapshot's data.
 pub(crate) const STORE: Format = Format::new(*b"QSTO", 1);
 pub(crate) const VOTE: Format = Format::new(*b"QVOT", 1);
 pub(crate) const COMMITTED: Format = Format::new(*b"QCOM", 1);

@@ -4,7 +4,9 @@
 //!
 //! The store lives in a key-value `Engine` with three *trees* (keyspaces): metadata, log entries
 //! and snapshot chunks. Each snapshot's chunks are keyed by its local *sequence* number, and the
-//! *snapshot record* in the metadata tree says which snapshot is current.
+//! *snapshot record* in the metadata tree says which snapshot is current. Each metadata record is
+//! stored as a checksummed `frame`: a constant in `keys` names its key, and one in `record` its
+//! format (magic bytes and version).
 
 use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;

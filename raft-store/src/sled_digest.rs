@@ -6,6 +6,8 @@
 //! Each batch is preceded by an intent record with the digest before and after it. A crash leaves a
 //! prefix of all writes, so intact contents match one of the two. Updating the digest atomically
 //! with the batch would need a much slower sled transaction.
+//!
+//! The digest covers the Raft store's three trees (keyspaces): log, snapshots and metadata.
 
 use std::collections::BTreeSet;
 use std::path::Path;

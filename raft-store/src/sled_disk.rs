@@ -1,7 +1,7 @@
 //! File-level handling of a sled database: crash-safe creation, and the syncs that sled omits.
 //!
 //! sled's `flush` returns before the data would survive a power loss. [`SledDisk`] closes that gap;
-//! see ADR 0009.
+//! see the design record `0009-sled-durability.md`.
 
 use std::collections::BTreeSet;
 use std::fs::File;

@@ -62,6 +62,7 @@ impl Default for SledOptions {
 pub struct SledEngine {
     /// Leaked after an error, because sled writes and syncs when dropped and panics if that fails.
     db: ManuallyDrop<sled::Db>,
+    /// The store's keyspaces: metadata, Raft log entries and snapshot chunks.
     trees: [sled::Tree; 3],
     /// The database's files, for the syncs that sled omits.
     disk: SledDisk,
@@ -422,6 +423,7 @@ mod tests {
             let mut writes = Vec::new();
             for index in 0..(20_000_000 / size).min(5_000) {
                 let prefix = keys::log(index as u64);
+                // Appends the writes that store the value in parts of at most `MAX_PART_BYTES`.
                 parts::put(&mut writes, tree, &prefix, &vec![7; size]).unwrap();
             }
             write(writes);

@@ -1,6 +1,10 @@
 //! Stores Raft snapshots in the key-value engine and deletes the ones that have been replaced.
 //! Reads go straight to the engine; writes are sent as `Job`s to the store's I/O worker.
 //!
+//! The engine has separate keyspaces, called *trees*, for chunks and for metadata. `keys` builds
+//! their keys, `frame` encodes a value in one of the formats named in `record`, and `parts` splits
+//! a large value across several keys.
+//!
 //! A snapshot's chunks are written first, under a new sequence number. The record that points to
 //! them is written and synced last, so a crash never leaves an incomplete snapshot current.
 

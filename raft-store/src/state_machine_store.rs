@@ -153,6 +153,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         self.restore(last_index, chunks)
             .await?
             .map_err(|error| rejected(error.to_string()))?;
+        // The meter's position is the amount of log applied so far, all of which the snapshot
+        // covers.
         let position = self.meter.position();
         let stored = writer.commit(meta).await?;
         self.meter.record_snapshot(position, stored.total_bytes());

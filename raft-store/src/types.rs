@@ -4,9 +4,9 @@ use openraft::{EmptyNode, Entry, RaftTypeConfig};
 
 use crate::{Payload, SnapshotFile};
 
-/// An openraft type configuration that this store supports. The response type and the async runtime
-/// can be chosen freely. Nodes carry no data, because their addresses are kept in the replicated
-/// state.
+/// An openraft type configuration that this store supports. `D` is the application data in a log
+/// entry. The response type and the async runtime can be chosen freely. Nodes carry no data,
+/// because their addresses are kept in the replicated state.
 pub trait StoreTypes:
     RaftTypeConfig<
         D = Payload,

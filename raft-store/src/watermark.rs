@@ -8,8 +8,10 @@
 //! writes. See `docs/adr/0039`.
 //!
 //! ```text
-//! "QWMARK01" | writes 8 | first segment 8 | checksum 8      little-endian, stored twice
+//! "QWMARK01" | writes (8) | first segment (8) | checksum (8)
 //! ```
+//!
+//! Widths are in bytes and integers are little-endian. The file holds two copies of the record.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -127,7 +129,7 @@ impl Watermark {
         write_copies(&self.file, self.record).map_err(|error| io_error("write", &self.path, &error))
     }
 
-    /// Like [`Self::advance`], and permits deleting the segments up to and including `segment`. Syncs,
+    /// Like `advance`, and permits deleting the segments up to and including `segment`. Syncs,
     /// because an older value would report them as lost.
     pub(crate) fn release_segments_through(
         &mut self,

@@ -1,5 +1,6 @@
 //! Executes the Raft store's write jobs against the key-value storage engine, in groups that share
-//! one sync.
+//! one sync. The jobs come from the log and snapshot stores, through the I/O worker that owns the
+//! `Writer`.
 //!
 //! Writes are ordered so that a crash at any point leaves a log without gaps. In particular, a
 //! purge is deferred until a durable snapshot covers it. Nothing is written after the first error.
@@ -178,6 +179,7 @@ impl<C: StoreTypes> Writer<C> {
                 group.completions.push(Completion::Log(callback));
                 self.log_end = last_index + 1;
             }
+            // A vote or some snapshot chunks.
             Job::WriteSynced { writes, done } => {
                 group.add(writes);
                 group.completions.push(Completion::Done(done));
@@ -197,6 +199,7 @@ impl<C: StoreTypes> Writer<C> {
             }
             Job::Purge { up_to } => self.purge(group, up_to),
             Job::DeleteRange(range) => self.pending_deletes.push_back(range),
+            // Sent when a snapshot could not be installed.
             Job::Abort { error } => self.fail(error),
         }
     }

@@ -1,6 +1,10 @@
 //! Keeps the node certificate of a replicant (a node outside Raft) valid by polling its upstream
 //! core (the Raft member that it replicates from) for renewals. If no core responds, requests
 //! admission to the cluster again to obtain current core addresses and credentials.
+//!
+//! The node's stored *identity* holds its *membership*: the credentials and the list of cores that
+//! it was given on admission. `settings.pki` is set if the operator supplies certificates from an
+//! external PKI instead.
 
 use std::time::Duration;
 
@@ -125,8 +129,8 @@ fn install_credentials(
     is_saved
 }
 
-/// Makes one admission attempt and adopts the cores and credentials it yields. Returns `false` on a
-/// fatal error.
+/// Makes one admission attempt and adopts the cores and credentials it yields. `attempt` selects
+/// the core to ask, round-robin. Returns `false` on a fatal error.
 async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
     let membership = match join::try_join(inner, attempt as usize).await {
         Ok(membership) => membership,
@@ -136,6 +140,7 @@ async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
         }
     };
     *lock(&inner.last_join_error) = None;
+    // Update the transport's address book. A core's incarnation counts its restarts and rejoins.
     for core in membership.cores.clone() {
         let directory = &inner.directory;
         directory.set_member(core.node, core.name, core.addresses, core.incarnation);

@@ -74,7 +74,8 @@ pub(crate) struct Inner {
     pub(crate) readiness: watch::Sender<Readiness>,
     /// Whether the cluster has marked up the current incarnation (this run of the node).
     pub(crate) is_registered: watch::Sender<bool>,
-    /// Whether the broker has also registered its clients and routes.
+    /// Whether the broker has also registered its clients and routes (subscribed topic filters)
+    /// with the cluster.
     pub(crate) is_synced: watch::Sender<bool>,
     pub(crate) last_join_error: Mutex<Option<JoinError>>,
     /// The first fatal error.
@@ -249,7 +250,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Passes the members in `view` on to the peer directory and the observer.
+    /// Passes the members in `view` on to the peer directory and to the observer, the callback
+    /// through which the rest of the node follows the view.
     fn update_members(&self, view: &ClusterView) {
         let local_node = self.origin().node;
         for member in view.members().filter(|member| member.id != local_node) {
@@ -260,8 +262,8 @@ impl Inner {
         self.settings.observer.members_changed(view);
     }
 
-    /// The candidates for the upstream: the cores in the view, plus those stored on disk if the
-    /// view is missing or invalid.
+    /// The candidates for the upstream: the cores in the view that are not leaving, plus those
+    /// stored on disk if the view is missing or invalid.
     pub(crate) fn cores(&self) -> Vec<NodeId> {
         let mut cores = BTreeSet::new();
         if self.needs_snapshot()
@@ -348,7 +350,8 @@ impl Inner {
     }
 
     /// This node's status report. A replicant has no Raft term, leader or log, so it reports its
-    /// upstream's revision as `last_log`.
+    /// upstream's revision as `last_log`. `authority` and `trusted` are the serials of the CA that
+    /// signed its certificate and of the newest CA that it trusts.
     pub(crate) fn report(&self) -> NodeReport {
         let identity = self.identity();
         let credentials = identity.membership.map(|membership| membership.credentials);

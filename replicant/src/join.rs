@@ -99,6 +99,7 @@ pub(crate) async fn try_join(
         .borrow()
         .clone()
         .unwrap_or_default();
+    // `dial_overrides` replaces the addresses that the named cores advertise.
     let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
     if targets.is_empty() {
         return Err(JoinError::NoCore);
@@ -114,6 +115,7 @@ pub(crate) async fn try_join(
     let applicant = Applicant {
         environment: &settings.environment,
         transport: &settings.transport,
+        // The shared secret.
         cookie: settings.cookie.as_ref(),
         external_credentials: settings.pki.as_ref(),
         token: settings.token.as_ref(),
@@ -168,13 +170,14 @@ async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) ->
         cookie,
         external_credentials: settings.pki.as_ref(),
         cluster_name: &settings.cluster_name,
+        // Only cores that are forming a cluster expect a number of cores.
         expected_cores: None,
         now: inner.platform.now(),
     };
     let Ok(socket) = inner.platform.bind_for_join() else {
         return error.into();
     };
-    // `None` only queries the core; the probe asks it to commit to nothing.
+    // `None`: the probe only queries the core, without asking it to help form a new cluster.
     match prober.probe(address, socket, None).await {
         Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
             JoinError::ClusterMismatch {

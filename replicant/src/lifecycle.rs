@@ -106,6 +106,7 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
         }
     };
     *lock(&inner.transport) = Some(transport.clone());
+    // The handler is the broker's end of the forwarding of MQTT messages between nodes.
     inner.settings.forward_handler.set_transport(&transport);
     // The other tasks return only after a fatal error or when the node is stopping.
     let end = tokio::select! {
@@ -121,8 +122,8 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
     end
 }
 
-/// Marks the node as not registered with the cluster, forgets the core that it replicates from, and
-/// shuts the transport down.
+/// Marks the node (`is_registered`) and its clients and routes (`is_synced`) as not registered with
+/// the cluster, forgets the core that it replicates from, and shuts the transport down.
 async fn disconnect(inner: &Inner) {
     inner.is_registered.send_replace(false);
     inner.is_synced.send_replace(false);
@@ -143,6 +144,7 @@ async fn start_transport(
         let directory = &inner.directory;
         directory.set_member(core.node, core.name, core.addresses, core.incarnation);
     }
+    // Credentials from the operator's own PKI take precedence over those issued by the cluster.
     let credentials: Credentials = match &settings.pki {
         Some(external) => external.clone(),
         None => membership.credentials.load()?,
@@ -155,6 +157,7 @@ async fn start_transport(
             Err(_) => tokio::time::sleep(BIND_RETRY_DELAY).await,
         }
     };
+    // This node's ID and current incarnation, for the `Hello` that it sends in handshakes.
     let origin = inner.origin();
     Transport::start(TransportParts {
         config: settings.transport.clone(),
@@ -173,6 +176,7 @@ async fn start_transport(
         },
         directory: Arc::clone(&inner.directory),
         handler: Arc::new(Services(Arc::clone(inner))),
+        // Counts and logs refused connections.
         refusals: Arc::clone(&inner.refusals),
     })
 }
@@ -195,6 +199,7 @@ async fn wait_for_eviction(inner: &Inner, transport: &Transport) -> MembershipEn
     }
 }
 
+/// Periodically recomputes whether the node is ready to serve clients.
 async fn monitor_readiness(inner: &Inner) {
     loop {
         inner.update_readiness();
@@ -228,6 +233,8 @@ async fn persist_cores(inner: &Inner) {
 }
 
 impl Inner {
+    /// Serves the management requests that a replicant supports: its status report and the details
+    /// of its clients.
     pub(crate) async fn handle_control(&self, request: ControlRequest) -> ControlResponse {
         match request {
             ControlRequest::Report => ControlResponse::Report(self.report()),

@@ -36,7 +36,8 @@ pub enum ProposeError {
     Refused(FeedRefusal),
 }
 
-/// Numbers the requests of one incarnation of this node, which lasts until it restarts or rejoins.
+/// Numbers the requests of one incarnation of this node, which lasts until it restarts, or rejoins
+/// the cluster after losing its lease (its permission to serve clients).
 #[derive(Debug)]
 pub(crate) struct Proposer {
     /// This node's ID and incarnation.
@@ -74,6 +75,7 @@ impl Inner {
             sequence,
             commands,
         });
+        // Proposals use the *feed* service, from which replicants also poll for state changes.
         let message = FeedRequest::Propose { request }.encode();
         let decode = |response: &[u8]| match FeedResponse::decode(response) {
             Ok(FeedResponse::Proposed { outcome }) => Ok(Ok(outcome)),
@@ -95,8 +97,8 @@ impl Inner {
     }
 
     /// Sends `message` to the current upstream until it gets an outcome or a permanent refusal.
-    /// Duplicates are harmless, as the sequence number is unchanged. `decode` extracts the encoded
-    /// outcome or the refusal from a response.
+    /// Duplicates are harmless, as the sequence number is unchanged. `service` selects the RPC
+    /// handler on the core. `decode` extracts the encoded outcome or the refusal from a response.
     pub(crate) async fn submit(
         &self,
         service: Service,

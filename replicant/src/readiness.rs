@@ -28,8 +28,8 @@ pub enum Readiness {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadinessInputs {
     pub(crate) is_joined: bool,
-    /// Whether the node has registered itself, its clients and its routes since it last started or
-    /// rejoined.
+    /// Whether the node has registered itself, its clients and its routes (the topic filters that
+    /// they subscribe to) with the cluster since it last started or rejoined.
     pub(crate) is_synced: bool,
     /// `None` if no lease has been granted.
     pub(crate) lease_deadline: Option<Instant>,

@@ -63,7 +63,8 @@ impl LogThrottle {
     }
 }
 
-/// Runs until the node is removed or stops.
+/// Runs until the node is removed or stops. `inner` is the state shared by the tasks of this
+/// replicant (a node outside Raft).
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let node = inner.identity().node;
     let mut selector = CoreSelector::new(node);
@@ -174,7 +175,8 @@ async fn replicate_from(
         let is_caught_up = update.revision >= update.core_revision;
         if let Err(divergence) = process_update(inner, update).await {
             inner.divergences.fetch_add(1, Relaxed);
-            // `false`: the history is the same, so the snapshot must not be older than the view.
+            // `false`: this is not a history mismatch, so the snapshot that replaces the view must
+            // not be older than it.
             inner.invalidate_view(false);
             return Some(Interruption::Diverged(divergence));
         }
@@ -213,6 +215,8 @@ async fn process_update(inner: &Inner, update: FeedUpdate) -> Result<(), Diverge
         inner.settings.observer.notices(update.notices).await;
     }
     inner.set_processed(update.revision);
+    // `leased_poll_seq` is the latest poll for which the leader has granted a lease. The grant
+    // takes effect once this node has processed everything up to `core_revision`.
     lock(&inner.lease).record_response(
         update.leased_poll_seq,
         update.core_revision,

@@ -74,6 +74,7 @@ impl PartialEntry {
 impl ViewReplica {
     pub(crate) fn restored(restored: RestoredView, local_node: NodeId) -> Self {
         let mut view = restored.view;
+        // Excludes this node's own subscriptions from topic lookups in the view.
         view.set_local_node(local_node);
         Self {
             view,
@@ -139,6 +140,7 @@ mod tests {
     use super::*;
 
     fn replica() -> ViewReplica {
+        // The argument is a hash seed, which does not affect the digest.
         let view = ClusterView::new(1);
         let restored = RestoredView {
             digest: view.digest(),

@@ -1,7 +1,8 @@
 //! [`Transport`], a node's QUIC endpoint for talking to the other nodes of its cluster.
 //!
 //! It keeps one `PeerLink` per remote node. A connection carries calls in both directions,
-//! whichever side dialled it.
+//! whichever side dialled it. Each handshake announces the node's *incarnation*, a counter that
+//! increases whenever the node restarts or rejoins the cluster.
 //!
 //! ```text
 //! call ── PeerLink ── dial ── handshake ──┐
@@ -42,7 +43,8 @@ use crate::rpc::service::{Caller, KnownPeer, Serve, Service};
 use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
 
-/// At this many links, disconnected links to nodes missing from the directory are dropped.
+/// At this many `PeerLink`s, those that are disconnected and lead to a node missing from the
+/// `PeerDirectory` are dropped.
 const LINK_PRUNE_THRESHOLD: usize = 1_024;
 
 /// Handle to a node's endpoint. Clones share the endpoint, which runs until
@@ -60,8 +62,7 @@ pub(crate) struct TransportInner {
     pub(crate) tasks: TaskGroup,
     /// The name, addresses and latest incarnation of each known node.
     pub(crate) directory: Arc<PeerDirectory>,
-    /// This node's handshake message, including its current incarnation: a counter that increases
-    /// whenever the node restarts or rejoins.
+    /// This node's handshake message, including its current incarnation.
     hello: RwLock<Arc<Hello>>,
     /// `None` after shutdown, because the socket stays open until the last `Endpoint` is dropped.
     endpoint: Mutex<Option<Endpoint>>,
@@ -73,6 +74,7 @@ pub(crate) struct TransportInner {
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Incoming connections that are not authenticated.
     pub(crate) pending_peers: PendingPeers,
+    /// Counts and logs refused connections.
     pub(crate) refusals: Arc<RefusalLog>,
     /// Set when a core (Raft member) reports that this node was removed or its incarnation was
     /// superseded.

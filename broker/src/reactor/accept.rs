@@ -172,9 +172,11 @@ impl Reactor {
             },
             input: Vec::new(),
             output: None,
+            // A dirty connection has output waiting to be flushed.
             is_dirty: false,
             may_have_unread: false,
             is_paused: false,
+            // Holds the packets that must wait for earlier ones to complete.
             sequencer: Sequencer::default(),
             is_half_closed: false,
             has_failed: false,

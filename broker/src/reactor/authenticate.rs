@@ -21,7 +21,8 @@ use crate::connection::{
 use crate::mailbox::ReactorEvent;
 
 impl Reactor {
-    /// Starts authenticating the client that sent `connect` on connection `key`.
+    /// Starts authenticating the client that sent `connect` on connection `key`. `params` holds
+    /// the client ID and the settings negotiated from that packet.
     pub(super) fn authenticate(
         &mut self,
         key: ConnectionKey,
@@ -112,6 +113,7 @@ impl Reactor {
     pub(super) fn on_auth_exchange_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
         match decode(Version::V5, frame) {
             Ok(Packet::Auth(auth)) => self.on_auth_response(key, &auth),
+            // The client has given up: close the connection without sending anything more.
             Ok(Packet::Disconnect(_)) => self.abort_connection(key),
             Ok(packet) => {
                 let packet = packet.name();
@@ -186,6 +188,7 @@ impl Reactor {
             pool: &mut self.scratch.outputs,
         };
         outbox.send(&challenge);
+        // Schedule the connection for writing in this turn of the event loop.
         self.mark_dirty(key);
         true
     }

@@ -7,6 +7,10 @@
 //! and its *cursor* is how far the client has acknowledged them. Commands carry the session's
 //! *epoch*, which changes whenever a node claims the client ID.
 //!
+//! `self.log` is the reactor's state for the message log. Its `dispatched` field is the read
+//! offset, per shard, of the sessions that have caught up. Each command is proposed with a
+//! `Continuation`, which says how to handle its reply.
+//!
 //! A `SessionKey` can be reused after its session ends, so deferred work also records the session's
 //! number, which never is.
 
@@ -117,6 +121,8 @@ impl Reactor {
         };
         let read_offsets = persistent.next_offsets(&self.log.dispatched);
         let (checkpoint_seq, mut cursors) = entry.session.checkpoint(&read_offsets);
+        // Keep the record of what earlier nodes may have sent, for the next node to serve the
+        // session.
         persistent.carry_over_sent_offsets(&mut cursors);
         for (cursor, read_offset) in cursors.iter_mut().zip(&read_offsets) {
             // Mutants are deliberate bugs that tests enable.
@@ -129,6 +135,7 @@ impl Reactor {
         }
         let mut cursor_offsets = cursors.iter().zip(&read_offsets);
         let has_unacked = cursor_offsets.any(|(cursor, read_offset)| cursor.next < *read_offset);
+        // The packet IDs of the QoS 2 publishes from the client that await its PUBREL.
         let awaiting_rel = entry.session.awaiting_rel();
         let checkpoint = SessionCheckpoint {
             cursors,
@@ -190,10 +197,10 @@ impl Reactor {
         }
     }
 
-    /// Handles a PUBREL. If the last checkpoint lists the packet ID, a new one must commit before
-    /// the PUBCOMP is sent, because the client could then reuse the ID on another node.
-    /// `release_in_log` then removes the ID from the log's duplicate detection and completes the
-    /// PUBREL.
+    /// Handles a PUBREL, whose PUBCOMP is identified by `ack_token` and carries `reason`. If the
+    /// last checkpoint lists the packet ID, a new one must commit before the PUBCOMP is sent,
+    /// because the client could then reuse the ID on another node. `release_in_log` then removes
+    /// the ID from the log's duplicate detection and completes the PUBREL.
     pub(super) fn on_pubrel(
         &mut self,
         session: SessionKey,

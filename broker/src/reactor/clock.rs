@@ -4,7 +4,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_model::ids::Timestamp;
 use quorate_mqtt::time::MonotonicTime;
-// Tokio's `Instant` follows the system clock, or virtual time in the simulator.
+// Tokio's `Instant` follows the OS's monotonic clock, or virtual time in the simulator.
 use tokio::time::Instant;
 
 /// Monotonic time counts from the clock's creation, so it is comparable across reactors.

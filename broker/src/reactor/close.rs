@@ -4,8 +4,8 @@
 //! Packets that must wait for earlier ones are queued in the connection's *backlog*, which its
 //! `sequencer` manages. A connection whose client has gone may stay until that backlog is handled.
 //!
-//! The key of a removed session can be reused, but its *session number* cannot. Code that may have
-//! ended a session compares the number before it uses the key again.
+//! The `SessionKey` of a removed session can be reused, but its *session number* cannot. Code that
+//! may have ended a session compares the number before it uses the key again.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -248,7 +248,7 @@ impl Reactor {
     }
 
     /// Removes an ended session and its subscriptions, and gives up this node's ownership of the
-    /// client ID.
+    /// client ID. `will` is its will message, if one is due.
     pub(super) fn remove_session(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
         let entry = &mut self.sessions[session];
         // Deleting a persistent session from the cluster state takes more work the more filters it
@@ -269,7 +269,8 @@ impl Reactor {
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
         self.release_claim(&entry, will, cost);
-        // Cluster commands that the session was holding back will never be sent now.
+        // Cluster commands that the session was holding back will never be sent now. A
+        // `continuation` is what the reactor does with the reply to a command.
         let deferred_commands = entry
             .persistent
             .as_mut()

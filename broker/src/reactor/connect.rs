@@ -198,7 +198,7 @@ impl Reactor {
     fn connack_fits(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
         let limits = &self.shared.config.limits;
-        // The Session Present flag does not affect the size.
+        // The Session Present flag (`false` here) does not affect the size.
         let connack = params.connack(false, pending.final_auth_data.as_deref(), limits);
         params.negotiated.fits_packet(&Packet::ConnAck(connack))
     }
@@ -230,6 +230,7 @@ impl Reactor {
             return;
         };
         connection.phase = Phase::Claiming(pending);
+        // The continuation passes the cluster's reply to `on_claim_reply`.
         let continuation = Continuation::Claim {
             connection: key,
             takes_over: expected_epoch.is_some() && self.sessions.find(&client).is_none(),
@@ -322,6 +323,7 @@ impl Reactor {
             tracing::debug!("connect refused: superseded by a newer connection");
             self.refuse_connect(key, version, ReasonCode::ServerUnavailable);
             if let Some(session_grant) = &grant.session_grant {
+                // The claim made other nodes forward the session's messages here; undo that.
                 self.drop_unused_routes(session_grant);
             }
             // A delayed will is cancelled because the client has reconnected in time.
@@ -385,6 +387,7 @@ impl Reactor {
                 // The claim stored the failed connection's will. Claim again to restore this
                 // session's will.
                 self.sessions[session].set_epoch(epoch);
+                // `None`: nothing waits for this claim to finish.
                 return self.reclaim(session, Some(epoch), None);
             }
             // A newer local claim has superseded this one.
@@ -514,6 +517,7 @@ impl Reactor {
             self.restore_session(session, session_grant);
         }
         self.set_session_connection(session, Some(key));
+        // Schedule the connection for writing.
         self.mark_dirty(key);
         self.arm_session_timer(session);
         if let Some(will) = previous_will.filter(|_| is_will_due) {
@@ -524,6 +528,8 @@ impl Reactor {
         self.on_session_output(session, output);
         // Continue sending retained messages to the session's new subscriptions.
         self.continue_replays(session);
+        // Start reading the session's messages from the log. A client that has reconnected gets the
+        // log's shards merged, if possible.
         match session_present {
             true => self.resume_log_reads(session),
             false => self.continue_log_reads(session),

@@ -39,15 +39,20 @@ impl Reactor {
             }
             // Messages from another reactor, for sessions on this one.
             ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
+            // A connection from another reactor, whose client ID hashes to this one.
             ReactorEvent::MigratedConnection(connection) => self.adopt_connection(*connection),
             ReactorEvent::CapacityAvailable => self.on_capacity_available(),
             ReactorEvent::PasswordChecked { connection, user } => {
                 self.on_password_checked(connection, user);
             }
             ReactorEvent::NewSocket(socket) => self.on_quic_accepted(socket),
+            // Messages that another node (a peer) has forwarded to this one.
             ReactorEvent::PeerBatch(received) => self.on_peer_batch(received),
+            // A peer has acknowledged the messages that this node forwarded for these publishes.
             ReactorEvent::PeerAcked(ack_ids) => self.confirm_publishes(ack_ids),
+            // Forwarded messages that a peer had not acknowledged when it went down.
             ReactorEvent::UnackedBatches(batches) => self.redispatch_unacked_batches(batches),
+            // The load of a peer or the log has changed, so paused publishers may resume.
             ReactorEvent::BackpressureChanged => self.on_congestion_changed(),
             ReactorEvent::LogWriteDone {
                 waiters,
@@ -81,11 +86,13 @@ impl Reactor {
                 self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
                 self.on_takeover(client, epoch);
             }
+            // A will is due that no node has published.
             ReactorEvent::WillDue {
                 client,
                 epoch,
                 will,
             } => self.on_orphaned_will(client, epoch, &will),
+            // An operator has asked to disconnect the client.
             ReactorEvent::Kicked { client, epoch } => self.on_kicked(&client, epoch),
             ReactorEvent::HandoverRequested { client, epoch } => {
                 // The client has connected to another node, which waits for this one to give up the
@@ -93,6 +100,7 @@ impl Reactor {
                 self.flush_before_takeover(&client, |local_epoch| local_epoch <= epoch);
                 self.on_handover_requested(&client, epoch);
             }
+            // The previous owner has given up the session of a client that is connecting here.
             ReactorEvent::HandoverDone(client) => self.on_handover_done(&client),
             ReactorEvent::Describe {
                 client,
@@ -113,6 +121,7 @@ impl Reactor {
                 self.set_fenced(!self.shared.has_lease_at(self.shared.clock.now()));
             }
             ReactorEvent::RedirectClients => self.disconnect_all(ReasonCode::UseAnotherServer),
+            // Shut down: accept no new clients and disconnect the existing ones.
             ReactorEvent::Drain => self.drain(),
         }
     }

@@ -59,7 +59,9 @@ pub(super) struct Forwarding {
     paused: Vec<ConnectionKey>,
     /// Number of group node selections so far; seeds the pseudo-random choice.
     selection_count: u64,
-    /// Retained messages committed in this turn, with the peers that already received each.
+    /// Retained messages committed to the cluster state in this turn, with the peers that already
+    /// received each. Peers that have subscribed in the meantime, the *late* destinations, still
+    /// need a copy.
     committed_retains: BTreeMap<TopicName, ForwardedTo>,
 }
 
@@ -234,6 +236,7 @@ impl Forwarding {
             topic,
             publisher,
         };
+        // QoS 0 messages are logged only if `mqtt.keep_qos_0` is set.
         let is_for_log = router.is_logged_qos(qos);
         // The closure below runs only if there is a view.
         destinations.is_unknown = true;
@@ -370,6 +373,8 @@ impl Reactor {
         let nodes = std::mem::take(&mut self.forwarding.destinations.nodes);
         for (node, groups) in &nodes {
             let load = self.forwarding.peer_load(*node);
+            // QoS 0 messages are dropped if the peer is both congested and unreachable, or if its
+            // send queue is full.
             let is_unreachable = matches!(load, Load::CongestedUnreachable | Load::Full);
             if is_unreachable && message.meta.qos == QoS::AtMostOnce {
                 let not_forwarded = &self.shared.metrics.not_forwarded;

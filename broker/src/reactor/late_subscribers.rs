@@ -51,6 +51,7 @@ impl Reactor {
             (message.qos, message.expires)
         });
         // Find the nodes that subscribe now, then keep those that have not received the message.
+        // `None`: the publishing client is not known here.
         self.forwarding
             .find_destinations(&shared, &shared.router(), (topic, qos), None);
         if !self.forwarding.keep_late_destinations(forwarded_to) {

@@ -4,7 +4,7 @@
 //! The log is split into shards. All messages of one client go to one shard, in order. A retained
 //! message is appended only after the cluster has answered the command that retains it, and later
 //! appends to that shard queue behind it. An `ack_id` identifies the publish whose acknowledgement
-//! waits for the append.
+//! waits for the append. An `AckToken` holds the packet ID and QoS of a packet to acknowledge.
 //!
 //! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
 //! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
@@ -80,6 +80,7 @@ enum LogEntry {
     },
     Release {
         id: PublishId,
+        /// The PUBREL, if any, whose PUBCOMP waits for this entry to be written.
         waiter: Option<LogWaiter>,
     },
 }
@@ -245,6 +246,7 @@ impl Reactor {
             topic: message.topic,
             body: &body,
         };
+        // `self.number` identifies this reactor, to which the writer reports the result.
         let waiter = ack_id.map(|ack_id| (self.number, LogWaiter::Message(ack_id)));
         let shard = &self.shared.log.shards()[usize::from(source.shard)];
         shard.writer.append(&stored, view_revision, waiter)
@@ -443,6 +445,8 @@ impl Reactor {
                     ack_token,
                 } => {
                     let entry = self.sessions.get(session);
+                    // The key may have been reused by another session, which has a different
+                    // number.
                     if entry.is_some_and(|entry| entry.session.number() == session_number) {
                         let input = match is_written {
                             true => Input::ReleaseCommitted(ack_token),

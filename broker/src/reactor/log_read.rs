@@ -189,6 +189,7 @@ impl Reactor {
 
     /// Delivers a batch read from a shard's tail, then advances the sessions that are joining it.
     pub(super) fn on_tail_batch(&mut self, batch: &Arc<TailBatch>) {
+        // Initialise the per-shard state, if that has not happened yet.
         self.open_log();
         let shard = usize::from(batch.shard);
         self.log.delivering_shard = Some(batch.shard);
@@ -220,6 +221,8 @@ impl Reactor {
             };
             // A merging session keeps joining until its merge is flushed.
             if let Some(merge) = &mut persistent.resume_merge {
+                // The offset up to which the merge has collected this shard, or `next` if it has
+                // not started on it.
                 let next = merge.end_or(shard, next);
                 match batch.covers(next, claimed_at) {
                     true => merge.set_end(shard, next.max(end)),
@@ -244,6 +247,8 @@ impl Reactor {
                 lagging.push((session, reached));
                 continue;
             }
+            // An urgent fetch returns at once instead of waiting for messages, so an empty response
+            // does not prove that the session is at the tail.
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
                 // `maybe_sent` is the offset below which another node may have sent messages to the

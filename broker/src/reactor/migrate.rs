@@ -56,6 +56,7 @@ impl Reactor {
             }
             // The new reactor registers the socket with its own poll.
             let _ = self.poll.registry().deregister(&mut connection.socket);
+            // The buffered input no longer counts towards this reactor's memory limits.
             self.clear_partial_packet_usage(key);
             self.transfer_connection(owner, connection);
         }
@@ -92,6 +93,7 @@ impl Reactor {
         if let Err(error) = &registration {
             tracing::warn!(%error, "failed to register connection for polling");
         }
+        // Drop the connection if it cannot be polled or the reactor is shutting down.
         if registration.is_err() || self.is_draining {
             return self.decrement_connection_counts(&connection);
         }

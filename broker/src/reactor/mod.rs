@@ -329,6 +329,8 @@ impl Reactor {
         self.disconnect_overflowed();
         // A checkpoint commits a persistent session's progress to the cluster state.
         self.run_urgent_checkpoints();
+        // Send what the turn has queued for the cluster state, the message log, other reactors,
+        // peers and clients, in that order.
         self.shared.propose();
         self.shared.write_log();
         self.flush_dispatches();
@@ -362,8 +364,9 @@ impl Reactor {
             self.set_fenced(true);
         }
         if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= self.now {
-            // The thread stalled for longer than the node waits for reactors to process a takeover.
-            // Clients may be on other nodes by now, so handle the mailbox before any socket.
+            // The thread stalled for longer than `NOTICE_TIMEOUT`, the time that the node waits for
+            // reactors to process the notice that another node has claimed a client. Clients may be
+            // on other nodes by now, so handle the mailbox before any socket.
             self.drain_mailbox();
         }
         for event in events {

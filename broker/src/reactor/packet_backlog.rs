@@ -97,6 +97,7 @@ impl Reactor {
         }
     }
 
+    /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.
     pub(super) fn begin_subscription_change(&mut self, key: ConnectionKey) {
         if let Some(connection) = self.connection(key) {
             connection.sequencer.begin_change();
@@ -118,7 +119,8 @@ impl Reactor {
             && !entry.session.has_unsent_acks()
         {
             // Stop waiting for an echo if the session has read the message log past this node's
-            // last append.
+            // last append. `read_states` holds the session's position in each shard (partition) of
+            // the log, and `dispatched` the position of the sessions that follow its tail.
             let appended = |shard: usize| self.shared.log.shards()[shard].appended();
             self.log.echoes.remove_if_caught_up(
                 session,
@@ -165,6 +167,7 @@ impl Reactor {
             connection.is_paused = false;
         }
         while self.handle_queued_packet(key) {
+            // Unrelated to flushing the backlog: this writes large output buffers to their sockets.
             if self.needs_early_flush {
                 self.flush_large_outputs();
             }

@@ -5,7 +5,8 @@
 //! of a client ID, and a *route* makes other nodes forward a filter's messages here. After
 //! rejoining the cluster, the node registers both again in a *resync*, which is complete once every
 //! command has dropped its *guard*. Persistent sessions read their messages from the replicated
-//! *message log* and save their progress in a *checkpoint*.
+//! *message log* and save their progress in a *checkpoint*. A *slot* identifies a pending
+//! SUBSCRIBE, UNSUBSCRIBE or append to the message log in the reactor's tables.
 
 use quorate_model::ids::Revision;
 use quorate_model::state::reply::Reply;
@@ -35,12 +36,15 @@ impl Reactor {
         self.forward_to_late_subscribers();
     }
 
+    /// Resumes the operation that waited for `reply`. `revision` is the command's Raft log index.
     fn on_reply(&mut self, continuation: Continuation, reply: Reply, revision: Revision) {
         match continuation {
             Continuation::Nothing => {}
             Continuation::Claim {
                 connection, client, ..
             } => self.on_claim_reply(connection, client, reply),
+            // The client ID of an existing session was claimed again. `was_lost` is set if the
+            // cluster had dropped the previous claim.
             Continuation::Reclaim {
                 session,
                 session_number,
@@ -54,11 +58,14 @@ impl Reactor {
                 guard,
                 reply,
             ),
+            // This node asked to take a will from the cluster state, so that only one node
+            // publishes it.
             Continuation::Will(will) => self.on_take_will_result(will, Some(reply)),
             Continuation::ResyncRoute {
                 filter,
                 done: _guard,
             } => {
+                // The request for the route is no longer pending, whatever its result.
                 self.shared.proposals.finish_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that

@@ -67,7 +67,8 @@ impl Reactor {
             is_matched: false,
             pending_ack: None,
         });
-        // A failed node may have logged the original, so its ID will have to be released.
+        // A node that has since failed may have logged the first transmission, so the packet ID
+        // will have to be released.
         if publish.duplicate && publish.qos == QoS::ExactlyOnce {
             self.assume_unreleased(session, inbound.ack_token);
         }
@@ -106,6 +107,7 @@ impl Reactor {
     ) {
         self.counters.published += 1;
         let retain_command = message.meta.retain.then(|| self.retain_command(message));
+        // The proposal queue holds the commands that wait to be committed through Raft.
         let is_proposal_queue_overfull =
             retain_command.is_some() && self.shared.proposals.is_at_hard_limit();
         let exceeds_retained_quota = match &retain_command {
@@ -203,6 +205,7 @@ impl Reactor {
             }
         }
         let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        // `false` if a retain command is proposed: its result then completes the publish.
         let has_no_pending_retain = match retain_command {
             Some(command) if !exceeds_retained_quota => {
                 // Propose under the router lock: a later subscriber misses the live message, but
@@ -267,6 +270,7 @@ impl Reactor {
         let publisher = publisher.map(|mut publisher| {
             publisher.is_matched = true;
             if append_source.is_some() {
+                // Wait for one confirmation, that of the log.
                 self.pending_acks.add(&mut publisher, 1, self.is_fenced);
             }
             publisher
@@ -341,8 +345,8 @@ impl Reactor {
         let Some(group) = target.group else {
             return self.deliver(message, target);
         };
-        // A leased message came from the message log, and returns to the group by itself if the
-        // lease is dropped without an ack.
+        // A group message from the message log has a *lease*, a guard that tracks its delivery. If
+        // the lease is dropped without an ack, the message returns to the group by itself.
         if target.lease.is_some() {
             if entry.is_some() {
                 self.deliver(message, target);
@@ -402,6 +406,7 @@ impl Reactor {
     }
 
     /// Delivers to a group member on this node other than `excluded`. Returns whether there is one.
+    /// `lease` tracks the delivery if the message came from the message log.
     pub(super) fn deliver_to_fallback_member(
         &mut self,
         message: &MessageRef<'_>,
@@ -435,6 +440,7 @@ impl Reactor {
         for reactor in std::mem::take(&mut recipients.other_reactors) {
             self.dispatch_to_reactor(reactor, message, Recipient::Subscribers);
         }
+        // Group members on other reactors of this node.
         for member in recipients.remote_members.drain(..) {
             let RemoteMember {
                 reactor,
@@ -519,6 +525,7 @@ impl Reactor {
         if let Some(lease) = target.lease.clone() {
             return self.deliver_leased(message, target, &lease);
         }
+        // `None`: the message was not read from the log.
         let (outcome, dropped) = self.deliver_to_session(message, &mut target, None);
         // A queued message may still be dropped, so it does not count as sent.
         let is_sent = outcome == DeliveryOutcome::Sent;

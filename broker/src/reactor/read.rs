@@ -43,6 +43,7 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return true;
         };
+        // With layers, the socket's bytes need not be MQTT, so peeking at it would not help.
         let peeked = match connection.input.first() {
             Some(byte) => Peeked::Byte(*byte),
             None if connection.layers.is_some() => Peeked::Unknown,
@@ -63,6 +64,7 @@ impl Reactor {
         let mut buffer = mem::take(&mut self.scratch.input);
         self.read_into(key, &mut buffer);
         self.scratch.input = buffer;
+        // Handling the packets may have filled the output buffers of some connections.
         if self.needs_early_flush {
             self.flush_large_outputs();
         }
@@ -269,6 +271,7 @@ impl Reactor {
                 Ok(Split::Partial { .. }) => return consumed,
                 // The valid packets queued before the malformed one take effect first.
                 Err(_) if self.connections[key.slot].sequencer.has_backlog() => {
+                    // Stop reading until the backlog has made progress.
                     self.stall(key);
                     return consumed;
                 }

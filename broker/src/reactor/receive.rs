@@ -23,6 +23,8 @@ use crate::routing::GroupSelection;
 impl Reactor {
     /// Delivers a batch forwarded by a peer and acknowledges it.
     pub(super) fn on_peer_batch(&mut self, batch: ReceivedBatch) {
+        // `key` identifies the batch. `key.receiver` is this node's end of the link, so its `node`
+        // is the peer that sent the batch.
         let ReceivedBatch { key, messages } = batch;
         let result = read_messages(&messages, self.now, |received| {
             self.counters.received += 1;

@@ -29,6 +29,7 @@ impl Reactor {
             version,
             max_packet_bytes: u32::MAX,
             output: &mut connection.output,
+            // Supplies an output buffer if the connection has none.
             pool: &mut self.scratch.outputs,
         };
         outbox.send(&Packet::ConnAck(ConnAck::new(reason)));

@@ -45,7 +45,8 @@ pub(super) enum ResyncItem {
     Route(TopicFilter, ResyncGuard),
     /// A subscription to remove from the cluster state.
     Unsubscription(Box<Unsubscription>),
-    /// A request for the right to publish this will.
+    /// A request to remove this will from the cluster state. Only the node whose request succeeds
+    /// may publish it.
     Will(Box<DueWill>),
 }
 
@@ -101,8 +102,8 @@ impl Reactor {
     /// Claims all local clients and adds all routes again, because the cluster may have dropped
     /// them or given the clients to other nodes.
     pub(super) fn resync(&mut self, guard: &ResyncGuard) {
-        // Publishes received while the lease was in doubt may have missed subscribers on other
-        // nodes.
+        // Publishes received while the lease may have expired were left unacknowledged. Reject
+        // them, because they may have missed subscribers on other nodes.
         self.reject_withheld_publishes();
         // Retry pending wills first: a new claim of the same client would discard them.
         let retries = std::mem::take(&mut self.resync_retries);
@@ -207,6 +208,7 @@ impl Reactor {
             self.finish_deferred_releases(session_number, None);
             self.undo_claim(client, grant);
             self.end_taken_over_session(session);
+            // The claim also added routes for the session's subscriptions.
             return self.drop_unused_routes(grant);
         }
         match reply {
@@ -229,9 +231,13 @@ impl Reactor {
                 Some(epoch) => {
                     entry.set_epoch(epoch);
                     self.finish_deferred_releases(session_number, granted_epoch);
+                    // The claim marked the client as connected; correct that if it is not.
                     self.leave_session_after_reclaim(session);
+                    // Reads of the message log, which stores messages for persistent sessions, and
+                    // commands held back during the reclaim must use the new claim.
                     self.restart_log_reads(session);
                     self.propose_deferred_commands(session);
+                    // A normal DISCONNECT may have cancelled the will in the meantime.
                     self.drop_cancelled_will(session);
                     // A claim returns the will that it replaces. If that will is gone, the cluster
                     // has published it.
@@ -266,6 +272,7 @@ impl Reactor {
                     epoch,
                 };
                 self.propose(take_will, Continuation::Nothing);
+                // Mark the session as offline again.
                 self.return_session(client, epoch);
             }
         }

@@ -28,8 +28,8 @@ impl Reactor {
         let mut exceeds_quota = message.bytes() > MAX_RETAINED_PAYLOAD_BYTES;
         if !exceeds_quota && !self.shared.proposals.has_pending_retains() {
             self.shared.control.view(&mut |view| {
-                // The next Raft entry deletes messages that expired before this time, freeing
-                // quota.
+                // Expired messages stay in the state for a grace period. The next Raft entries
+                // delete those that expired before this time, freeing quota.
                 let expiry_cutoff = self
                     .shared
                     .clock

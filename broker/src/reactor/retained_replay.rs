@@ -280,6 +280,7 @@ impl Reactor {
             qos: message.qos.min(cursor.qos),
             retain: true,
             subscription_ids: cursor.subscription_id.as_slice(),
+            // These three apply only to shared subscriptions and to the log of stored messages.
             group: None,
             log_position: None,
             lease: None,

@@ -53,9 +53,10 @@ impl Reactor {
     pub(super) fn open_log(&mut self) {
         let shards = self.shared.log.open(&*self.shared.control);
         let shard_count = shards.map_or(0, <[_]>::len);
+        // `dispatched` has one element per initialised shard.
         if self.log.dispatched.len() < shard_count {
             self.log.init_shards(shard_count);
-            // Also starts the periodic timer for these checkpoints.
+            // Save the progress of idle sessions, and start the timer that repeats this.
             self.checkpoint_idle_sessions();
         }
     }
@@ -257,6 +258,7 @@ impl Reactor {
         let leave = Command::LeaveSession {
             client,
             epoch,
+            // Also give up ownership. The expiry interval from the claim applies.
             expiry_s: None,
         };
         self.propose(leave, Continuation::Nothing);
@@ -271,12 +273,16 @@ impl Reactor {
             return;
         }
         let checkpoint = grant.checkpoint;
+        // Unfinished QoS 2 exchanges: messages for which the client has sent PUBREC, and messages
+        // that it has published but not released.
         let received = received_qos2_positions(&checkpoint.cursors, shard_count as u8);
         let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
         entry.session.make_persistent(&received, &awaiting_rel);
+        // No message published after the time `sent_until` has been sent to the client.
         let persistent =
             PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
         entry.persistent = Some(Box::new(persistent));
+        // The session's log positions have been reset, so cancel any read of older messages.
         self.log.cancel_catch_up(session);
         for subscription in grant.subscriptions {
             self.restore_subscription(session, subscription);

@@ -52,6 +52,7 @@ impl Reactor {
     /// subscribed on another node.
     fn scan_groups(&mut self) {
         let mut is_log_used = false;
+        // `view` is this node's copy of the cluster state.
         let control = &self.shared.control;
         control.view(&mut |view| is_log_used = view.is_log_used());
         if !is_log_used {
@@ -91,6 +92,7 @@ impl Reactor {
             return None;
         }
         let mut revision = None;
+        // `NodeId::LOG` is a pseudo node that stands for the message log in the route table.
         self.shared.control.view(&mut |view| {
             let is_logged = view.has_route(NodeId::LOG, group);
             revision = is_logged.then(|| view.revision());
@@ -127,6 +129,8 @@ impl Reactor {
         let is_scan_due = self.groups.last_scan.plus_millis(GROUP_SCAN_INTERVAL_MS) <= self.now;
         let groups: Vec<TopicFilter> = self.groups.consumers.keys().cloned().collect();
         for group in groups {
+            // At each scan, also ask the shards whether the acks reported so far have been
+            // committed.
             if is_scan_due && let Some(consumers) = self.groups.consumers.get_mut(&group) {
                 consumers
                     .iter_mut()
@@ -232,6 +236,7 @@ impl Reactor {
             drop(lease);
             self.deliver_all(&logged.message, &mut recipients);
             self.scratch.recipients = recipients;
+            // Write out large output buffers now, so that their connections can take more messages.
             if self.needs_early_flush {
                 self.flush_large_outputs();
             }
@@ -249,6 +254,8 @@ impl Reactor {
         if self.sessions[target.session].connection.is_none() {
             return;
         }
+        // `None`: no log position is passed to the session. `dropped` counts the queued messages
+        // that were evicted to make space.
         let (outcome, dropped) = self.deliver_to_session(message, &mut target, None);
         let is_full = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
         if is_full {

@@ -84,6 +84,7 @@ impl Reactor {
         let filter = TopicFilter::new(request.filter)
             .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
         let mut options = request.options;
+        // A bridge is a client that is itself a broker.
         if self.sessions[session].session.negotiated().is_bridge {
             // No Local is not defined for shared subscriptions (MQTT-3.8.3-4).
             options.no_local = filter.share_group().is_none();
@@ -198,6 +199,7 @@ impl Reactor {
         }
         drop(router);
         if is_repeated {
+            // Keeps a rejection of the earlier `AddRoute` from removing this subscription.
             let request = (session, session_number, filter.clone());
             self.repeated_requests.add(request);
         }
@@ -329,6 +331,7 @@ impl Reactor {
         let entry = self.sessions.get(*session);
         let session_exists = entry.is_some_and(|entry| entry.session.number() == *session_number);
         if session_exists && !self.repeated_requests.contains(request) {
+            // `None`: no UNSUBSCRIBE waits for the removal.
             self.remove_subscription(*session, filter, None);
         }
     }
@@ -363,6 +366,7 @@ impl Reactor {
         let last_pending_retained = self.shared.pending_retained.last_seq();
         let replays = pending.filters.into_iter().filter_map(|filter| {
             let is_wanted = filter.wants_retained() && subscribed.contains(&filter.filter);
+            // The starting position of a scan of the retained messages that match the filter.
             let cursor = RetainedCursor {
                 qos: filter.options.qos,
                 subscription_id: pending.subscription_id,
@@ -402,6 +406,7 @@ impl Reactor {
         entry.connection = connection;
         entry.backlogged_since = None;
         if let Some(replays) = &mut entry.retained_cursors {
+            // Forget which retained messages the previous connection received live.
             replays.delivered_live.clear();
         }
         let mut shared_filters = entry.filters.shared().peekable();

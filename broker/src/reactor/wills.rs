@@ -38,8 +38,8 @@ pub(super) struct DeferredRelease {
     session_number: SessionNumber,
     client: ClientId,
     will: Option<Arc<Message>>,
-    /// Set if the claim must be released too: how much that command counts towards the size of a
-    /// proposal.
+    /// Set if the claim must be released too: the estimated work of applying that command, counted
+    /// as extra bytes towards the size limit of a Raft proposal.
     release_cost: Option<usize>,
 }
 
@@ -119,7 +119,8 @@ impl Reactor {
         }
         if let Some(cost) = deferred.release_cost {
             let release = Command::Release { client, epoch };
-            // As `propose` does, but with an explicit cost.
+            // As `propose` does, but with an explicit cost. `self.number` identifies this reactor,
+            // and `Continuation::Nothing` ignores the reply.
             self.has_proposed.set(true);
             let proposals = &self.shared.proposals;
             proposals.add_with_cost(release, cost, self.number, Continuation::Nothing);

@@ -105,8 +105,8 @@ impl Reactor {
                 if self.sessions[session].session.has_unsent_messages() {
                     let output = self.drive_session(session, Input::Writable);
                     self.on_session_output(session, output);
-                    // Tell its shared subscriptions if the queue is now empty (`false`: no ack was
-                    // received).
+                    // If the session's queue is now empty, its shared subscriptions stop treating
+                    // it as backlogged. `false`: this was not prompted by an ack from the client.
                     self.update_member_backlog(session, false);
                 }
                 // Continue sending retained messages for the session's new subscriptions.

@@ -38,14 +38,19 @@ impl Reader<'_> {
             ClusterName::new(text).map_err(to_problem)
         });
         let discovery = self.discovery();
+        // How many cores must discover each other before they form a new cluster.
         let bootstrap_expect =
             self.optional("cluster.bootstrap_expect", integer_in(1..=MAX_CORES as u16));
-        // How long a member may be down before it is removed automatically, or `off`.
+        // How long a node may be down before it is removed automatically, or `off`. The first key
+        // is for nodes that are not cores.
         let autoclean = self.required("cluster.autoclean", or_off(duration));
         let autoclean_cores = self.required("cluster.autoclean_cores", or_off(duration));
+        // Whether a node that is cut off from the cluster keeps serving its clients.
         let isolation = one_of(Isolation::ALL, Isolation::as_str);
         let isolation = self.required("cluster.isolation", isolation);
+        // If it stops serving them, how long it keeps them connected.
         let grace = self.required("cluster.isolation_grace", duration);
+        // The default timeouts, or shorter ones for tests and local development.
         let timing = one_of(TimingProfile::ALL, TimingProfile::as_str);
         let timing = self.required("cluster.timing", timing);
         Some(ClusterConfig {
@@ -125,6 +130,7 @@ impl Reader<'_> {
     fn etcd(&mut self) -> Option<EtcdConfig> {
         let servers = self.list("cluster.etcd.server", "server", ServerUrl::from_str);
         let prefix = self.required("cluster.etcd.prefix", parse_etcd_prefix);
+        // The TTL of the etcd lease under which a core registers itself.
         let node_ttl = self.required("cluster.etcd.node_ttl", parse_lease_ttl);
         let user = self.optional("cluster.etcd.user", |text| Ok(text.to_owned()));
         let password = self.secret("cluster.etcd.password", "password");
@@ -149,6 +155,7 @@ impl Reader<'_> {
         });
         let service_name = self.required("cluster.k8s.service_name", parse_k8s_name);
         let namespace = self.required("cluster.k8s.namespace", parse_k8s_name);
+        // Whether a pod is addressed by its IP, a DNS name derived from that IP, or its host name.
         let address_type = one_of(PodAddress::ALL, PodAddress::as_str);
         let address_type = self.required("cluster.k8s.address_type", address_type);
         let suffix = self.optional("cluster.k8s.suffix", parse_domain_name);
@@ -229,7 +236,8 @@ fn parse_k8s_name(text: &str) -> Result<String, Problem> {
 
 fn parse_etcd_prefix(text: &str) -> Result<String, Problem> {
     let prefix = text.trim_end_matches('/');
-    // Apart from `/`, a prefix allows the same characters as a node name.
+    // Apart from `/`, a prefix allows the same characters as a node name. That has the form
+    // `NAME@HOST`, so `@h` supplies a dummy host.
     if !prefix.is_empty() && NodeName::new(format!("{}@h", prefix.replace('/', "."))).is_ok() {
         return Ok(prefix.to_owned());
     }

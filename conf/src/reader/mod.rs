@@ -65,6 +65,7 @@ impl<'a> Reader<'a> {
         let mqtt = self.mqtt();
         let roles = node.as_ref().map(|node| node.roles);
         let listeners = self.listeners(roles, mqtt.as_ref());
+        // How long a SUBACK may be delayed while the subscription propagates to all nodes.
         let visibility_wait = self.required("subscribe.visibility_wait", duration);
         let sessions = self.sessions();
         let auth = self.auth();
@@ -91,6 +92,7 @@ impl<'a> Reader<'a> {
         let name = self.required("node.name", parse_node_name);
         let roles = self.roles();
         let data_dir = self.required("node.data_dir", file_path);
+        // Credentials for joining a cluster: a secret shared by all nodes, and a join token.
         let cookie = self.secret("node.cookie", "cookie");
         let token = self.secret("node.token", "token");
         Some(NodeConfig {
@@ -102,6 +104,8 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reads the limits of the log of messages for persistent sessions. A *backlog* is the messages
+    /// stored for one offline client. `or_off` also accepts `off`, meaning no limit.
     fn sessions(&mut self) -> Option<SessionsConfig> {
         let max_log_bytes = size_in(MIN_LOG_BYTES..=u64::MAX);
         let max_log_bytes = self.required("sessions.max_log_bytes", max_log_bytes);

@@ -1,7 +1,8 @@
 //! Reads the `[mqtt]` section of the configuration and enforces the valid range of each key.
 //!
 //! `required` and `optional` record a problem and return `None` if a value is invalid. Every key is
-//! read before the first `?`, so that all problems are reported together.
+//! read before the first `?`, so that all problems are reported together. `required` reads a key
+//! that has a default; `optional` returns `Some(None)` for a key that is unset.
 
 use quorate_model::topic::name::TopicName;
 
@@ -46,6 +47,7 @@ impl Reader<'_> {
         let keep_qos_0 = self.required("mqtt.keep_qos_0", boolean);
         let expiry = self.session_expiry();
         let multiplier = self.required("mqtt.keepalive_multiplier", float_in(1.0..=10.0));
+        // `or_off` also accepts the value `off`, which gives `None`.
         let server_keepalive = self.required("mqtt.server_keepalive", or_off(u16_seconds));
         let client_id_bytes = integer_in(MIN_CLIENT_ID_BYTES..=u16::MAX);
         let max_client_id_bytes = self.required("mqtt.max_client_id_bytes", client_id_bytes);
@@ -99,6 +101,7 @@ impl Reader<'_> {
     }
 
     /// Returns `session_expiry_max` and `session_expiry_v3`; the latter defaults to the former.
+    /// `session_expiry_v3` applies to MQTT 3.1.1 clients, which cannot request an expiry.
     fn session_expiry(&mut self) -> Option<(HumanDuration, HumanDuration)> {
         let max = self.required("mqtt.session_expiry_max", whole_seconds);
         let v3 = self.optional("mqtt.session_expiry_v3", whole_seconds);

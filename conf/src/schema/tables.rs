@@ -46,8 +46,10 @@ pub(crate) const SECTIONS: [Section; 20] = [
 
 const NODE: [Key; 5] = [
     string("name", Some("quorate@127.0.0.1")),
+    // A core is a Raft member; a replicant serves MQTT clients.
     key("roles", ValueType::StringList, Some("core,replicant")),
     string("data_dir", Some("quorate-data")),
+    // Alternative ways to be admitted to a cluster: a secret shared by all nodes, or a join token.
     string("cookie", None),
     string("token", None),
 ];
@@ -55,11 +57,16 @@ const NODE: [Key; 5] = [
 const CLUSTER: [Key; 8] = [
     string("name", Some("quorate")),
     string("discovery_strategy", Some("manual")),
+    // How many new cores must discover each other before they form a cluster.
     number("bootstrap_expect", None),
+    // How long a replicant and a core, respectively, may be down before being removed.
     string("autoclean", Some("5m")),
     string("autoclean_cores", Some("off")),
+    // Whether a node cut off from the leader stops serving (`fence`) or carries on (`serve`).
     string("isolation", Some("fence")),
+    // How long a fenced node keeps its clients connected.
     string("isolation_grace", Some("30s")),
+    // The timing profile: `default`, or `fast` for tests.
     string("timing", Some("default")),
 ];
 
@@ -77,6 +84,7 @@ const MCAST: [Key; 5] = [
     key("ports", ValueType::NumberList, Some("4369,4370")),
     string("iface", Some("0.0.0.0")),
     number("ttl", Some("1")),
+    // Whether multicast queries also reach nodes on the same machine.
     boolean("loop", "true"),
 ];
 
@@ -118,6 +126,7 @@ const TRANSPORT: [Key; 6] = [
     string("ca", None),
     string("cert", None),
     string("key", None),
+    // Maps node names to addresses to use instead of the ones that they advertise.
     key("dial", ValueType::Table, None),
 ];
 
@@ -159,15 +168,17 @@ const WEBSOCKET: [Key; 2] = [
 
 const MQTT_LIMITS: [Key; 20] = [
     size("max_packet_size", Some("1MB")),
+    // The total size of the partially received packets of all the node's clients.
     size("max_partial_packet_bytes", Some("1GB")),
     number("max_sessions", Some("1000000")),
     number("max_inflight", Some("32")),
     number("receive_maximum", Some("1024")),
     size("max_queue_bytes", Some("1MB")),
     number("max_queue_messages", Some("10000")),
+    // Whether QoS 0 messages are stored for persistent sessions.
     boolean("keep_qos_0", "false"),
     string("session_expiry_max", Some("7d")),
-    // Defaults to `session_expiry_max`.
+    // For MQTT 3.1.1 clients, which cannot request an expiry. Defaults to `session_expiry_max`.
     string("session_expiry_v3", None),
     number("keepalive_multiplier", Some("1.5")),
     string("server_keepalive", Some("off")),
@@ -191,8 +202,11 @@ const MQTT_FEATURES: [Key; 7] = [
     string("server_reference", None),
 ];
 
+/// `visibility_wait` limits how long a SUBACK waits for the subscription to reach all nodes.
 const SUBSCRIBE: [Key; 1] = [string("visibility_wait", Some("250ms"))];
 
+/// Limits on the log that stores messages for persistent sessions. A *backlog* is the messages
+/// stored for one offline client.
 const SESSIONS: [Key; 5] = [
     size("max_log_bytes", Some("4GB")),
     string("max_message_age", Some("off")),

@@ -7,7 +7,8 @@
 //!
 //! `active_member()` returns the components that run only while the node is in a cluster. Among
 //! them are `core`, the handle to the replicated cluster state, and `control`, which sends and
-//! serves management requests between nodes.
+//! serves management requests between nodes. `core.read_stale` reads the local state, which may
+//! lag, whereas `core.read_with_timeout` is linearizable.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -51,7 +52,7 @@ pub struct ClusterReport {
     pub members: Vec<Member>,
     /// Status reports of the members that responded, including this node.
     pub reports: BTreeMap<NodeId, NodeReport>,
-    /// Serial of the newest CA.
+    /// Serial number of the newest certificate authority (CA) that signs node certificates.
     pub newest_ca_serial: u32,
     /// Number of trusted CAs; more than one during a rotation.
     pub ca_count: usize,

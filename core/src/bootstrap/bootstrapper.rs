@@ -162,6 +162,7 @@ impl Bootstrapper {
                 return IDLE_INTERVAL;
             }
         };
+        // Answer the probes of other cores. `fail` reports a fatal error.
         if let Err(error) = self.inner.start_bootstrap_server().await {
             self.inner.fail(error.to_string());
             return IDLE_INTERVAL;
@@ -171,6 +172,7 @@ impl Bootstrapper {
             self.publish_status(BootstrapStatus::default());
             return IDLE_INTERVAL;
         };
+        // `None`: ask for no promises.
         let probes = self.probe_all(addresses, None).await;
         let action = self.decide(candidacy, &probes);
         // The node may have joined or formed a cluster while the probes were in flight.
@@ -202,6 +204,7 @@ impl Bootstrapper {
     }
 
     fn last_join_error(&self) -> Option<String> {
+        // The running or most recent join or leave.
         let operation = self.inner.operation.borrow();
         let outcome = operation.as_ref()?.outcome.as_ref()?;
         outcome.as_ref().err().map(ToString::to_string)
@@ -403,7 +406,8 @@ impl Bootstrapper {
         let Some(promise) = stored_promise(&self.inner) else {
             return Ok(PROBE_INTERVAL);
         };
-        // At each fault point, a test may crash or pause the node.
+        // At each fault point, a test may crash or pause the node: once it has enough promises,
+        // once it has claimed the cluster, and once it has persisted its membership.
         let fault_point = |point| self.inner.context.platform.fault_point(point);
         fault_point(FaultPoint::FormingAgreed);
         let claim_result = self
@@ -463,6 +467,7 @@ impl Bootstrapper {
             // Without a token, the node authenticates with the cookie, the secret that all nodes
             // share.
             token: None,
+            // Never discard this node's existing data.
             may_wipe: false,
         };
         // An operator may have made this node form a cluster in the meantime.

@@ -87,6 +87,8 @@ impl CoreNode {
             claim_result
                 .map_err(NodeError::from)?
                 .map_err(InitError::ClaimFailed)?;
+            // A test may crash or pause the node here: the ID is claimed, but the membership is not
+            // persisted yet.
             inner
                 .context
                 .platform
@@ -95,7 +97,8 @@ impl CoreNode {
         let update = inner
             .update_identity(|identity| identity.state = MembershipState::InCluster(membership));
         update.await.map_err(NodeError::from)?;
-        // Starts Raft and the transport, and spawns `run` below to commit the initial state.
+        // An incarnation is one run of this node as a member. Starting it starts Raft and the
+        // transport, and spawns `run` below to commit the initial state.
         let active = inner.start_incarnation().await?;
         // The initial state includes the first certificate authority (CA), so wait for one to
         // appear.
@@ -218,6 +221,7 @@ fn initial_commands(
         key: *node_key.public().bytes(),
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
+        // The slot staggers the election timeouts of the cores.
         election_slot: Some(membership.election_slot),
         retiring: false,
         incarnation: inner.identity().incarnation,

@@ -4,7 +4,8 @@
 //! A probe is authenticated with the *cookie*, a secret shared by all nodes. It may ask for this
 //! core's *promise* to form a cluster with one founder. The core holds at most one promise at a
 //! time and persists it before responding. A *join-only* core has been in a cluster before and does
-//! not help to form another.
+//! not help to form another. The *founder* is the core that proposes the new cluster and, with
+//! enough promises, creates it.
 
 use std::sync::Arc;
 
@@ -48,6 +49,7 @@ impl NodeInner {
         let settings = &context.settings;
         // A throwaway cluster ID for the certificate: probing cores check only the roles in it.
         let cluster = ClusterId::new(context.platform.random());
+        // Use the operator's certificate if there is one, and otherwise one from a throwaway CA.
         let credentials: Credentials = match &settings.pki {
             Some(external_credentials) => external_credentials.clone(),
             None => {
@@ -64,14 +66,17 @@ impl NodeInner {
                 protocols: settings.transport.protocols,
                 cluster,
                 node: candidacy.node,
+                // Counts this node's restarts and rejoins.
                 incarnation: identity.incarnation,
                 name: settings.name.clone(),
                 roles: settings.roles,
                 addresses: settings.advertise.clone(),
                 version: settings.version.clone(),
             },
+            // An empty address book: there are no members yet.
             directory: Arc::default(),
             handler: Arc::new(BootstrapServer(Arc::clone(self))),
+            // Counts and logs refused connections.
             refusals: Arc::clone(&context.refusals),
         })?;
         *self.bootstrap_transport.lock().await = Some(transport);
@@ -98,8 +103,8 @@ impl NodeInner {
                 .context
                 .expected_cores()
                 .filter(|_| !candidacy.is_join_only),
-            // A join-only node has a promise only from a manual `init`; others must not wait for
-            // it.
+            // A join-only node has a promise only if the operator told it to form a cluster by
+            // itself (`init`). Other cores must not wait for that cluster.
             promise: candidacy.promise.filter(|_| !candidacy.is_join_only),
         }
     }

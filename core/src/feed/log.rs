@@ -52,6 +52,7 @@ impl FeedLog {
         state.view_snapshot()
     }
 
+    /// Postpones the expiry of the pin of `node`, for example while it downloads a snapshot.
     pub(crate) fn renew_pin(&self, node: NodeId) {
         if let Some(ring) = &mut *self.lock_ring() {
             ring.renew_pin(node);
@@ -89,7 +90,8 @@ impl FeedLog {
     }
 
     fn lock_ring(&self) -> MutexGuard<'_, Option<Ring>> {
-        // Poisoning can be ignored: a half-updated ring fails the gap assertion at the next entry.
+        // Poisoning can be ignored: the ring asserts that revisions are consecutive, so a
+        // half-updated one fails at the next entry.
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

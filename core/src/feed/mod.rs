@@ -13,9 +13,11 @@
 //! Revisions are the same on every core, so a replicant that loses its core resumes at the same
 //! position on another.
 //!
-//! - `log`, `ring`, `pins`: the in-memory buffer of recent entries.
+//! - `log`, `ring`: the in-memory buffer of recent entries.
+//! - `pins`: the entries that replicants still need, which must not be evicted yet.
 //! - `server`: serves polls, snapshot requests and proposals.
-//! - `subscribers`: the progress and lease status of each polling replicant.
+//! - `subscribers`: the progress of each polling replicant, and the status of its *lease*, the
+//!   time-limited permission from the leader to serve clients.
 //! - `transfers`: snapshots being sent in chunks.
 
 mod log;

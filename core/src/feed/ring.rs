@@ -21,7 +21,7 @@ pub(crate) struct FeedPosition {
     pub(crate) revision: Revision,
     /// Hash chained over all entries up to `revision`. Tells diverged histories apart.
     pub(crate) chain_hash: Digest,
-    /// Digest of the view at `revision`.
+    /// Hash of the view's contents at `revision`, against which a replicant checks its copy.
     pub(crate) digest: Digest,
 }
 
@@ -408,6 +408,7 @@ mod tests {
         let mut ring = ring(10, 10 * ENTRY_OVERHEAD_BYTES);
         ring.pin(NODE, Revision::new(10));
         for _ in 0..5 {
+            // A pin expires after `ABANDON_TIMEOUT`.
             tokio::time::advance(ABANDON_TIMEOUT / 2).await;
             append(&mut ring, 10, &[]);
             ring.renew_pin(NODE);

@@ -82,6 +82,8 @@ impl FeedServer {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
+                // Counts as a poll for the lease, but reports no progress (`None`). `poll_seq`
+                // identifies the poll, and `origin` is the node ID and incarnation.
                 self.subscribers.record_poll(from.origin(), poll_seq, None);
                 // Keep the entries after the snapshot in the buffer until the replicant polls for
                 // them.
@@ -166,10 +168,14 @@ impl FeedServer {
             if range.is_some() || visible > poll.watermark || timed_out {
                 let empty_update = FeedUpdate {
                     revision: poll.after,
+                    // A hash of all entries so far, which detects a diverged history.
                     chain_hash: poll.chain_hash,
+                    // A hash of the view after `changes`.
                     digest: None,
                     changes: Vec::new(),
+                    // A page of an entry that is too large for one response.
                     partial: Vec::new(),
+                    // Notifications for this replicant only, such as client takeovers.
                     notices: Vec::new(),
                     core_revision: self.log.last_revision().unwrap_or(poll.after),
                     watermark: visible,

@@ -14,8 +14,8 @@ use quorate_model::state::StateSnapshot;
 use tokio::time::Instant;
 
 /// A transfer that is idle for this long is dropped, because it keeps an old copy of the state in
-/// memory. The record of a redirect, and the retention of feed entries for a replicant, expire
-/// after the same time.
+/// memory. After the same time, the core forgets a redirect, and stops keeping feed entries for a
+/// silent replicant.
 pub(super) const ABANDON_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
@@ -129,6 +129,8 @@ mod tests {
     #[test]
     fn last_chunk_can_be_requested_again() {
         let transfers = Transfers::default();
+        // The 1, here and in `restoring.finish`, is the hash seed. The *view* is the part of the
+        // state that replicants hold.
         let state = ClusterState::new(1);
         let chunk = |chunk| transfers.chunk(NODE, chunk, || state.view_snapshot());
         let refused = |index| FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index });

@@ -165,6 +165,7 @@ impl LeaseAgent {
                     .await;
                 let Some(ControlResponse::Watermark(revision)) = response else {
                     backoff.wait().await;
+                    // Send the replicants' progress again in the next report.
                     self.subscribers.reset_reported();
                     continue;
                 };
@@ -225,6 +226,8 @@ impl LeaseAgent {
             // The command is rejected if it is applied long after this time, because another leader
             // may have renewed the lease by then.
             let decided_at = core.entry_time();
+            // `read_stale` reads the local copy of the cluster state, which may miss recent
+            // commits.
             let expired = core.read_stale(|state| leases.expired(metrics.term, state));
             if expired.value.is_empty() || !self.control.confirm_leadership(metrics.term).await {
                 continue;

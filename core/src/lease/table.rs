@@ -12,6 +12,9 @@
 //!     `────────────────────┴───────── lease, watermark ─────────'
 //! ```
 //!
+//! `RenewLeases` and `Progress` pass on the renewals and the processed revisions. `ExpireLease` is
+//! the Raft command that marks a node down.
+//!
 //! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
 //! and the leader from when the request arrived, so the node's lease always ends first.
 
@@ -270,6 +273,7 @@ mod tests {
 
     #[test]
     fn watermark_follows_the_slowest_serving_node() {
+        // The argument is the hash seed.
         let mut view = ClusterView::new(1);
         let mut term_state = TermState::default();
         // Records `(node, revision)` reports and returns the lowest revision among the serving

@@ -70,7 +70,7 @@ impl AdmissionService {
 
     /// Responds to a new core that is looking for a cluster. This core reports its own cluster,
     /// unless it is about to leave it for another. `expected_cores` and `promise` are empty because
-    /// they only concern cores that have yet to form a cluster.
+    /// they only serve cores that are still agreeing on which of them forms a cluster.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
         let is_joining = self.context.is_joining.load(Relaxed);
@@ -96,6 +96,7 @@ impl AdmissionService {
         session: &SessionBinding,
         request: AdmissionRequest,
     ) -> Result<AdmissionResponse, AdmissionRefusal> {
+        // This core itself, not the caller, is joining a cluster.
         if self.context.is_joining.load(Relaxed) {
             return Err(unavailable(
                 "the contacted core is about to join another cluster",
@@ -217,7 +218,8 @@ impl AdmissionService {
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
-        // Tests may crash or pause the node at a fault point.
+        // Tests may crash or pause the node at a fault point: here before the proposal, and below
+        // after its commit.
         self.context
             .platform
             .fault_point(FaultPoint::AdmitProposing);
@@ -266,6 +268,7 @@ impl AdmissionService {
         Ok(Admitted {
             cluster: cluster.id,
             cluster_name: cluster.name.clone(),
+            // A core with a lower slot starts a Raft election sooner.
             election_slot: member.and_then(|member| member.election_slot),
             certificate: certificate.to_vec(),
             authorities: trusted_authorities(state),
@@ -292,6 +295,7 @@ pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> 
             node: member.id,
             name: member.name.clone(),
             addresses: member.addresses.clone(),
+            // Increases whenever that node restarts or rejoins.
             incarnation: member.incarnation,
         })
         .collect()

@@ -271,6 +271,7 @@ impl CoreNode {
         }
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
+        // The confirmed status reflects everything committed so far, and needs a quorum.
         let status = self.confirmed_status().await?;
         let serial = status.newest_ca_serial + 1;
         let generated = CertificateAuthority::generate(

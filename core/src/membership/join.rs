@@ -298,7 +298,7 @@ impl NodeInner {
         self.operation.send_replace(Some(MembershipOperation::new(
             OperationStep::SwitchingCluster,
         )));
-        // Stop running as a member of the old cluster.
+        // Stop the current incarnation: this run of the node as a member of the old cluster.
         self.stop_incarnation().await;
         if *self.is_stopping.borrow() {
             return Err(JoinError::Stopping);
@@ -390,7 +390,8 @@ impl NodeInner {
         grant: AdmissionGrant,
         node: NodeId,
     ) -> Result<Membership, JoinError> {
-        // The slot staggers the cores' election timeouts; every core needs one.
+        // The election slot is a number, unique to each core, that staggers the cores' election
+        // timeouts.
         let Some(election_slot) = grant.election_slot else {
             return Err(JoinError::Node(String::from(
                 "the cluster assigned no election slot",
@@ -414,6 +415,7 @@ impl NodeInner {
     /// point of the join.
     async fn switch_identity(self: &Arc<Self>, membership: Membership) -> Result<(), NodeError> {
         self.context.create_store(membership.node).await?;
+        // At this point the new, empty Raft store exists, but the old identity is still in force.
         self.context.platform.fault_point(FaultPoint::JoinStoreMade);
         self.update_identity(|identity| {
             identity.pending_join = None;
@@ -422,6 +424,7 @@ impl NodeInner {
         .await?;
         self.context.platform.fault_point(FaultPoint::JoinSwitched);
         self.context.discard_stores(&self.identity()).await?;
+        // Start running as a member of the new cluster.
         self.start_incarnation().await?;
         Ok(())
     }
@@ -478,7 +481,8 @@ impl NodeInner {
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
-        // A node that is in no cluster has nothing to abandon.
+        // A node that is in no cluster has nothing to abandon. Otherwise, check its local copy of
+        // the cluster state (`read_stale`).
         let Some(active) = self.active_member() else {
             return Ok(());
         };

@@ -8,6 +8,9 @@
 //! publishes progress to the operator. `ActiveMember` holds the parts that run only while the node
 //! is in a cluster; its `core` field is the handle to Raft and the replicated state. Each
 //! `fault_point` marks a step at which tests can crash the node.
+//!
+//! `ActiveMember::status` is an `IncarnationStatus`: whether the cluster still accepts this run of
+//! the node. `read_stale` reads the local copy of the replicated state, which may lag.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -225,6 +228,7 @@ impl NodeInner {
                     }
                 }
             }
+            // Leadership has been handed over, or the leave request is about to be repeated.
             self.context
                 .platform
                 .fault_point(FaultPoint::LeaveHandedOver);
@@ -345,6 +349,7 @@ async fn transfer_leadership(active: &Arc<ActiveMember>) {
             &active.transport,
             successor,
             &request,
+            // The short timeout of status requests, so that a dead core is skipped quickly.
             control::REPORT_TIMEOUT,
         );
         if response.await != Ok(ControlResponse::TransferAccepted) {

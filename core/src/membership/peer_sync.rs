@@ -62,6 +62,8 @@ impl PeerSync {
         self.snapshot_count.load(Relaxed)
     }
 
+    /// Records another member's name, addresses and incarnation (a counter that increases whenever
+    /// it restarts or rejoins).
     fn update_peer(&self, member: &Member) {
         if member.id != self.node {
             let (name, addresses) = (member.name.clone(), member.addresses.clone());

@@ -36,6 +36,8 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     let mut last_fetched_at = Instant::now();
     loop {
         let metrics = active.core.metrics();
+        // `active.core` is the cluster state's Raft group. `read_stale` reads the local copy of
+        // that state, which may miss recent commits.
         let is_up = active.core.read_stale(|state| {
             let member = state.view().member(active.node);
             member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
@@ -55,6 +57,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         if is_up.value && metrics.voters.contains(&active.node) && has_joined_shards {
             break;
         }
+        // The timeout for fetching the leader's status report doubles as the refresh interval.
         if leader_last_index == 0 || last_fetched_at.elapsed() >= REPORT_TIMEOUT {
             last_fetched_at = Instant::now();
             leader_last_index = fetch_leader_last_index(&active, &metrics)
@@ -132,7 +135,7 @@ fn publish_progress(inner: &NodeInner, next: MembershipOperation) {
     });
 }
 
-/// Fetches the index of the leader's last log entry.
+/// Asks the leader for its status report, and returns the index of its last log entry.
 async fn fetch_leader_last_index(active: &ActiveMember, metrics: &CoreMetrics) -> Option<u64> {
     let leader = metrics.leader.filter(|leader| *leader != active.node)?;
     let request = ControlRequest::Report;

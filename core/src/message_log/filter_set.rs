@@ -2,8 +2,8 @@
 //! topic filters.
 //!
 //! Each filter applies from a given offset in the log, or from a given revision (Raft log index) of
-//! the cluster state. A message's `view_revision` is the revision that its publisher's node had
-//! applied.
+//! the cluster state, which holds the subscriptions. A message's `view_revision` is the revision
+//! that its publisher's node had applied, so it tells whether that node knew of a subscription.
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;

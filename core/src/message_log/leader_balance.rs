@@ -45,12 +45,14 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
 /// If this core leads the shard and the preferred leader is another core that has replicated the
 /// whole log, returns that core and the last log index.
 fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
+    // `replica` is this core's member of the shard's Raft group.
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;
     }
     // The cores that are not leaving, sorted by election slot: a number, unique to each core, that
     // determines its election timeout.
+    // `read_stale` reads the local cluster state without contacting the leader.
     let cores = control.core.read_stale(|state| {
         let staying = state
             .view()
@@ -85,6 +87,7 @@ async fn transfer_leadership(control: &ControlService, shard: &Shard, target: No
         link: transport.link(Service::Shard),
     };
     let request = PeerRequest::TransferLeadership.encode();
+    // Reuses the short timeout for fetching a status report from another node.
     if let Err(error) = link.call(target, request, REPORT_TIMEOUT).await {
         tracing::debug!(shard = shard.number, %error, "shard leader transfer failed");
         return;

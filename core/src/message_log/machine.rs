@@ -159,6 +159,7 @@ impl ShardMachine {
 }
 
 impl Machine for ShardMachine {
+    /// One outcome for each request in the entry's batch.
     type Reply = Outcomes;
     type State = ShardState;
 
@@ -194,6 +195,7 @@ impl Machine for ShardMachine {
         self.skip(index)
     }
 
+    /// Captures the oldest snapshot point, not the current state, for a Raft snapshot.
     fn capture(&self) -> Capture {
         let oldest = self
             .snapshot_points
@@ -205,6 +207,7 @@ impl Machine for ShardMachine {
         }
     }
 
+    /// Whether the current state is a snapshot point, which `capture` may later return.
     fn is_snapshot_point(&self) -> bool {
         let newest = self.snapshot_points.back();
         newest.is_some_and(|newest| newest.state.revision() == self.state.revision())

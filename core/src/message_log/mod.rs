@@ -8,6 +8,8 @@
 //!   reads ─────'          `──> ShardMachine: assigns offsets, maintains the indexes
 //! ```
 //!
+//! `Replica` is this core's member of the shard's Raft group, and segment files hold its Raft log.
+//!
 //! Messages are stored only in the shard's Raft log. A snapshot is therefore taken at the oldest
 //! entry that is still needed, not at the newest, and the Raft log is purged up to there.
 //!

@@ -7,7 +7,8 @@
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
 //! older messages of specific sessions. Both select messages by the subscriptions in the cluster
 //! state, a separate Raft group that is accessed through `Core`. There, a *route* maps a topic
-//! filter to a node, and a *revision* is a Raft index.
+//! filter to a node, and a *revision* is a Raft index. `read_stale` reads this core's copy of that
+//! state, which may miss recent commits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,6 +90,7 @@ impl LogServer {
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(malformed)?;
+        // An origin is a node ID together with the incarnation (run) of that node.
         if request.origin != from.origin() || !request.commands.iter().all(may_node_propose) {
             let detail = String::from(
                 "a node may only append messages and release packet IDs, under its own ID",
@@ -182,6 +184,7 @@ async fn serve_read(
         let selected = core.read_stale(|state| {
             let view = state.view();
             entries.select(state.revision(), MAX_READ_BYTES, |topic| {
+                // A `LogReader` is a node whose persistent sessions read the topic from the log.
                 let is_reader = |target: Target<'_>| target == Target::LogReader(node);
                 is_local
                     || view
@@ -227,6 +230,7 @@ async fn catch_up(
         for (index, (client, offset)) in (0..).zip(sessions) {
             let has_capacity =
                 filters.len() < MAX_CATCH_UP_FILTERS && bytes < MAX_CATCH_UP_FILTER_BYTES;
+            // `logged_filters` returns the session's filters that are served from the log.
             if has_capacity && let Some(session_filters) = state.logged_filters(node, client) {
                 from.get_or_insert(*offset);
                 bytes += session_filters
@@ -377,6 +381,7 @@ impl CoreNode {
 }
 
 /// Whether nodes may propose the command to a shard. Other commands are reserved for its leader.
+/// `ReleaseIds` forgets the QoS 2 packet IDs of messages that their publishers will not resend.
 const fn may_node_propose(command: &Command) -> bool {
     matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
 }

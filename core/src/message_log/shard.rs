@@ -105,6 +105,8 @@ pub(crate) struct EntryRange {
 
 impl Shard {
     /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
+    /// `engine` stores its Raft log, `io` says where the disk writes run, and `link` carries RPCs
+    /// to the other cores.
     pub(crate) async fn start(
         number: u8,
         mut config: CoreConfig,
@@ -118,6 +120,7 @@ impl Shard {
                 (config.election_slot + u32::from(number)) % ROTATED_ELECTION_SLOTS;
         }
         config.store.cache_bytes = CACHE_BYTES;
+        // Lets the leader apply the entries that it proposed without decoding them again.
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
         let machine = ShardMachine::new(Arc::clone(&batch_cache));
         let applied = machine.watch_applied();
@@ -127,12 +130,15 @@ impl Shard {
             machine: Arc::clone(&machine),
             batch_cache,
             applied: applied.clone(),
+            // The latest timestamp of any applied entry.
             state_time: Box::new(move || machine::read(&clock_machine).state().time()),
+            // Checks each snapshot that this replica receives.
             new_validator: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
+        // Deletes the entries of trimmed messages from the Raft log.
         let purge_task = purge::run(Arc::clone(builder.group()), Arc::clone(&machine), applied);
         builder.spawn("shard log purge", purge_task);
         Ok(Self {

@@ -137,7 +137,8 @@ pub(crate) async fn leaderless(control: &ControlService) -> Vec<usize> {
     leaderless.map(|(number, _)| number).collect()
 }
 
-/// Asks all live cores which shards they lead. The result is indexed by shard number.
+/// Asks all live cores which shards they lead, and ignores those that do not respond within
+/// `REPORT_TIMEOUT`. The result is indexed by shard number.
 async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
     let (layout, others) = control
         .core
@@ -250,8 +251,10 @@ async fn open(
             number,
             active.core.config().clone(),
             engine,
+            // Whether disk I/O runs on a dedicated thread or, in the simulator, in a task.
             context.platform.io_mode(),
             active.transport.link(Service::Shard),
+            // The wall clock for the timestamps of Raft entries.
             Arc::clone(&active.time) as _,
         );
         match started.await {

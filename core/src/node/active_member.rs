@@ -116,6 +116,7 @@ impl ActiveMember {
             serves_clients: membership.roles.is_replicant(),
             timing: context.settings.timing,
             mutant: context.settings.mutant,
+            // The election slot, unique to each core, staggers the election timeouts.
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
         // The founder starts from its own clock. Other nodes learn the time from the voters.
@@ -147,6 +148,8 @@ impl ActiveMember {
         });
         let shards = Arc::clone(&control.shards);
         let origin = Origin { node, incarnation };
+        // Renews the leases of this node and of the replicants that poll it (its `subscribers`),
+        // and reports how far they have applied the cluster state.
         let lease_agent = Arc::new(LeaseAgent {
             control: Arc::clone(&control),
             subscribers: Arc::default(),
@@ -234,13 +237,17 @@ impl ActiveMember {
             .spawn(Arc::clone(&lease_agent).poll_watermark())
             .await;
         active.spawn(lease_agent.expire_leases()).await;
+        // Expires persistent sessions and gets due will messages published.
         active.spawn(wills::run(Arc::clone(&active.control))).await;
+        // A core that is short of disk space raises a flag in the cluster state. The leader clears
+        // the flags of unreachable cores.
         active
             .spawn(disk_space::clear_stale_flags(Arc::clone(&active.control)))
             .await;
         active
             .spawn(disk_space::monitor(Arc::clone(&active.control)))
             .await;
+        // Limits the unread messages stored for each offline session.
         active
             .spawn(backlog_quota::run(Arc::clone(&active.control)))
             .await;
@@ -327,6 +334,7 @@ fn start_transport(
 /// connection attempts may go to an outdated address and then back off.
 async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, to: NodeId) {
     let mut backoff = Backoff::default();
+    // Asking for the core's status report serves only to make the connection.
     while control.fetch_report(to).await.is_none() && directory.entry(to).is_some() {
         backoff.wait().await;
     }
@@ -365,6 +373,7 @@ impl Serve for Services {
                 let control = Arc::clone(&self.control);
                 async move { control.handle(&peer, &request).await }.boxed()
             }
+            // A node that is not a member yet, such as one that asks to join.
             (Caller::Unauthenticated(session), _) => {
                 let admission = Arc::clone(&self.admission);
                 async move { admission.handle(&session, &request).await }.boxed()

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! With discovery, fresh cores first *bootstrap*: they find each other, and each promises one
-//! *founder* to form a cluster with it.
+//! *founder* to form a cluster with it. Meanwhile, a *bootstrap server* answers the other cores.
 //!
 //! In a cluster, the node runs one `ActiveMember` per *incarnation*. A new incarnation begins at
 //! each restart and after the node's lease to serve clients has expired. Besides the Raft group of
@@ -232,6 +232,8 @@ impl CoreNode {
             (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {
                 Some(MembershipState::Bootstrapping(Candidacy {
                     node: new_node_id(context),
+                    // A fresh node may help to form a cluster. It has made no promise, nor claimed
+                    // in the discovery backend (such as etcd) that its cluster is the only one.
                     is_join_only: false,
                     promise: None,
                     has_claimed: false,
@@ -309,7 +311,7 @@ impl CoreNode {
             let layout = active
                 .core
                 .read_stale(|state| LogLayout::from_view(state.view()));
-            // A cluster without a layout has no message log, so there is nothing to open.
+            // The layout says how the message log is sharded. Without one, there is no log to open.
             layout.value.is_none() || active.shards.are_open()
         };
         self.inner.active_member().is_some_and(is_open)
@@ -364,6 +366,7 @@ impl CoreNode {
         {
             let _membership_guard = self.inner.membership_lock.lock().await;
             if let Some(active) = self.inner.active_member() {
+                // Marks this node down, so that the others need not wait for its lease to expire.
                 active.report_down().await;
             }
             self.inner.stop_incarnation().await;
@@ -429,6 +432,7 @@ impl NodeInner {
             );
             active.spawn(init_task).await;
         }
+        // A joining core has yet to be promoted to Raft voter.
         if membership.stage == MemberStage::Joining {
             active
                 .spawn(promotion::run(Arc::clone(self), Arc::clone(&active)))

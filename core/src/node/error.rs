@@ -20,6 +20,7 @@ pub enum NodeError {
     Disk(#[from] DiskError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The Raft group that replicates the cluster state failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
     #[error("failed to bind the cluster transport socket: {0}")]

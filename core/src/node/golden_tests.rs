@@ -4,6 +4,10 @@
 //! They cover the node identity (a node's persisted name, membership and credentials), the
 //! admission messages with which a node joins a cluster, and the control messages between members.
 //! The sample values are arbitrary, but must not change.
+//!
+//! A *core* is a Raft member. A joining node proves its right to join with a token or with the
+//! *cookie*, the cluster's shared secret. An *incarnation* numbers the runs of a node.
+//! `authorities` lists the trusted certificate authorities (CAs) as `(serial, certificate)`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -41,6 +45,7 @@ fn sample_peer() -> PeerHint {
 
 fn sample_identity() -> NodeIdentity {
     NodeIdentity {
+        // Set if the cluster knows a later incarnation, which makes this data a stale copy.
         is_superseded: false,
         name: sample_name(),
         incarnation: Incarnation::new(7),
@@ -50,7 +55,9 @@ fn sample_identity() -> NodeIdentity {
             configured_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
+            // Staggers the election timeouts of the cores.
             election_slot: 2,
+            // The node is founding the cluster, and holds the key of its CA.
             stage: MemberStage::Forming(SecretKey::new(vec![1, 2, 3])),
             credentials: StoredCredentials {
                 key: SecretKey::new(vec![4, 5]),
@@ -67,6 +74,7 @@ fn sample_identity() -> NodeIdentity {
             token: Some(SecretKey::new(b"qrt1-x".to_vec())),
             node: NodeId::new(11),
             key: SecretKey::new(vec![10]),
+            // The operator allowed the node's existing data to be discarded.
             may_wipe: true,
         }),
     }
@@ -122,6 +130,7 @@ fn report_response() -> ControlResponse {
         applied: 10,
         last_log: 12,
         version: "0.1.0".to_owned(),
+        // The serials of the CA that signed the node's certificate and of the newest trusted CA.
         authority: 1,
         trusted: 2,
         clients: Some(12),

@@ -4,7 +4,8 @@
 //! An incarnation is one run of a node, from a start or rejoin until it stops, is removed, or fails
 //! to renew its *lease* (its time-limited permission to serve clients) with the leader. The cluster
 //! rejects requests from older incarnations. `ActiveMember` holds the Raft member, transport and
-//! tasks of the current one.
+//! tasks of the current one. Its `core` is the handle to the replicated cluster state, and
+//! `read_stale` reads the local copy, which may miss recent writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +47,7 @@ impl ActiveMember {
     pub(crate) async fn report_down(&self) {
         let serves_clients = self.core.read_stale(|state| {
             let member = state.view().member(self.node);
+            // Replicant is the role of serving MQTT clients, which a core may also have.
             member.is_some_and(|member| member.roles.is_replicant())
         });
         if serves_clients.value && *self.status.borrow() == IncarnationStatus::Up {
@@ -150,7 +152,7 @@ async fn probe_for_removal(active: &ActiveMember) {
     let peers = active
         .core
         .read_stale(|state| admission::core_peers(state, node));
-    // Only the connection attempt matters, not the report.
+    // Only the connection attempt matters, not the peer's status report.
     for peer in peers.value {
         active.control.fetch_report(peer.node).await;
     }

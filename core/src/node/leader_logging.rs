@@ -45,6 +45,8 @@ impl LeaderTracker {
     }
 }
 
+/// Polls the Raft metrics until the task is cancelled. `active` holds the services that run while
+/// this node is a cluster member.
 pub(crate) async fn run(active: Arc<ActiveMember>) {
     let mut tracker = LeaderTracker::default();
     loop {
@@ -53,6 +55,7 @@ pub(crate) async fn run(active: Arc<ActiveMember>) {
         let leader = metrics.leader.filter(|_| !metrics.has_lost_quorum());
         match tracker.observe(leader, Instant::now()) {
             Some(LeaderEvent::Established(leader)) => {
+                // Looks the name up in the local cluster state, without contacting the leader.
                 let leader_name = active.core.read_stale(|state| name_or_id(state, leader));
                 let (leader, term) = (leader_name.value, metrics.term);
                 tracing::info!(leader, term, "cluster leader established");

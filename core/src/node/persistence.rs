@@ -140,7 +140,8 @@ impl NodeInner {
                 let cluster = membership.cluster_name.clone();
                 identity.state = MembershipState::Removed {
                     cluster,
-                    // Set only later, if `quorate node init` begins to create a new cluster.
+                    // The ID of a new cluster that `quorate node init` has begun to create; there
+                    // is none yet.
                     claimed_cluster: None,
                 };
             }
@@ -155,8 +156,8 @@ impl NodeInner {
         let mut changed = active.peer_sync.subscribe();
         loop {
             let node = active.node;
-            // Skip states that do not contain this node: they are old ones, seen during log replay.
-            // Reads the local replica without contacting the leader.
+            // `read_stale` reads the local cluster state without contacting the leader. Skip states
+            // that do not contain this node: they are old ones, seen during log replay.
             let other_cores = active.core.read_stale(|state| {
                 let is_member = state.view().member(node).is_some();
                 is_member.then(|| core_peers(state, node))

@@ -81,13 +81,14 @@ pub enum FaultPoint {
     JoinAnnounced,
     /// The joining node is a voter but has not persisted that the join is complete.
     JoinVoting,
-    /// A core has verified a candidate's credentials and is about to propose its admission.
+    /// A core has verified a joining node's credentials and is about to propose its admission.
     AdmitProposing,
-    /// The admission is committed, but the candidate has not received the response.
+    /// The admission is committed, but the joining node has not received the response.
     AdmitCommitted,
     /// The leader has changed the voters or learners of a Raft group.
     RaftMembershipChanged,
-    /// A leaving core has transferred leadership, or is about to repeat its leave request.
+    /// A leaving core is about to repeat its leave request, after trying to hand over Raft
+    /// leadership or after waiting in vain to be removed.
     LeaveHandedOver,
     /// The leader has marked the node as leaving in the member table.
     LeaveMarked,

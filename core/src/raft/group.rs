@@ -20,8 +20,9 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    /// The leadership, if any, that this node held before it restarted. Linearizable reads must
-    /// allow for it.
+    /// The leadership, if any, that this node held before it restarted. If it resumes that term,
+    /// its stored commit index may be stale, so linearizable reads wait until the log that it had
+    /// at startup is applied.
     pub(crate) restored_leadership: RestoredLeadership,
     /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
@@ -75,7 +76,8 @@ impl Group {
         self.config.node
     }
 
-    /// Identifies this node and its incarnation (restart counter) as the sender of a request.
+    /// Identifies this node and its incarnation (a counter that increases when it restarts or
+    /// rejoins) as the sender of a request.
     pub(crate) fn origin(&self) -> Origin {
         Origin {
             node: self.config.node,

@@ -68,6 +68,7 @@ async fn peer_network(link: Arc<FixedResponseLink>) -> PeerNetwork {
         max_append_bytes: 1 << 20,
         backoff: Duration::from_millis(1),
         higher_votes: HigherVotes::default(),
+        // Stops a leader that has lost its quorum from sending appends; not under test here.
         quorum_gate: QuorumGate::default(),
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await

@@ -127,7 +127,8 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
-        // Passes the higher votes found in peers' responses to openraft by a safe route.
+        // A peer's response may carry a higher vote (term and leader) than this node's. It is given
+        // to openraft separately, because finding it in the response can crash openraft.
         let higher_votes = HigherVotes::default();
         // Stops a leader that has lost its quorum from sending appends, like Raft's CheckQuorum.
         let quorum_gate = QuorumGate::default();

@@ -155,7 +155,8 @@ impl PeerServer {
     ) -> Result<PeerResponse, Refusal> {
         let current_vote = self.group.raft.server_metrics().borrow().vote;
         if current_vote > Vote::from(begin.vote) {
-            // Reject a stale leader now rather than after the whole transfer.
+            // Reject a stale leader now rather than after the whole transfer. Despite its name, the
+            // response means "not installed" if its vote is higher than the sender's.
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
@@ -215,8 +216,8 @@ impl PeerServer {
         Ok(PeerResponse::LeadershipTransferStarted)
     }
 
-    /// Queues a proposal. Its origin need not be the sender: peers also relay requests from nodes
-    /// outside the Raft group.
+    /// Queues a proposal and waits for its outcome. Its origin need not be the sender: peers also
+    /// relay requests from nodes outside the Raft group.
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(Refusal::TooLarge {
@@ -225,7 +226,8 @@ impl PeerServer {
             });
         }
         let request = wire::decode_request(bytes)?;
-        // The caller retries after `call_timeout`, and its retry joins the queued request.
+        // The caller retries after `call_timeout`, and its retry joins the queued request. Passing
+        // the encoded length saves the queue from estimating the request's size.
         let submission = self.leader_queue.submit(request, Some(bytes.len()));
         let result = tokio::time::timeout(self.group.call_timeout(), submission).await;
         let outcome = result.map_err(|_| Refusal::NoQuorum)??;

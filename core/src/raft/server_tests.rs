@@ -40,6 +40,7 @@ async fn start_follower() -> Core {
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    // `IoMode::Thread` runs disk I/O on a thread of its own.
     let starting = Core::start(config, engine, IoMode::Thread, link, clock, observer);
     starting.await.unwrap()
 }
@@ -51,6 +52,7 @@ async fn call(core: &Core, request: PeerRequest) -> PeerResponse {
 
 /// Returns the chunks and the opening message for a snapshot of the initial, empty state.
 fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
+    // The argument is a hash seed, which does not affect the contents.
     let mut encoder = ClusterState::new(0).snapshot();
     let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
         .map(Bytes::from)

@@ -11,8 +11,8 @@ use crate::runtime::RaftRuntime;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
-/// The result of applying one log entry: one outcome per request in its batch. Empty for blank and
-/// membership entries.
+/// The result of applying one log entry, which holds a batch of requests from the cluster's nodes:
+/// one outcome per request. Empty for blank and membership entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcomes(pub Vec<RequestOutcome>);
 

@@ -7,11 +7,12 @@ use futures::future::BoxFuture;
 use quorate_model::ids::Timestamp;
 
 /// A source of wall-clock time. The time is replicated as data in each entry. It may jump, so it is
-/// never used for leases.
+/// never used to time leases (the nodes' expiring permissions to serve clients).
 pub trait WallClock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 
-    /// Resolves once `now` returns a meaningful time.
+    /// Resolves once `now` returns a meaningful time. A clock that follows the other nodes' clocks
+    /// must first hear from them.
     fn ready(&self) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }

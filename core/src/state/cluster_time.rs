@@ -68,8 +68,8 @@ impl ClusterTime {
 impl WallClock for ClusterTime {
     fn now(&self) -> Timestamp {
         let agreed = *self.agreed.borrow();
-        // Before the first sync, report zero. This acts as a clock that is behind, which entry
-        // timestamps tolerate.
+        // Before the first sync, report zero. This acts as a clock that is behind, which is safe:
+        // it can only delay an expiry.
         agreed.map_or_else(Timestamp::default, |sample| {
             extrapolate(Instant::now(), sample)
         })
@@ -92,6 +92,7 @@ fn extrapolate(now: Instant, (sampled_at, time): ClockSample) -> Timestamp {
 
 async fn fetch_time(control: &ControlService, node: NodeId) -> Option<ClockSample> {
     let transport = control.transport.get()?;
+    // Reuses the short timeout for fetching a status report from another node.
     match call(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
         Ok(ControlResponse::Time(time)) => Some((Instant::now(), time)),
         _ => None,

@@ -70,6 +70,8 @@ impl ClusterMachine {
         self.applied.subscribe()
     }
 
+    /// `applied` holds the results of the entry's commands, or is `None` for a blank or membership
+    /// entry.
     fn notify_applied(&self, index: u64, applied: Option<&Applied>) {
         self.observer.applied(&self.state, applied);
         self.applied.send_replace(index + 1);
@@ -186,6 +188,7 @@ mod tests {
 
     #[test]
     fn restore_rejects_snapshot_with_wrong_revision() {
+        // The last argument is the election slot, which staggers election timeouts.
         let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), 0);
         let mut machine = ClusterMachine::new(&config, Arc::new(NoObserver));
         machine.apply_voters(0, &BTreeSet::from([1]));

@@ -1,5 +1,6 @@
-//! The in-memory index of the segment engine, which maps each live key to the location of its value
-//! in a segment file. It is rebuilt from the files at startup.
+//! The in-memory index of the segment engine, a key-value store that appends its writes to numbered
+//! *segment* files. The index maps each live key to the location of its value in those files, and
+//! is rebuilt from them at startup.
 
 use std::collections::BTreeMap;
 

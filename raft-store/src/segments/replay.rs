@@ -86,6 +86,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     // The first block holds the segment header, and each frame starts on a block boundary.
     let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path().display(), detail);
+    // The checksums of a frame depend on its segment's `salt`.
     while let Some(frame) = bytes
         .get(offset..)
         .and_then(|rest| FrameHeader::decode(rest, header.salt))

@@ -55,7 +55,7 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// A store with the committed entries 3 to 11, a snapshot at index 7 and a vote for term 3.
+/// A store with the committed entries 3 to 11, a snapshot at index 7 and a term 3 vote for node 7.
 fn healthy_engine() -> &'static MemoryEngine {
     static ENGINE: OnceLock<MemoryEngine> = OnceLock::new();
     ENGINE.get_or_init(|| {
@@ -63,9 +63,12 @@ fn healthy_engine() -> &'static MemoryEngine {
         runtime().block_on(async {
             let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
             let log = &mut store.log;
+            // All entries are in term 1, the first argument of `log_id` and `entry` too.
             let entries = common::vote_and_append(log, 1, 0..12).await;
             let applied = entries.into_iter().take(8);
             store.state_machine.apply(applied).await.unwrap();
+            // `machine` is the application state, a hash of the entries applied. Filler enlarges
+            // its snapshot.
             store.machine.write().unwrap().snapshot_padding_bytes = 300_000;
             let mut builder = store.state_machine.get_snapshot_builder().await;
             builder.build_snapshot().await.unwrap();
@@ -86,6 +89,7 @@ fn healthy_engine() -> &'static MemoryEngine {
 fn records(engine: &MemoryEngine) -> Vec<Record> {
     let mut records = Vec::new();
     for tree in Tree::ALL {
+        // These bounds cover every key, and `usize::MAX` lifts the limit on the result.
         let pairs = engine.range(tree, &[], &[0xff; 20], usize::MAX).unwrap();
         records.extend(pairs.into_iter().map(|(key, value)| (tree, key, value)));
     }

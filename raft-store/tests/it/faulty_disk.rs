@@ -4,7 +4,8 @@
 //!
 //! `Shim` injects the errors and delays through an `LD_PRELOAD` library. `Acknowledged` is the
 //! child's report of its acknowledged writes and of how it exited, and `verify` checks the store
-//! against that report.
+//! against that report. `DISK_ENGINES` names the store's on-disk storage engines. The `Option`
+//! passed when starting a child limits the number of entries that it appends.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;

@@ -66,6 +66,7 @@ async fn ack_before_sync_loses_entry_on_power_loss() {
         };
         // The worker performs the store's writes, and awaits `before_sync` before each sync.
         tokio::spawn(worker.run_paced(before_sync));
+        // The entry has term 1 and index 0.
         log.blocking_append([entry(1, 0)]).await.unwrap();
         let recovered = engine.after_power_loss();
         assert_eq!(recovered.last(Tree::Log).unwrap().is_some(), is_persisted);
@@ -80,6 +81,7 @@ async fn snapshot_off_by_one_is_rejected_on_restart() {
     ] {
         let engine = Arc::new(MemoryEngine::new());
         let mut store = open_with_mutant(&engine, mutant);
+        // Save a vote for term 1, then append entries 0 to 9 in that term.
         let entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
         store.state_machine.apply(entries).await.unwrap();
         // With the mutant, the stored snapshot claims to cover one more entry than it does.
@@ -95,6 +97,7 @@ async fn snapshot_off_by_one_is_rejected_on_restart() {
         store.close();
         match open_store(engine) {
             Ok(reopened) => {
+                // The number of entries that the restored state machine has applied.
                 let applied = reopened.machine.read().unwrap().applied;
                 assert_eq!((mutant, applied), (ActiveMutant::NONE, 10));
                 reopened.close();

@@ -3,6 +3,8 @@
 //! A child process writes to ext4 on a loop device, which is then shut down without flushing even
 //! its journal. As in a real power loss, all unsynced data is discarded. `verify` then reopens the
 //! store and compares it with the writes that the child reported as acknowledged.
+//!
+//! `DISK_ENGINES` names the store's on-disk storage engines. `Random` takes an arbitrary seed.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -49,7 +51,7 @@ fn power_loss_on_existing_database_loses_nothing() {
     let mut random = Random(31);
     for engine_name in DISK_ENGINES {
         let path = disk.mount_point().join(engine_name);
-        // Fill the store with 3,000 entries first.
+        // Fill the store with 3,000 entries first. `done` means that the child wrote them all.
         let mut acknowledged = WriterProcess::start(&path, Some(3000), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..ROUNDS {
@@ -71,6 +73,7 @@ fn power_loss_preserves_sled_blobs() {
     let mut random = Random(37);
     for round in 0..5 {
         let path = disk.mount_point().join(format!("{round}/database"));
+        // The child writes large values straight to the engine, and `log_end` counts them.
         let environment = [(LARGE_VALUES_ENV, "1")];
         let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), &environment);
         let engine = SledEngine::open(&path).unwrap();
@@ -135,6 +138,7 @@ fn lose_power_with_env(
     delay_ms: u64,
     environment: &[(&str, &str)],
 ) -> Acknowledged {
+    // `None`: the child has no entry limit.
     let writer = WriterProcess::start(path, None, environment).wait_for_first_ack();
     std::thread::sleep(Duration::from_millis(delay_ms));
     disk.cut_power().unwrap();

@@ -2,7 +2,9 @@
 //!
 //! The store keeps its data in a key-value engine with separate keyspaces (trees) for the log,
 //! snapshots and metadata. `after_crash` copies an engine with all of its writes, and
-//! `after_power_loss` with only the synced ones. `log_id` and `entry` take a term and an index.
+//! `after_power_loss` with only the synced ones. `log_id` and `entry` take a term and an index,
+//! and a `Vote` a term and a node ID. `entry` derives the size from the index; entry 5, for
+//! example, is large enough to be stored in several parts.
 
 use std::sync::Arc;
 
@@ -51,7 +53,7 @@ async fn open_populated(engine: &Arc<MemoryEngine>) -> TestStore {
     append_and_apply(&mut store, 2, 10..20).await;
     store.log.purge(log_id(1, 4)).await.unwrap();
     store.log.save_committed(Some(log_id(2, 15))).await.unwrap();
-    // Jobs run in order, so this also waits for the earlier ones.
+    // The store performs its writes in order, so this also waits for the earlier ones.
     store
         .log
         .save_vote(&Vote::new_committed(3, 7))
@@ -227,8 +229,9 @@ async fn log_gaps_are_rejected() {
     }
 }
 
-/// Appends, truncates and re-appends large entries, and simulates a crash after each engine batch.
-/// Every crash must leave only complete entries, and a log of the expected length.
+/// Appends, truncates and re-appends large entries, and simulates a crash after each batch of
+/// writes to the engine. Every crash must leave only complete entries, and a log of the expected
+/// length.
 #[tokio::test]
 async fn crash_between_batches_leaves_only_complete_entries() {
     let engine = Arc::new(MemoryEngine::new());

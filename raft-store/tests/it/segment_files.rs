@@ -13,6 +13,7 @@ use proptest::prelude::*;
 use quorate_raft_store::{Engine as _, SegmentEngine, SegmentOptions, StoreError, Tree, Write};
 
 const KEY_UPPER_BOUND: [u8; 16] = [0xff; 16];
+/// Frames are aligned to blocks of this size.
 const BLOCK_BYTES: u64 = 4096;
 /// Segments that start at two blocks, so that tests fill them quickly.
 const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
@@ -276,9 +277,11 @@ fn newer_version_is_rejected() {
 fn shards_are_created_together_and_never_recreated() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("shards");
-    // Leftovers of an earlier attempt that was interrupted by a crash.
+    // `open_shards` creates the engines only if this staging directory exists, and then renames it.
+    // Here it holds the leftovers of an earlier attempt that was interrupted by a crash.
     std::fs::create_dir_all(parent.path().join("shards.unfinished/0/junk")).unwrap();
     for expected_len in 0..2 {
+        // Three shards. The first round creates them, and the second reopens them.
         let engines = SegmentEngine::open_shards(&directory, 3).unwrap();
         assert_eq!(contents(&engines[2]).len(), expected_len);
         engines[2].write(vec![put(Tree::Log, 1, 1)]).unwrap();

@@ -20,6 +20,7 @@ use crate::common::{DISK_ENGINES, Random};
 
 #[test]
 fn sigkill_on_fresh_databases_loses_nothing() {
+    // The seed is arbitrary. The random numbers are delays in milliseconds before a kill.
     let mut random = Random(17);
     for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
@@ -37,6 +38,7 @@ fn sigkill_on_existing_database_loses_nothing() {
     for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
         // Write enough entries to trigger a snapshot, however few the timed rounds add.
         let mut acknowledged = WriterProcess::start(&path, Some(200), &[]).wait();
+        // `done` means that the child wrote all its entries without an error.
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..scale::rounds(3, 25) {
             let latest = kill_after_first_ack(&path, random.below(250));

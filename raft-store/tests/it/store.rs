@@ -24,6 +24,7 @@ use crate::common::{
 };
 
 async fn append_and_apply(store: &mut TestStore, range: std::ops::Range<u64>) {
+    // Saves a vote for term 1 and appends entries of that term.
     let entries = common::vote_and_append(&mut store.log, 1, range).await;
     store.state_machine.apply(entries).await.unwrap();
 }
@@ -50,6 +51,7 @@ async fn nothing_is_acknowledged_before_the_sync() {
     let engine = Arc::new(MemoryEngine::new());
     let machine = Arc::new(RwLock::new(HashChainMachine::default()));
     let config = StoreConfig {
+        // Run blocking work in the calling task rather than on another thread.
         offload: Offload::Inline,
         ..StoreConfig::default()
     };
@@ -174,6 +176,7 @@ async fn store_values_never_become_sled_blobs() {
     store.machine.write().unwrap().snapshot_padding_bytes = 4_000_000;
     let mut random = common::Random(41);
     let mut next_index = 0;
+    // 12 rounds, or 60 with `TEST_FULL=1`.
     for round in 0..scale::rounds(12, 60) {
         let sizes = [
             8_190,
@@ -371,6 +374,7 @@ async fn meter_counts_log_since_snapshot() {
     let meter = store.log.meter();
     append_and_apply(&mut store, 0..20).await;
     assert_eq!(meter.log_entries_since_snapshot(), 20);
+    // A few of the generated entries are large.
     assert!(meter.log_bytes_since_snapshot() > 600_000);
     // Creating the builder captures the state for the snapshot.
     let mut builder = store.state_machine.get_snapshot_builder().await;
@@ -382,6 +386,7 @@ async fn meter_counts_log_since_snapshot() {
         3,
         "only entries applied after the capture should count"
     );
+    // The test machine's snapshot is two `u64`s: its applied count and its hash.
     assert_eq!(meter.snapshot_bytes(), 16);
     store.close();
 }
@@ -463,6 +468,7 @@ async fn snapshot_may_end_before_newest_entry() {
     let engine = Arc::new(MemoryEngine::new());
     let open = || {
         let store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+        // Snapshots end at the last index that is a multiple of 10.
         store.machine.write().unwrap().snapshot_interval = Some(10);
         store
     };

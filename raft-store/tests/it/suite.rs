@@ -20,6 +20,7 @@ fn open_store(engine: Arc<dyn Engine>, config: StoreConfig) -> (TestLog, TestSta
     let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
     // The worker performs the store's writes. It runs as a task or on a thread of its own.
     if run_inline {
+        // The worker awaits `yield_now` between each write and its sync.
         tokio::spawn(worker.run_paced(tokio::task::yield_now));
     } else {
         worker.run_on_thread().unwrap();

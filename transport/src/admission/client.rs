@@ -67,7 +67,8 @@ pub struct Applicant<'a> {
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Determines when a core may start a Raft election. `None` if the admitted node is not a core.
+    /// Staggers Raft elections: a core with a lower slot starts one sooner. `None` if the admitted
+    /// node is not a core.
     pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
     /// The last known addresses of the cluster's cores.
@@ -397,6 +398,7 @@ mod tests {
             node: NodeId::new(id),
             name: NodeName::new(format!("core{id}@h{id}")).unwrap(),
             addresses: vec![format!("h{id}:4370"), format!("i{id}:4370")],
+            // The core's restart counter, which does not matter here.
             incarnation: Incarnation::new(1),
         }
     }

@@ -32,7 +32,8 @@ use crate::tasks::TaskGroup;
 
 /// Maximum size of an admission request or response.
 const MAX_MESSAGE_BYTES: usize = 64 * 1024;
-/// The server closes a join connection after this long. Admission must wait for a Raft commit.
+/// The server closes a join connection after this long, which leaves time for the Raft commit that
+/// admission waits for.
 const MAX_CONNECTION_LIFETIME: Duration = Duration::from_secs(30);
 /// TLS exporter label from which the session binding is derived.
 const BINDING_LABEL: &[u8] = b"EXPORTER-quorate-admission-v1";
@@ -49,7 +50,8 @@ pub struct JoinConnection {
     _tasks: TaskGroup,
 }
 
-/// Why a join connection, or a request on it, failed.
+/// Why a join connection, or a request on it, failed. `attempts` describes the failure at each
+/// address, and "it" in a message is the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinConnectionError {
     #[error("no node responded: {attempts}")]
@@ -116,6 +118,7 @@ impl JoinConnection {
         };
         let context = ConnectionContext {
             quic: quic.clone(),
+            // A log of refused requests, which only this connection uses.
             refusals: Arc::default(),
         };
         Ok(Self {

@@ -46,6 +46,7 @@ impl CookieKey {
         secret
     }
 
+    /// Creates a proof. `session` is a value that only the two ends of the TLS session can derive.
     pub fn prove(&self, prover: Prover, session: &SessionBinding) -> Vec<u8> {
         let tag = hmac::sign(&self.0, &proof_input(prover, session));
         tag.as_ref().to_vec()

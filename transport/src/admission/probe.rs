@@ -169,6 +169,8 @@ impl Prober<'_> {
         let request = ProbeRequest {
             protocols: self.transport.protocols,
             cluster_name: self.cluster_name.clone(),
+            // The sender proves as `Joiner` and the responder as `Member`, even if neither is in a
+            // cluster yet. `binding` ties the proof to this TLS session.
             cookie_proof: self.cookie.prove(Prover::Joiner, connection.binding()),
             expected_cores: self.expected_cores,
             requested_promise,

@@ -15,7 +15,8 @@ use crate::pki::credentials::{Credentials, CredentialsError};
 pub struct StoredCredentials {
     pub key: SecretKey,
     pub certificate: Vec<u8>,
-    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
+    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`. The serial
+    /// numbers the successive CAs of a cluster, so the highest is the newest.
     pub authorities: Vec<(u32, Vec<u8>)>,
     pub issued_at: Timestamp,
 }

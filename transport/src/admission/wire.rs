@@ -74,7 +74,8 @@ pub struct Admitted {
     /// if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
-    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`.
+    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`. The serial
+    /// numbers the successive CAs of a cluster.
     pub authorities: Vec<(u32, Vec<u8>)>,
     pub peers: Vec<PeerHint>,
 }
@@ -100,8 +101,8 @@ pub enum AdmissionRefusal {
     UntrustedCertificate { reason: String },
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
-    /// Sent only to joining cores, whose retries would keep the cluster from forming. Other nodes
-    /// may keep retrying until it has formed.
+    /// The responder has no cluster yet. Sent only to joining cores, whose retries would keep the
+    /// cluster from forming. Other nodes may keep retrying until it has formed.
     #[error("it is not in a cluster yet and is waiting for one to form")]
     NotInCluster,
 }

@@ -138,6 +138,7 @@ pub(crate) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
 /// is trusted to report that this node was removed or superseded.
 pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDirectory) -> bool {
     peer_identity(quic).is_ok_and(|identity| {
+        // The cluster's own CA identifies a node by ID, and an external CA by name.
         let is_expected_node = match identity.subject {
             Subject::Node {
                 node: certified_node,

@@ -48,7 +48,9 @@ pub(crate) enum CloseCode {
     Stopping = 1,
     Refused = 2,
     ProtocolViolation = 3,
+    /// The peer opened a stream to a service that it may not use.
     NotAllowed = 4,
+    /// Newer connections, or a newer run of either node, supersede this connection.
     Replaced = 5,
 }
 

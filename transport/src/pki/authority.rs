@@ -199,6 +199,7 @@ fn ca_params(
         format!("Quorate {cluster} CA {serial:08x}"),
     );
     params.distinguished_name = name;
+    // Path length 0: this CA may sign node certificates, but no intermediate CAs.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     params.serial_number = Some(serial_number()?);

@@ -219,6 +219,7 @@ mod tests {
         let issued_at = Timestamp::new(1_700_000_000_000);
         let after =
             |elapsed: Duration| Timestamp::new(issued_at.get() + elapsed.as_millis() as u64);
+        // Both CAs have the serial number 1, but different keys.
         let generate_ca = || CertificateAuthority::generate(cluster, 1, issued_at).unwrap();
         let (ca, other_ca) = (generate_ca(), generate_ca());
         let identity = PeerIdentity {

@@ -22,7 +22,9 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves the incoming streams of one connection.
 #[derive(Clone)]
 pub(crate) struct StreamServer {
+    /// The QUIC connection, with the means to log a protocol violation and close it.
     pub(crate) context: ConnectionContext,
+    /// The remote side: a verified node, or a caller without a certificate.
     pub(crate) caller: Caller,
     pub(crate) handler: Arc<dyn Serve>,
     /// Maximum size of an RPC request.

@@ -4,6 +4,8 @@
 //! A test node echoes requests that start with `<`. It responds to all others with the caller's
 //! name, the service and the request length. `Node::call` takes that length as its last argument. A
 //! node's incarnation is its restart counter.
+//!
+//! `new_ca` creates a test CA for the given cluster ID, and `NodeBuilder::new` takes a node ID.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -148,6 +150,7 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
 async fn dial_override_is_used_and_bad_addresses_are_skipped() {
     let ca = new_ca(1);
     let node2 = NodeBuilder::new(2, &ca).start();
+    // A dial override replaces the addresses that a node advertises.
     let mut config = test_config();
     config
         .dial_overrides

@@ -43,12 +43,14 @@ async fn assert_abandoned_calls_are_cancelled(
     min_running: usize,
     request_bytes: usize,
 ) {
+    // The certificate authority of cluster 1. The client is node 1 and the server is node 2.
     let ca = new_ca(1);
     let (count, mut running) = watch::channel(0);
     let mut server = NodeBuilder::new(2, &ca);
     server.handler = Arc::new(HangingHandler(count));
     let (client, server) = (NodeBuilder::new(1, &ca).start(), server.start());
     client.add_peer(&server);
+    // The handler ignores the service, so the choice of `Service::Log` does not matter.
     let call = |bytes| {
         let request = Bytes::from(vec![0; bytes]);
         client

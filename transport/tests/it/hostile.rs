@@ -27,6 +27,7 @@ struct Pair {
 
 impl Pair {
     fn start() -> Self {
+        // The CA of cluster 1, and nodes 1 and 2.
         let ca = new_ca(1);
         let target = NodeBuilder::new(1, &ca).start();
         let peer = NodeBuilder::new(2, &ca).start();
@@ -49,6 +50,7 @@ impl Pair {
 }
 
 async fn connect_as_joiner(node: &Node) -> Result<JoinConnection, JoinConnectionError> {
+    // The real runtime and clock, with an arbitrary seed for retry jitter.
     let environment = Environment::system(1);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();

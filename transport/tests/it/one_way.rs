@@ -3,6 +3,7 @@
 //!
 //! Unlike a call, a one-way stream carries frames that get no response. Each node has a certificate
 //! from a test CA, which states its role: a core is a Raft member, and a replicant is not.
+//! `new_ca` takes a cluster ID, and `NodeBuilder::new` a node ID; nodes are cores by default.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,8 @@
 //! and incarnation (restart counter). The receiver checks it against the sender's certificate and
 //! against its own `directory` of members. A joiner has no certificate yet; it can verify the
 //! server by the CA fingerprint in its join token.
+//!
+//! `new_ca` creates a test CA for the given cluster ID, and `NodeBuilder::new` takes a node ID.
 
 use std::sync::Arc;
 
@@ -109,6 +111,7 @@ async fn stale_incarnation_removed_node_and_wrong_address_are_refused() {
     assert!(reason.contains("was removed from the cluster"), "{reason}");
 
     let node4 = NodeBuilder::new(4, &ca).start();
+    // Node 4 looks for node 2 at node 1's address.
     node4.add_peer_at(&node2, &node1.address);
     let reason = node4.call_error(&node2).await;
     assert!(reason.contains("its address is out of date"), "{reason}");
@@ -124,7 +127,9 @@ async fn resolution_error_names_the_address() {
     assert!(reason.contains("no-such-host.invalid:4370"), "{reason}");
 }
 
+/// The runtime, clock and DNS resolver for a joining node, and a loopback socket for it.
 fn joiner_environment() -> (Environment, Arc<dyn quinn::AsyncUdpSocket>) {
+    // The argument seeds the retry jitter.
     let environment = Environment::system(1);
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let socket = environment.runtime.wrap_udp_socket(socket).unwrap();
@@ -204,5 +209,6 @@ async fn member_id_under_another_name_is_refused() {
     node2.add_peer(&node1);
     let reason = node2.call_error(&node1).await;
     assert!(reason.contains("other@host"), "{reason}");
+    // The other direction fails too. The last argument is the request length.
     assert!(node1.call(&node2, Service::Control, 1).await.is_err());
 }

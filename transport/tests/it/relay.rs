@@ -98,6 +98,7 @@ async fn assert_closes(stream: &OneWaySender) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relayed_frames_keep_their_order_and_origin() {
+    // The CA of cluster 1. The first argument of `NodeBuilder::new` is the node ID.
     let ca = new_ca(1);
     let (sender, mut received) = mpsc::channel(100);
     let source = NodeBuilder {
@@ -107,6 +108,7 @@ async fn relayed_frames_keep_their_order_and_origin() {
     };
     let source = source.start();
     let relay_handler = Arc::<RelayHandler>::default();
+    // A node is a core by default.
     let core = NodeBuilder {
         handler: Arc::clone(&relay_handler) as _,
         ..NodeBuilder::new(2, &ca)
@@ -147,6 +149,7 @@ async fn relayed_frames_keep_their_order_and_origin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_act_as_a_relay() {
+    // The CA of cluster 1. The first argument of `NodeBuilder::new` is the node ID.
     let ca = new_ca(1);
     let (sender, mut received) = mpsc::channel(100);
     let source = NodeBuilder {

@@ -2,6 +2,9 @@
 //! persistent sessions. Below `sessions.min_free_disk`, the core raises its flag (`FullDisk`) in
 //! the replicated cluster state. Any such flag makes all brokers refuse messages for persistent
 //! sessions, because a core cannot run without space for its logs.
+//!
+//! `ControlService` gives access to the disk, to the other nodes and, through `core`, to Raft.
+//! `read_stale` reads the local cluster state without contacting the leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +40,7 @@ pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
         let flagged = flagged.value;
         failed_probes.retain(|node, _| flagged.contains(node));
         for node in flagged {
+            // The probe is a request for the status report of the node; only its arrival matters.
             let is_reachable =
                 node == control.core.node() || control.fetch_report(node).await.is_some();
             let count = failed_probes.entry(node).or_default();

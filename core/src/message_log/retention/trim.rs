@@ -64,6 +64,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             // Use the clock that timestamps the shard's entries.
             shard.replica.entry_time().minus_millis(age_ms)
         });
+        // Each shard gets an equal share of the size limit. `size_cutoff` and `age_cutoff` in the
+        // result are the offsets to which the two limits require trimming.
         let stats = shard.stats(max_bytes / shard_count, oldest_allowed);
         // A linearizable read after taking `stats` sees every subscription that precedes the
         // messages that `stats` covers. `revision` is the Raft index of the state that was read.
@@ -189,7 +191,8 @@ async fn skip_unmatched_messages(
 struct Requirements {
     /// The lowest cursor of any session in this shard.
     slowest_cursor: Option<Offset>,
-    /// The QoS 2 publishers known to the shard whose sessions still exist.
+    /// The sessions that still exist, among those for which the shard holds state to deduplicate
+    /// QoS 2 publishes.
     sessions: BTreeSet<SessionId>,
     /// The nodes that still belong to the cluster.
     members: BTreeSet<NodeId>,

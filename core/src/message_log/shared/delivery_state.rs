@@ -418,6 +418,7 @@ mod tests {
             SharedDispatcher::default(),
             TopicFilter::new(GROUP).unwrap(),
         );
+        // The current term is 1, so asking for the state of term 2 yields nothing.
         dispatcher.start_term(1, Revision::new(term_revision));
         let cursor = GroupCursor {
             since: Revision::new(3),
@@ -429,6 +430,8 @@ mod tests {
         Arc::into_inner(state).unwrap().into_inner()
     }
 
+    /// A fetch from `node`, which holds the offsets in `held`, acknowledges those in `acked` and
+    /// can take `capacity` more messages.
     fn fetch(node: u64, held: &[u64], acked: &[u64], capacity: u32) -> GroupFetchRequest {
         let offsets = |values: &[u64]| values.iter().copied().map(offset).collect();
         GroupFetchRequest {
@@ -613,6 +616,7 @@ mod tests {
         assert_eq!(serve(&mut state, &fetch(3, &[], &[], 9), 2), [0; 0]);
     }
 
+    /// Like `fetch`, but with affinity by publisher and ample capacity.
     fn keyed_fetch(node: u64, held: &[u64], acked: &[u64]) -> GroupFetchRequest {
         let mut request = fetch(node, held, acked, 99);
         request.fetch.affinity = Some(Affinity::Publisher);

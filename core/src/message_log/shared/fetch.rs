@@ -99,7 +99,8 @@ async fn serve_as_leader(
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let (mut shard_applied, mut state_applied) =
         (shard.replica.watch_applied(), control.core.watch_applied());
-    // `applied` counts entries, so `>` means that the entry at index `min_revision` is applied.
+    // A revision is an index in the cluster state's Raft log. `applied` counts entries, so `>`
+    // means that the entry at index `min_revision` is applied.
     let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
     let caught_up = tokio::time::timeout_at(deadline, caught_up);
     if !matches!(caught_up.await, Ok(Ok(_))) {
@@ -133,7 +134,8 @@ async fn serve_as_leader(
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
         let expected_nodes = || member_nodes(control, &request.fetch.group);
         // The offset to scan from and whether the scan is for redeliveries; `None` while dispatch
-        // is paused.
+        // is paused: in the recovery period, or while the group is too far ahead of its oldest
+        // unacknowledged message.
         let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
             true => state.scan_start(request),
             false => None,
@@ -263,6 +265,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         if groups.is_empty() {
             continue;
         }
+        // The nodes that are up. An incarnation is one run of a node, so the messages held by an
+        // earlier run are requeued too.
         let live = control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| member.is_up());
             let origins = members.map(|member| Origin {
@@ -301,6 +305,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         let command = Command::AdvanceCursors {
             shard: shard.number,
             sessions: cursors,
+            // The cursors pass only acknowledged messages, so none are lost.
             drops_messages: false,
         };
         match control

@@ -1,4 +1,5 @@
-//! The leader's queue of requests, from all nodes, that wait to be batched into a Raft entry.
+//! The leader's queue of requests, from all nodes, that wait to be batched into a Raft entry. A
+//! *request* holds the state machine commands of one node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
@@ -22,8 +23,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The largest request that fits into an entry of its own.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
 /// How many times in a row to yield to other tasks, with no new request arriving, before writing a
-/// batch. The sending nodes yield in the same way to collect commands into a request, so this must
-/// be higher than their limit.
+/// batch. A node yields in the same way to collect commands into a request, so this must be higher
+/// than the number of yields used there.
 const MAX_IDLE_YIELDS: u32 = 24;
 /// Maximum number of calls waiting for one request. A further retry evicts the oldest.
 const MAX_WAITERS: usize = 4;

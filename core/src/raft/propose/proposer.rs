@@ -61,9 +61,10 @@ pub enum ProposeError {
     TooMany { commands: usize, limit: usize },
     #[error("a request needs at least one command; nothing was changed")]
     NoCommands,
-    /// The whole request was rejected. An earlier attempt may have been applied if the cluster
-    /// marked this node down between retries, but it then discards the work of this incarnation
-    /// (run) of the node either way.
+    /// The cluster rejected the whole request, so this attempt executed none of its commands. An
+    /// earlier attempt may still have been applied if the cluster marked this node down between
+    /// retries. In that case the node has lost its clients and routes in the cluster state, and
+    /// must rejoin and register them again.
     #[error("the cluster rejected this node's request: {0}")]
     Rejected(RequestRejection),
     #[error("this node is stopping; the outcome is unknown")]
@@ -210,6 +211,7 @@ impl Proposer {
         loop {
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
+                // `None`: a local request has no encoded length, so the queue estimates its size.
                 self.leader_queue
                     .submit(request.clone(), None)
                     .await

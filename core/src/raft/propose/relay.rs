@@ -13,8 +13,9 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 /// returns the encoded outcome. If this node is the leader, the request goes straight into
 /// `leader_queue`.
 ///
-/// `encoded` is `request` as received. The request keeps its sequence number, so it is applied once
-/// however often it arrives. A `FeedRefusal` is the error that is sent back to the replicant.
+/// `encoded` is `request` as received. The request keeps the sequence number that the replicant
+/// gave it, so it is applied once however often it arrives. A `FeedRefusal` is the error that is
+/// sent back to the replicant.
 pub(crate) async fn relay(
     group: &Group,
     leader_queue: &LeaderQueue,
@@ -26,6 +27,7 @@ pub(crate) async fn relay(
     loop {
         let leader = search.next().await;
         let attempt = if leader == group.node() {
+            // Passing the size on the wire saves the queue from estimating it.
             let outcome = leader_queue
                 .submit(request.clone(), Some(encoded.len()))
                 .await;

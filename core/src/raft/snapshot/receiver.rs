@@ -250,6 +250,7 @@ mod tests {
 
     /// Encodes an empty state at `revision` as two chunks: a header and an end marker.
     fn snapshot_chunks(revision: u64) -> Vec<Bytes> {
+        // The argument is a hash seed. `skip` advances the revision without applying a command.
         let mut state = ClusterState::new(0);
         state.skip(Revision::new(revision));
         let mut encoder = state.snapshot();

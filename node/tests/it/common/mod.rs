@@ -137,7 +137,7 @@ impl ScriptedServer {
 }
 
 /// The admin API's progress report for a cluster join that is at `step`. If `done` is set, it
-/// reports that many out of a total of 3400.
+/// reports that many of 3,400 Raft log entries as replicated.
 pub(crate) fn running_operation(step: &str, done: Option<u64>) -> Operation {
     Operation {
         kind: OperationKind::Join,

@@ -10,12 +10,14 @@ use super::writer::Targets;
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
-    /// Admin clients for `nodes`, shared with the background writer if the test runs one.
+    /// Admin API clients for `nodes`. A test may share them with a background thread that keeps
+    /// writing to the cluster.
     pub(crate) targets: Targets,
 }
 
 impl Cluster {
-    /// Starts `size` cores. The first forms the cluster and the others join it with a token.
+    /// Starts `size` cores, each as a single-node cluster. The others then join the first with a
+    /// token.
     pub(crate) fn form(base_dir: &Path, size: usize) -> Self {
         let mut cluster = Self {
             nodes: vec![Node::start_standalone(base_dir, "core1")],

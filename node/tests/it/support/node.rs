@@ -254,7 +254,7 @@ impl Node {
         self.create_token(TokenRole::Core, HOUR_S)
     }
 
-    /// Runs a `quorate` CLI command against this node.
+    /// Runs a `quorate` CLI command against this node, with an empty stdin.
     pub(crate) fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
         let mut command = quorate(arguments);
         command.arg("--dir").arg(&self.dir);
@@ -279,6 +279,7 @@ impl Node {
                     self.log_tail()
                 );
                 let status = self.status()?;
+                // The status is `stale` if no leader or no quorum is reachable.
                 let is_member = status.this_node.phase == Phase::Member
                     && status.leader.is_some()
                     && !status.stale

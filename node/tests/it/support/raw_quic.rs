@@ -48,12 +48,14 @@ impl RawQuicClient {
                 .unwrap()
                 .as_millis() as u64,
         );
+        // 1 is the CA's serial number, as for the first CA of a real cluster.
         let ca = CertificateAuthority::generate(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
             roles: Roles::Core,
             subject: Subject::Node {
                 cluster,
+                // An arbitrary ID.
                 node: NodeId::new(77),
             },
         };

@@ -49,6 +49,7 @@ impl StubReplicant {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
         let now = Timestamp::new(now.as_millis().try_into().unwrap());
         let (cluster, node) = (ClusterId::new(1), NodeId::new(1));
+        // 1 is the CA's serial number.
         let ca = CertificateAuthority::generate(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
@@ -68,6 +69,7 @@ impl StubReplicant {
         let socket = UdpSocket::bind(address).unwrap();
         let transport = Transport::start(TransportParts {
             config: TransportConfig::default(),
+            // The real runtime, clock and resolver. 1 seeds the retry jitter.
             environment: Environment::system(1),
             socket: quinn::TokioRuntime.wrap_udp_socket(socket).unwrap(),
             credentials: credentials.unwrap(),
@@ -81,8 +83,10 @@ impl StubReplicant {
                 addresses: vec![address.to_string()],
                 version: "0.1.0".to_owned(),
             },
+            // The stub knows no other nodes.
             directory: Arc::<PeerDirectory>::default(),
             handler: Arc::new(PanicOnRequest),
+            // Counts and logs refused connections.
             refusals: Arc::default(),
         });
         let ca_fingerprint = CaFingerprint::from_certificate(ca.certificate());

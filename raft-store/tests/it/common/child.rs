@@ -184,6 +184,7 @@ async fn snapshot_and_purge(
     store: &mut TestStore,
     last: LogId<u64>,
 ) -> Result<(), StorageError<u64>> {
+    // `machine` is the application state behind `state_machine`. Filler enlarges its snapshot.
     store.machine.write().unwrap().snapshot_padding_bytes = 1_000_000;
     let mut builder = store.state_machine.get_snapshot_builder().await;
     builder.build_snapshot().await?;

@@ -85,6 +85,7 @@ impl Machine for HashChainMachine {
     type State = Self;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<u64, MachineError> {
+        // Tests use this payload to make applying an entry fail.
         if payload == b"poison" {
             return Err(MachineError::new("the payload cannot be decoded"));
         }
@@ -156,7 +157,7 @@ impl Machine for HashChainMachine {
     }
 }
 
-/// An open store whose I/O worker runs on a thread.
+/// An open store whose I/O worker, which performs all of its disk writes, runs on a thread.
 pub struct TestStore {
     pub log: TestLog,
     pub state_machine: TestStateMachine,
@@ -232,6 +233,7 @@ pub async fn vote_and_append(
 }
 
 pub fn log_id(term: u64, index: u64) -> LogId<u64> {
+    // The leader's node ID (0) is arbitrary.
     LogId::new(CommittedLeaderId::new(term, 0), index)
 }
 

@@ -26,7 +26,8 @@ impl Shim {
         self.directory.path().join("data")
     }
 
-    /// Selects the fault to inject, such as "eio", "slow 100" or "none".
+    /// Selects the fault to inject, such as "eio" (I/O errors), "slow 100" (each sync takes 100 ms
+    /// longer) or "none".
     pub fn set_fault(&self, fault: &str) {
         self.disk.set_fault(fault).unwrap();
     }

@@ -15,8 +15,10 @@ fn hello() -> Hello {
         protocols: ProtocolRange { min: 1, max: 3 },
         cluster: ClusterId::new(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff),
         node: NodeId::new(0x1122_3344_5566_7788),
+        // The incarnation increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(7),
         name: NodeName::new("core1@10.0.0.1").unwrap(),
+        // Both a core (a Raft member) and a replicant (a node that serves MQTT clients).
         roles: Roles::Both,
         addresses: vec!["10.0.0.1:4370".to_owned(), "[::1]:4370".to_owned()],
         version: "0.1.0".to_owned(),

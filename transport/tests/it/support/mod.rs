@@ -30,6 +30,7 @@ pub(crate) fn test_config() -> TransportConfig {
     config.timing.idle_timeout = 10 * SECOND;
     config.timing.dial_timeout = 10 * SECOND;
     config.timing.handshake_timeout = 10 * SECOND;
+    // How long a call's connection may be silent before a new one is dialled.
     config.timing.redial_after_silence = 3 * SECOND;
     config
 }
@@ -115,6 +116,7 @@ impl<'a> NodeBuilder<'a> {
         let socket = self.socket;
         let socket = socket.unwrap_or_else(|| UdpSocket::bind("127.0.0.1:0").unwrap());
         let address = socket.local_addr().unwrap().to_string();
+        // The real runtime and clock. The node ID seeds the retry jitter.
         let environment = Environment::system(self.id);
         let (id, cluster) = (NodeId::new(self.id), ClusterId::new(self.cluster));
         let key = self.key.map_or_else(
@@ -148,6 +150,7 @@ impl<'a> NodeBuilder<'a> {
             hello,
             directory: directory.clone(),
             handler: self.handler,
+            // An empty log of the connections and requests that the node refuses.
             refusals: Arc::default(),
         });
         Node {
