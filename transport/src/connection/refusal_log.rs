@@ -73,7 +73,7 @@ impl RefusalLog {
         match level {
             LogLevel::Debug => tracing::debug!(from, detail, "peer {kind} failed"),
             LogLevel::Info => {
-                tracing::info!(from, detail, suppressed_lines, "peer {kind} failed")
+                tracing::info!(from, detail, suppressed_lines, "peer {kind} failed");
             }
             LogLevel::Warning => {
                 tracing::warn!(
