@@ -3,7 +3,9 @@
 //!
 //! A core is a Raft member; a replicant is not, and cannot admit nodes. A standalone node is the
 //! only member of its own cluster. To join another cluster, it needs a token created there.
-//! `assert_refused` takes the exit code, fragments of the error message and a fragment of the hint.
+//! `assert_refused` takes the exit code, fragments of the error message and a fragment of the hint
+//! (empty to accept any). `create_token` takes a lifetime in seconds, `Cluster::form` a number of
+//! cores, and `run_to_exit` the text for stdin. A `core_address` is `NAME@HOST:PORT`.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -225,7 +227,7 @@ fn join_without_token_is_refused() {
     let node = Node::start_standalone(base_dir.path(), "core2");
     let output = node.run_cli(&["node", "join", "--core", &target.core_address()]);
     let hint = "quorate token create --role core";
-    assert_refused(&output, EXIT_USAGE, &["a token is needed"], hint);
+    assert_refused(&output, EXIT_USAGE, &["a join token is required"], hint);
     assert_standalone(&node);
 }
 
@@ -243,7 +245,7 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
         std::thread::spawn(move || run_to_exit(command, ""))
     };
     let first_join = spawn_join(&["--core", &core, "--token", &token]);
-    let no_quorum_error = "the cluster is temporarily unavailable";
+    let no_quorum_error = "the cluster is unavailable";
     wait_until("the node reports why the join is blocked", || {
         let detail = node.status()?.this_node.detail.unwrap_or_default();
         detail.contains(no_quorum_error).then_some(()).ok_or(detail)

@@ -208,7 +208,7 @@ fn detached_session_frees_empty_state() {
 }
 
 #[test]
-#[should_panic(expected = "wants a new session")]
+#[should_panic(expected = "cannot resume a session with Clean Start set")]
 fn attach_with_clean_start_panics() {
     let mut client = client_with_expiry(10);
     client.close();
