@@ -68,6 +68,8 @@ fn main() {
     );
 }
 
+/// Builds an entry with one request of `ROUTES` commands. The time, the proposing node, its
+/// incarnation (restart count) and the sequence number of the request are arbitrary.
 fn route_batch() -> Batch {
     let command = |index| Command::AddRoute {
         filter: TopicFilter::new(format!("plant/{}/line/{index}/+", index % 7)).unwrap(),

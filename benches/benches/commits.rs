@@ -1,5 +1,6 @@
 //! Benchmarks commit throughput and latency of three cores (Raft members) in one process, each on
 //! sled with real fsyncs. 1, 64 or 1,024 concurrent callers propose one command at a time.
+//! `caller_command(caller, index)` is a caller's command number `index`, a small state change.
 //!
 //! The baseline is one durable write of a single-command log entry, on the same disk and storage
 //! engine. A commit needs at least two such writes in sequence, because openraft 0.9 writes the
@@ -26,7 +27,8 @@ fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     sorted[(sorted.len() - 1) * percent / 100]
 }
 
-/// Encodes a log entry that holds one command.
+/// Encodes a log entry that holds one command. The time, the sender's incarnation (restart counter)
+/// and the request's sequence number are arbitrary.
 fn single_command_entry() -> Vec<u8> {
     wire::encode_batch(&Batch {
         time: Timestamp::new(1_700_000_000_000),

@@ -24,6 +24,7 @@ const COLD_TOPICS: usize = 400_000;
 type Value = u64;
 
 fn main() {
+    // Generates the filters and topics from a fixed seed.
     let mut mix = FilterMix::new(1);
     let filters = mix.filters(FILTERS);
     let topics = mix.topics(&filters, COLD_TOPICS);
@@ -32,6 +33,7 @@ fn main() {
         build(&filters, BaselineTrie::default(), |trie, filter, value| {
             trie.insert(filter, value);
         });
+    // The argument of `FilterIndex::new` is a hash seed.
     let (index, index_cost) = build(&filters, FilterIndex::new(1), |index, filter, value| {
         index.insert(filter, value);
     });
@@ -55,6 +57,7 @@ fn main() {
         index.for_each_match(topic, |value| sum += value);
         sum
     };
+    // A cache of match results with 1,024 slots.
     let mut cache = MatchCache::<Value>::new(1_024);
     let mut match_cached = |topic: &str| cache.matches(&index, topic).iter().sum();
 

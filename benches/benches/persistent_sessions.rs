@@ -48,6 +48,8 @@ fn main() {
 /// Applies the commands of a client that connects, subscribes and disconnects.
 fn add_offline_session(fixture: &mut StateFixture, index: usize) {
     let client = ClientId::new(format!("dev-{index:08}")).unwrap();
+    // The session has consumed (`next`) and been sent (`sent`) everything before the same offset,
+    // and has no QoS 2 receipts beyond it (`received`).
     let cursors = (0..SHARDS).map(|shard| Cursor {
         shard,
         next: Offset::new(1_000_000),
@@ -55,6 +57,8 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
         received: Vec::new(),
     });
     // A node claims the client ID on CONNECT. `expected: None` states that it has no owner yet.
+    // `has_local_state` says whether the node still holds the session from before, and
+    // `force_takeover` skips waiting for a previous owner to hand it over.
     let request = SessionRequest {
         expected: None,
         clean_start: false,
@@ -77,18 +81,22 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
             epoch,
             subscription: Subscription {
                 filter: TopicFilter::new(format!("dev/{client}/{topic}")).unwrap(),
+                // A placeholder: the state records the revision at which the command is applied.
                 since: Revision::default(),
                 params: SubscriptionParams {
                     qos: QoS::AtLeastOnce,
                     no_local: false,
                     retain_as_published: false,
+                    // Set only after a downgrade to QoS 0.
                     was_logged: false,
+                    // No MQTT subscription identifier.
                     id: 0,
                 },
             },
         },
     });
     fixture.apply_commands(subscriptions.collect());
+    // The client disconnects, and its session remains until it expires.
     fixture.apply_commands(vec![Command::LeaveSession {
         client,
         epoch,

@@ -146,6 +146,7 @@ struct Worker {
     id: u64,
     core: BenchCore,
     transport: Transport,
+    /// Where the transport looks up the addresses of the other cores.
     directory: Arc<PeerDirectory>,
 }
 
@@ -179,6 +180,7 @@ impl Worker {
             ["peers", ref addresses @ ..] => {
                 for (id, address) in NODES.into_iter().zip(addresses) {
                     let addresses = vec![(*address).to_owned()];
+                    // An incarnation numbers the runs of a node. No core restarts here.
                     let incarnation = Incarnation::new(1);
                     self.directory.set_member(
                         NodeId::new(id),
@@ -221,12 +223,14 @@ fn start_transport(
         .set_send_buffer_size(SOCKET_BUFFER_BYTES)
         .unwrap();
     let address = socket.local_addr().unwrap().to_string();
+    // The real clock and resolver, with `id` as the seed for retry jitter.
     let environment = Environment::system(id);
     let parts = TransportParts {
         config: TransportConfig::default(),
         socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
         environment,
         credentials: credentials.unwrap(),
+        // How this node describes itself in handshakes.
         hello: Hello {
             protocols: PROTOCOLS,
             cluster: CLUSTER,
@@ -239,6 +243,7 @@ fn start_transport(
         },
         directory: Arc::clone(directory),
         handler: Arc::new(handler),
+        // Counts and logs refused connections.
         refusals: Arc::default(),
     };
     Transport::start(parts).unwrap()

@@ -66,6 +66,7 @@ async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let network = MemoryNetwork::default();
     let link = network.link(NODE);
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    // As in production, storage I/O has its own thread. Nothing observes the applied entries.
     Core::start(config, engine, IoMode::Thread, link, clock, observer)
         .await
         .unwrap()

@@ -64,7 +64,8 @@ async fn count_frames(mut stream: OneWayReceiver, count_tx: mpsc::Sender<usize>)
     count_tx.send(total).await.unwrap();
 }
 
-/// Starts a transport on loopback. Returns it with its peer directory and its address.
+/// Starts a transport on loopback. Returns it with its peer directory (the nodes it knows of) and
+/// its address.
 fn start_node(
     id: u64,
     ca: &CertificateAuthority,
@@ -81,9 +82,11 @@ fn start_node(
         .set_send_buffer_size(SOCKET_BUFFER_BYTES)
         .unwrap();
     let address = socket.local_addr().unwrap().to_string();
+    // The real runtime, clock and resolver. `id` only seeds the retry jitter.
     let environment = Environment::system(id);
     let (cluster, node) = (ClusterId::new(1), NodeId::new(id));
     let identity = PeerIdentity {
+        // A core is a Raft member. Only cores may use `Service::Raft`.
         roles: Roles::Core,
         subject: Subject::Node { cluster, node },
     };
@@ -98,10 +101,12 @@ fn start_node(
         environment,
         credentials: Credentials::new(vec![certificate], private_key.into(), trusted_roots)
             .unwrap(),
+        // How the node describes itself to its peers.
         hello: Hello {
             protocols: PROTOCOLS,
             cluster,
             node,
+            // A counter that increases whenever the node restarts or rejoins.
             incarnation: Incarnation::new(1),
             name: node_name(id),
             roles: Roles::Core,
@@ -110,6 +115,7 @@ fn start_node(
         },
         directory: Arc::clone(&directory),
         handler: Arc::new(EchoHandler { count_tx }),
+        // Counts and logs refused connections.
         refusals: Arc::default(),
     })
     .unwrap();
@@ -125,6 +131,7 @@ fn now() -> Timestamp {
     Timestamp::new(u64::try_from(since_epoch.unwrap().as_millis()).unwrap())
 }
 
+/// Makes one RPC to node 2, the server. `EchoHandler` treats every `Service` alike.
 async fn quic_call(transport: &Transport, message: &Bytes) {
     let call = transport.call(NodeId::new(2), Service::Raft, message.clone(), TIMEOUT);
     assert_eq!(call.await.unwrap().len(), MESSAGE_BYTES);
@@ -341,6 +348,7 @@ struct Clients {
 }
 
 async fn compare(selected: Vec<String>) {
+    // The second argument is the serial number of the CA.
     let ca = CertificateAuthority::generate(ClusterId::new(1), 1, now()).unwrap();
     let (count_tx, count_rx) = mpsc::channel(1);
     let (client_node, directory, _) = start_node(1, &ca, now(), count_tx.clone());

@@ -24,6 +24,7 @@ const ROUNDS: usize = 5;
 fn main() {
     let mut fixture = StateFixture::with_single_node();
     while fixture.state().view().route_count() < ROUTES {
+        // Add this many new routes at a time.
         fixture.apply_routes(4_096);
     }
     println!(
@@ -120,6 +121,7 @@ fn timed_apply(fixture: &mut StateFixture) -> Duration {
 
 /// The baseline: times a full copy of the route table, during which no entry could be applied.
 fn round_with_copy(fixture: &StateFixture) -> Vec<Duration> {
+    // Each route's value is the incarnation (restart counter) of the node that added it.
     let rows: BTreeMap<(NodeId, TopicFilter), u64> = fixture
         .state()
         .view()

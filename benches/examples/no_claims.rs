@@ -43,6 +43,7 @@ impl ControlPlane for StubControlPlane {
         let revision = Revision::new(self.revision.fetch_add(1, Ordering::Relaxed));
         let reply = |command| match command {
             Command::Claim { .. } | Command::ClaimWithWill { .. } => Reply::Claimed {
+                // The epoch orders the owners of a client ID: the higher one wins.
                 epoch: Epoch::new(revision),
             },
             _ => Reply::Done,
@@ -81,11 +82,13 @@ fn main() {
         max_sessions: 1_000_000,
         retained_quota: RetainedQuota::UNLIMITED,
         shared_strategy: SharedStrategy::RoundRobin,
+        // Do not store QoS 0 messages for persistent sessions.
         keep_qos_0: false,
         threads: std::thread::available_parallelism().map_or(1, Into::into),
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
+        // Inject no deliberate bug.
         mutant: ActiveMutant::NONE,
     };
     let control_plane = StubControlPlane {

@@ -314,6 +314,8 @@ impl Broker {
             let mut state = client.state.lock().unwrap();
             let state = &mut *state;
             let was_empty = state.output.bytes.is_empty();
+            // `group`, `log_position` and `lease` apply only to shared subscriptions and to
+            // messages from the cluster's replicated log.
             let delivery = Delivery {
                 message: &message,
                 qos: message.meta.qos.min(*qos),
@@ -333,6 +335,7 @@ impl Broker {
             }
         }
         drop(router);
+        // A QoS 1 or 2 PUBLISH has a token, which tells the session which packet to acknowledge.
         if let Some(ack_token) = inbound.ack_token {
             let mut state = publisher.state.lock().unwrap();
             let state = &mut *state;

@@ -8,8 +8,10 @@ use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 
-/// Encodes the batch time, then each request's origin, sequence number and filters. The batch must
-/// contain only `AddRoute` commands.
+/// Encodes the batch time, then each request's origin, sequence number and filters. The origin is
+/// the sending node and its incarnation, a counter that increases when it restarts or rejoins.
+///
+/// The batch must contain only `AddRoute` commands.
 pub fn encode(batch: &Batch) -> Vec<u8> {
     let mut out = Vec::new();
     write_u64(&mut out, batch.time.get());

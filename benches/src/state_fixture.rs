@@ -47,6 +47,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@localhost"))?,
         roles: Roles::Core,
+        // A stand-in for the node's public key.
         key: [0; 32],
         addresses: Vec::new(),
         version: "0.1.0".to_owned(),
@@ -54,6 +55,7 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         election_slot: u32::try_from(id - 1).ok(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,
+        // The node is not leaving the cluster.
         retiring: false,
     })
 }

@@ -90,6 +90,7 @@ pub enum SharedStrategy {
     Sticky,
     /// Prefers members on the publisher's node, round-robin among them.
     Local,
+    /// Chooses by a hash of the publisher's client ID.
     HashClientId,
     HashTopic,
 }

@@ -51,6 +51,7 @@ impl Listener {
     pub(crate) fn new(config: ListenerConfig) -> Result<Self, ListenerError> {
         let websocket = config.transport.websocket();
         let tls = config.transport.tls();
+        // For a WebSocket listener, TLS also offers HTTP/1.1 through ALPN.
         let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
         let tls = tls.transpose();
         let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;

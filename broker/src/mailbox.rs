@@ -42,7 +42,7 @@ pub(crate) enum ReactorEvent {
     Dispatches(Vec<Dispatch>),
     /// A connection moved here because its client ID hashes to this reactor.
     MigratedConnection(Box<Connection>),
-    /// The proposal queue or a mailbox is no longer congested.
+    /// The queue of commands to propose to the cluster, or a mailbox, is no longer congested.
     CapacityAvailable,
     /// The result of a password check. `user` is `None` if the password was wrong.
     PasswordChecked {
@@ -80,8 +80,8 @@ pub(crate) enum ReactorEvent {
     },
     /// A member of this shared subscription has subscribed or reconnected.
     GroupMemberJoined(TopicFilter),
-    /// The load on a link to another node or on a log writer has changed, so paused publishers may
-    /// be able to resume.
+    /// The backlog on a link to another node or of writes to a log shard has changed, so paused
+    /// publishers may be able to resume.
     BackpressureChanged,
     /// Another node has taken over the client ID at `epoch`. Dropping `done` signals that the event
     /// has been handled.

@@ -5,6 +5,8 @@
 //! replicated through the cluster state into the node's view. In between, the view still holds the
 //! topic's previous message. An existing subscriber has received the new message and must not get
 //! the previous one after it; a new subscriber waits until the view has caught up.
+//!
+//! The `control` arguments are the broker's interface to the cluster, used here to read the view.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,7 +28,7 @@ const MAX_WAIT_MS: u64 = 2_000;
 /// The shorter wait for a message that probably exceeds the quota of retained messages.
 const OVER_QUOTA_WAIT_MS: u64 = 200;
 /// How many pending topics are matched against a filter in one call. If there are more, the
-/// subscriber waits for the next one, whether or not it matches.
+/// subscriber waits for the first topic beyond the limit, whether or not it matches.
 const MAX_TOPICS_SCANNED: usize = 64;
 /// Beyond this many pending messages, the oldest are dropped.
 const MAX_PENDING: usize = 65_536;
@@ -273,6 +275,7 @@ fn read_view_entry(topic: &TopicName, control: &dyn ControlPlane) -> ViewEntry {
 
 /// Hashes a payload or topic, so that it can be compared later without being stored.
 pub(crate) fn content_hash(payload: &[u8]) -> u64 {
+    // The first argument is the seed.
     stable_hash(0, payload)
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct PersistentSession {
     /// for deduplication until the client's PUBREL releases them.
     pub(crate) unreleased: BTreeSet<PacketId>,
     /// Present after a reconnect, while offline messages from several shards are collected to be
-    /// sorted.
+    /// sorted by timestamp.
     pub(crate) resume_merge: Option<Box<ResumeMerge>>,
     /// The client has disconnected, but the cluster has not been notified yet.
     pub(crate) is_going_offline: bool,
@@ -47,6 +47,7 @@ pub(crate) struct PersistentSession {
     pub(crate) is_checkpoint_scheduled: bool,
     /// The checkpoint most recently sent to the cluster.
     pub(crate) last_checkpoint: SessionCheckpoint,
+    /// The sequence number of `last_checkpoint`, by which a `PendingPubcomp` refers to it.
     pub(crate) last_checkpoint_seq: u32,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, because they must carry the new claim's

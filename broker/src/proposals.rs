@@ -49,8 +49,8 @@ const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 /// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
 /// which limits a proposal to a few thousand of them.
 const SUBSCRIPTION_COST: usize = 1024;
-/// Charged for the claim of a persistent session. The core nodes defer claims beyond their budget,
-/// so larger batches would mostly be rejected and sent again.
+/// Charged against `MAX_BYTES` for the claim of a persistent session. The core nodes defer claims
+/// beyond their budget, so larger batches would mostly be rejected and sent again.
 const SESSION_CLAIM_COST: usize = 8 * 1024;
 
 /// The cost of deleting a persistent session with `filters` filters totalling `bytes`. The bytes
@@ -148,6 +148,8 @@ pub(crate) enum Continuation {
     Checkpoint {
         session: SessionKey,
         session_number: SessionNumber,
+        /// Numbers the session's checkpoints, so that the reply releases the PUBCOMPs that were
+        /// waiting for this one.
         checkpoint_seq: u32,
     },
     /// A retained message is set or cleared.
@@ -161,7 +163,8 @@ pub(crate) enum Continuation {
     },
 }
 
-/// The nodes to which a message was forwarded before it was committed as retained.
+/// The nodes to which a message was forwarded before it was committed as retained. Nodes that have
+/// subscribed in the meantime are sent it after the commit.
 #[derive(Debug)]
 pub(crate) struct ForwardedTo {
     pub(crate) topic: TopicName,

@@ -160,6 +160,7 @@ impl SessionTable {
         self.entries.get_mut(key.0)
     }
 
+    /// Returns the session's number which, unlike its key, is never reused on this node.
     pub(crate) fn session_number(&self, key: SessionKey) -> SessionNumber {
         self.entries[key.0].session.number()
     }
@@ -262,6 +263,7 @@ mod tests {
     /// Returns the deadlines of all timers set until the keep-alive times out.
     fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
+        // The hash seed and the epoch are arbitrary, and the client is anonymous.
         let mut table = SessionTable::new(7);
         let key = table.insert(session, Epoch::new(Revision::new(1)), None);
         let entry = &mut table[key];

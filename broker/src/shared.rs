@@ -55,9 +55,12 @@ pub(crate) struct Shared {
     /// Limits how often the warning about messages refused by the retained quota is logged. The
     /// other throttles do the same for their warnings.
     pub(crate) not_retained_throttle: LogThrottle,
+    /// For connections closed because incomplete packets use too much memory.
     pub(crate) partial_packet_throttle: LogThrottle,
+    /// For sessions refused because of `mqtt.max_sessions`.
     pub(crate) max_sessions_throttle: LogThrottle,
     pub(crate) accept_error_throttle: LogThrottle,
+    /// For invalid frames from other nodes.
     pub(crate) rejected_frame_throttle: LogThrottle,
     /// The links to the brokers of other nodes.
     pub(crate) peers: Peers,
@@ -79,6 +82,7 @@ pub(crate) struct Shared {
     lease_expiry_ms: AtomicU64,
     /// How many reactors have disconnected their clients during shutdown.
     pub(crate) drained_reactors: AtomicUsize,
+    /// Identifies the next session on this node. Numbers are never reused.
     next_session_number: AtomicU64,
     /// Numbers the fetches from the message log for shared subscriptions.
     pub(crate) group_fetch_seq: AtomicU64,

@@ -18,10 +18,13 @@ class ComposeCheck:
         self.services = json.loads(rendered)["services"]
         self.binary, self.workdir = binary, workdir
 
+    # `cleanup` is the `ExitStack` that stops the processes and removes the network.
     def run(self, cleanup):
+        # The cookie is the shared secret that admits nodes to the cluster.
         cookie = self.workdir / "cookie"
         cookie.write_text("shared cookie for the checks")
         cookie.chmod(0o600)
+        # The hosts get addresses in 10.98.0.0/24.
         network = Network(cleanup, "10.98.0")
         addresses = {name: network.add_host(name) for name in self.services}
         hosts = "127.0.0.1 localhost\n"
@@ -38,6 +41,7 @@ class ComposeCheck:
             wait_until(
                 f"{name} is healthy", lambda: self.is_healthy(name), self.log_path(name).read_text
             )
+        # Ask one of the services for the members of the cluster.
         status = run(
             self.binary, "cluster", "status", "--json", env=self.environment("replicant2")
         )

@@ -4,6 +4,7 @@ import json
 
 from util import run, spawn, try_run, wait_until
 
+# The simulated host (a network namespace) on which the control plane runs.
 HOST = "control"
 # Pods reach the API server at the first address of the service range.
 SERVICE_CIDR, API_SERVER_IP = "10.96.0.0/16", "10.96.0.1"
@@ -30,6 +31,8 @@ COREFILE = """.:53 {
 
 
 class ControlPlane:
+    # `cleanup` is the `ExitStack` that stops the processes, and `network` the virtual network that
+    # connects the simulated hosts.
     def __init__(self, cleanup, network, workdir):
         self.cleanup, self.network, self.workdir = cleanup, network, workdir
         self.address = network.add_host(HOST)

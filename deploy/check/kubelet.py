@@ -8,6 +8,8 @@ NODE_NAME = "fake-node"
 
 
 class FakeKubelet:
+    # `cleanup` is the `ExitStack` that stops the processes, `binary` the quorate executable that
+    # the pods run, and `workdir` the directory for their files.
     def __init__(self, cleanup, control_plane, binary, workdir):
         self.cleanup, self.control_plane = cleanup, control_plane
         self.binary, self.workdir = binary, workdir
@@ -22,6 +24,7 @@ class FakeKubelet:
             if uid not in self.pods:
                 self.bind(name)
                 self.started_count += 1
+                # The last argument names the pod's host on the virtual network.
                 self.pods[uid] = Pod(self, pod, f"pod{self.started_count}")
                 self.pods[uid].start()
             elif "deletionTimestamp" in pod["metadata"]:

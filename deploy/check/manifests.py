@@ -6,7 +6,9 @@ from util import DEPLOY, run, try_run
 
 # The oldest version that the chart supports, and a recent one.
 KUBERNETES_VERSIONS = ["1.25", "1.35"]
-# Non-default chart values, for `check_values`.
+# Non-default chart values, for `check_values`. Cores are the Raft nodes, and `bootstrapExpect` of
+# them are needed to form the cluster. Replicants serve the MQTT clients. The cookie is the shared
+# secret with which nodes join.
 OVERRIDES = {
     "image": {"tag": "1.2.3", "pullSecrets": [{"name": "registry"}]},
     "clusterDomain": "example",

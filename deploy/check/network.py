@@ -10,6 +10,7 @@ from util import run, try_run
 class Network:
     def __init__(self, cleanup, prefix):
         """`prefix` is the first three octets of a /24 subnet, such as "10.98.0"."""
+        # `cleanup` is an `ExitStack`, which removes the namespaces when it closes.
         self.cleanup, self.prefix, self.host_count = cleanup, prefix, 0
         self.add_namespace("switch")
         self.ip("switch", "link add lan type bridge", "link set lan up")

@@ -13,6 +13,8 @@ LIBRARY_DIRS = {"lib": "usr/lib", "lib64": "usr/lib64"}
 
 
 class Pod:
+    # `kubelet` is the fake kubelet that runs the pod, and `pod` the Pod object from the API server.
+    # `host` is a unique name for the pod's host on the test network.
     def __init__(self, kubelet, pod, host):
         self.kubelet, self.control_plane, self.host = kubelet, kubelet.control_plane, host
         self.name, self.spec = pod["metadata"]["name"], pod["spec"]

@@ -5,6 +5,8 @@ import os
 
 
 class Volumes:
+    # `pod` is a pod run by the fake kubelet of the deployment checks. Its `control_plane` gives
+    # access to the Kubernetes API server.
     def __init__(self, pod):
         self.pod, self.control_plane = pod, pod.control_plane
         self.security_context = pod.spec["securityContext"]
@@ -35,6 +37,7 @@ class Volumes:
         group = self.security_context["fsGroup"]
         policy = self.security_context.get("fsGroupChangePolicy")
         root = directory.stat()
+        # 0o2070 is the setgid bit and full access for the group.
         root_matches = root.st_gid == group and root.st_mode & 0o2070 == 0o2070
         if root_matches and policy == "OnRootMismatch":
             return

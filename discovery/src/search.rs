@@ -104,6 +104,7 @@ impl Search {
     }
 
     /// Claims the right to form the cluster with ID `cluster`; see [`Strategy::claim_cluster`].
+    /// Fails if the strategy has already recorded another ID, so that only one cluster forms.
     pub async fn claim_cluster(&self, cluster: String) -> Result<(), DiscoveryError> {
         let result = timeout(REQUEST_TIMEOUT, self.shared.strategy.claim_cluster(cluster)).await;
         result.unwrap_or_else(|_| Err(timeout_error(self.shared.strategy.name())))

@@ -53,6 +53,14 @@ const fn case(
 }
 
 /// The columns are property, mutant, workload, nemesis and seconds of load.
+///
+/// The less obvious workloads: `owner` takes over sessions, `register` writes and reads retained
+/// messages, `prefix` changes subscriptions constantly and `ghost` reconnects repeatedly. Among the
+/// nemeses, `packet` drops, duplicates, delays and reorders packets, `oneway` cuts a node off in
+/// one direction and `member` adds, removes and restarts nodes.
+///
+/// A node's *view* is its copy of the replicated state. A node is *fenced* (stops serving) when its
+/// lease from the leader expires. `ForgetBatches` delivers twice the messages that a node resends.
 const CASES: &[Case] = &[
     case("acknowledged delivery", "DropMessages", "qos", "none", "10"),
     case(
@@ -190,6 +198,7 @@ async fn run_harness(
         ("--tier", "process"),
         ("--seed", &seed.to_string()),
     ];
+    // `--with-parent` makes the child stop when this process exits.
     command
         .args(["run", "--with-parent"])
         .args(settings.iter().flat_map(|(name, value)| [name, value]));

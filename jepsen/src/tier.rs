@@ -1,5 +1,5 @@
-//! Tiers: the levels of isolation at which the harness can run a cluster. Higher tiers need more
-//! privileges and inject more realistic faults.
+//! Tiers: the levels of isolation at which the harness (this fault-injection test program) can run
+//! a cluster. Higher tiers need more privileges and inject more realistic faults.
 //!
 //! This module checks each tier's requirements and re-executes the harness in the namespaces that
 //! the tier needs.
@@ -136,10 +136,11 @@ impl Tier {
 
     /// Resolves the tier and, if it needs namespaces, re-executes the harness inside them. In that
     /// case only the new process returns from this call. The kernel removes the namespaces when the
-    /// last process of the run exits.
+    /// last process of the run exits. `arguments` is the command line, including the program name.
     pub(crate) fn enter(self, arguments: &[OsString]) -> anyhow::Result<Self> {
         if let Some(tier_name) = std::env::var_os(ACTIVE_TIER_ENV) {
             let tier_name = tier_name.to_string_lossy();
+            // `false` makes the match case-sensitive.
             return Self::from_str(&tier_name, false).map_err(anyhow::Error::msg);
         }
         let tier = self.resolve()?;

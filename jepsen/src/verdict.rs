@@ -104,6 +104,7 @@ impl RunTotals {
             .iter()
             .map(|session| session.received.len());
         Self {
+            // Times in the history are in microseconds.
             seconds: history.end as f64 / 1e6,
             operations: history.operations_invoked,
             received: received_counts.sum(),

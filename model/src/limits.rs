@@ -5,7 +5,7 @@
 
 /// Maximum size of one encoded Raft entry.
 pub const MAX_ENTRY_BYTES: usize = 8 * 1024 * 1024;
-/// Maximum number of commands in one request.
+/// Maximum number of commands (changes to the cluster state) that a node sends in one request.
 pub const MAX_COMMANDS: usize = 65_536;
 /// Maximum number of requests batched into one Raft entry.
 pub const MAX_REQUESTS: usize = 4_096;
@@ -34,8 +34,10 @@ pub const MAX_SETTING_KEY_BYTES: usize = 256;
 pub const MAX_SETTING_VALUE_BYTES: usize = 64 * 1024;
 
 pub const MAX_BANS: usize = 100_000;
+/// Maximum length of a ban's reason, and of its subject unless that is a client ID.
 pub const MAX_BAN_TEXT_BYTES: usize = 1024;
 
+/// Maximum number of nodes in the cluster.
 pub const MAX_MEMBERS: usize = 10_000;
 /// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;
@@ -43,9 +45,11 @@ pub const MAX_CORES: usize = 15;
 pub const MAX_ADDRESSES: usize = 8;
 /// The longest host name plus a port.
 pub const MAX_ADDRESS_BYTES: usize = 261;
+/// Maximum length of the software version string that a member reports.
 pub const MAX_VERSION_BYTES: usize = 64;
 pub const MAX_CLUSTER_NAME_BYTES: usize = 64;
 
+/// Maximum number of join tokens, the expiring credentials that admit a node to the cluster.
 pub const MAX_TOKENS: usize = 1_000;
 pub const MIN_TOKEN_LIFETIME_MS: u64 = 1_000;
 pub const MAX_TOKEN_LIFETIME_MS: u64 = 366 * 24 * 60 * 60 * 1_000;

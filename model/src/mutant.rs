@@ -12,9 +12,9 @@
 /// `PLANT_QUORATE_MUTANT`, so renaming one changes that interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// The store acknowledges a write before it is synced.
+    /// The Raft log store acknowledges a write before it is synced.
     AckBeforeSync,
-    /// The store acknowledges a vote without writing it.
+    /// The Raft log store acknowledges a vote without writing it.
     ForgetVote,
     /// A linearizable read is served from local state.
     StaleRead,

@@ -4,9 +4,9 @@
 //! A node may serve clients only while it holds a *lease* from the Raft leader. Without one it is
 //! *fenced*: it acknowledges nothing.
 //!
-//! Timeouts that decide replicated state, such as
-//! [`crate::protocol::control::MAX_EXPIRY_DECISION_AGE`], are constants instead: `apply` must not
-//! depend on local configuration.
+//! Timeouts that decide replicated state are constants instead, because applying a Raft entry must
+//! not depend on local configuration. One is [`crate::protocol::control::MAX_EXPIRY_DECISION_AGE`],
+//! the time within which the leader's decision that a lease has expired must become an entry.
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ pub struct Timing {
     pub join_abort_timeout: Duration,
     /// Timeout of Raft reads and writes made for the admin API.
     pub query_timeout: Duration,
-    /// How long a shard of the message log must be idle before its Raft leadership is rebalanced.
+    /// How long a shard (one Raft group) of the message log, which stores messages for persistent
+    /// sessions, must be idle before its leadership is rebalanced.
     pub rebalance_quiet: Duration,
     /// Interval at which a core checks whether its certificate needs renewal.
     pub certificate_check: Duration,

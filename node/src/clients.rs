@@ -398,6 +398,8 @@ fn persistent_session_info(
         client: report.client.to_string(),
         node: report.node.map(|node| node_name(names, node)),
         expires: expires.map(|expires| expires.rfc3339()),
+        // `lag` counts all stored messages that the session has yet to read past; `backlog` counts
+        // only those that match its subscriptions.
         lag: report.lag,
         backlog: report.backlog.map(|backlog| BacklogInfo {
             messages: backlog.messages,

@@ -201,6 +201,7 @@ impl AdminService for CoreAdmin {
             let options = JoinOptions {
                 core: address.dial_address(),
                 token,
+                // Whether to discard the data that this node stored as a single-node cluster.
                 may_wipe: request.wipe,
             };
             self.node
@@ -354,6 +355,7 @@ impl AdminService for CoreAdmin {
             ok,
             detail,
         };
+        // The message log is the replicated store of messages for persistent sessions.
         let (is_up, is_log_open) = (self.node.is_up(), self.node.is_message_log_open());
         let mut checks = vec![
             check(

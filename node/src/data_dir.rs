@@ -241,12 +241,14 @@ mod tests {
 
     use super::*;
 
+    /// The identity of a node that has never been in a cluster. `incarnation` numbers its starts.
     fn identity(incarnation: u64) -> NodeIdentity {
         NodeIdentity {
             name: NodeName::new("core1@127.0.0.1").unwrap(),
             incarnation: Incarnation::new(incarnation),
             state: MembershipState::Fresh,
             pending_join: None,
+            // Set only if the cluster has found this data to be a stale copy.
             is_superseded: false,
         }
     }

@@ -46,6 +46,7 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     let cluster_dir = ClusterDir::open(args.dir.as_deref())?;
     let plan = Plan::load_or_create(cluster_dir.path(), args.cores, args.replicants, args.port);
     let mut plan = plan.map_err(Problem::from)?;
+    // The `--set KEY=VALUE` configuration overrides, which are passed to every node.
     plan.overrides.clone_from(&args.set);
     check_overrides(&plan, cluster_dir.path())?;
     plan.check_ports().map_err(Problem::from)?;

@@ -34,6 +34,7 @@ use crate::platform::OsPlatform;
 const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Discovery {
+    /// The background task that repeatedly looks up the addresses of cores.
     search: Search,
     /// The number of cores required to form a new cluster; `None` if this node only joins.
     bootstrap_expect: Option<u16>,
@@ -43,7 +44,8 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Starts discovery, or returns `None` if the strategy is `manual`.
+    /// Starts discovery, or returns `None` if the strategy is `manual`. `cookie` is the secret
+    /// shared by the cluster's nodes, if one is configured.
     pub(crate) fn start(
         config: &Config,
         cookie: Option<&CookieKey>,
@@ -64,7 +66,8 @@ impl Discovery {
         }))
     }
 
-    /// Watches the `host:port` addresses of candidate cores.
+    /// Watches the `host:port` addresses of candidate cores. The value is `None` while discovery is
+    /// disabled and until the first successful lookup.
     pub(crate) fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
         self.search.addresses()
     }
@@ -82,6 +85,8 @@ impl Discovery {
                             .is_some_and(|core| core.metrics().leader.is_some());
                     (is_joined, phase == Phase::Removed)
                 }
+                // A replicant does not run Raft. It has joined while it has an upstream: a core
+                // from which it copies the cluster state.
                 ClusterHandle::Replicant(node) => (node.upstream().is_some(), false),
             };
             self.search.set_joined(is_joined);
@@ -238,8 +243,7 @@ fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn
                 interface: mcast.interface,
                 ttl: u32::from(mcast.ttl),
                 loopback: mcast.loopback,
-                // Configuration validation guarantees a cookie (the nodes' shared secret) for
-                // multicast discovery.
+                // Configuration validation guarantees a cookie for multicast discovery.
                 secret: cookie?.derive_secret(b"quorate multicast discovery v1"),
             };
             Arc::new(Mcast::new(config, local_core()))

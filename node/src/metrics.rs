@@ -22,6 +22,7 @@ pub(crate) fn core_node_metrics(node: &CoreNode, broker: Option<&BrokerMetrics>)
     // `core` is the handle to the replicated state; `None` while the node is not in a cluster.
     if let Some(core) = node.core() {
         metrics.extend(raft_metrics(&core.metrics()));
+        // Reads the local copy of the state, which may miss recent writes.
         core.read_stale(|state| {
             metrics.extend(cluster_metrics(state.view()));
             metrics.push(Metric::new(

@@ -85,6 +85,7 @@ impl Platform for OsPlatform {
         ephemeral_socket(self.bind_address)
     }
 
+    /// Blocking disk I/O runs on a dedicated thread.
     fn io_mode(&self) -> IoMode {
         IoMode::Thread
     }

@@ -319,6 +319,7 @@ mod tests {
     fn manual_join_of_replicant_suggests_discovery() {
         let problem = from_join_error(&JoinError::NotACore);
         assert_eq!(problem.code, Code::Configuration);
+        // 78 is `EX_CONFIG`.
         assert_eq!(problem.code.exit_code(), 78);
         assert!(
             problem.error.contains("this node is a replicant"),

@@ -98,6 +98,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     };
     let (cluster, admin_service) = start_role(&config, components).await?;
     if let Some(discovery) = &discovery {
+        // Adapts the search for cores to whether this node is in a cluster.
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
     let (stop_admin, admin_stopping) = watch::channel(false);
@@ -120,6 +121,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     // lease: a renewable, time-limited permission to serve. `run_fencing` then passes each change
     // of the lease on to the broker.
     peers.set_lease(ServingLease::Expired);
+    // The operator may choose to keep serving without a lease, at the risk of losing messages.
     let serve_when_isolated = config.cluster.isolation == Isolation::Serve;
     tokio::spawn(run_fencing(
         cluster.clone(),
@@ -228,6 +230,7 @@ fn transport_config(config: &Config) -> TransportConfig {
     let dial = config.transport.dial.iter();
     TransportConfig {
         protocols: supported_protocols(),
+        // Addresses to use instead of the ones that the named nodes advertise.
         dial_overrides: dial
             .map(|(name, address)| (name.clone(), address.to_string()))
             .collect(),
@@ -253,12 +256,14 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
     } = components;
     let max_log_bytes = config.sessions.max_log_bytes.bytes();
     let max_message_age = config.sessions.max_message_age.map(HumanDuration::get);
+    // Limits the undelivered messages of each offline session.
     let backlog_quota = BacklogQuota {
         messages: config.sessions.max_backlog_messages.map(u64::from),
         bytes: config.sessions.max_backlog_bytes.map(ByteSize::bytes),
     };
     let min_free_disk = config.sessions.min_free_disk.bytes();
     let millis = |duration: HumanDuration| duration.get().as_millis() as u64;
+    // How long a member may stay down before it is removed automatically.
     let autoclean = AutocleanPolicy {
         replicants_ms: config.cluster.autoclean.map(millis),
         cores_ms: config.cluster.autoclean_cores.map(millis),

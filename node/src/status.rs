@@ -62,6 +62,7 @@ pub(crate) fn from_core_report(
             voters: to_u32(cluster_report.metrics.voters.len()),
             needed: to_u32(cluster_report.voters_needed()),
         },
+        // Without a leader or a reachable quorum, the status may be out of date.
         stale: cluster_report.is_stale(),
         nodes: members
             .into_iter()

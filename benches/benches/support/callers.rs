@@ -35,12 +35,16 @@ fn member(id: u64) -> Member {
         id: NodeId::new(id),
         name: node_name(id),
         roles: Roles::Core,
+        // A placeholder for the node's public key.
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         version: "0.1.0".to_owned(),
+        // Staggers the cores' election timeouts.
         election_slot: Some(u32::try_from(id - 1).unwrap()),
+        // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        // Whether the node is leaving the cluster.
         retiring: false,
     }
 }
@@ -53,6 +57,7 @@ pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> Benc
     let core = Core::start(
         CoreConfig::new(NodeId::new(id), Incarnation::new(1), election_slot),
         Arc::new(engine),
+        // Runs disk I/O on a dedicated thread, as in production.
         IoMode::Thread,
         link,
         Arc::new(SystemClock),

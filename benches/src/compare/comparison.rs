@@ -96,6 +96,7 @@ pub(super) mod tests {
                     "broker_cpu_s_per_million": value,
                     "problems": problems,
                 });
+                // The second argument is the fraction of CPU time that the hypervisor stole.
                 Sample::new(report, value / 500.0)
             };
             values.map(sample).to_vec()

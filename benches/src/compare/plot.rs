@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn bars_end_at_median_on_log_scale() {
         let svg = to_svg(&example());
-        // The axis runs from 0.1 to 10, so a ratio of 1.0 is in the middle.
+        // The example's two brokers have median ratios of 1.0 and 0.5. The axis runs from 0.1 to
+        // 10, so the first bar ends in the middle.
         assert!(svg.contains("width=\"230.0\""), "{svg}");
         assert!(svg.contains("width=\"160.8\""), "{svg}");
         // The margin for a 14-character label, plus the position of the minimum ratio, 0.25.

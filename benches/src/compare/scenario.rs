@@ -75,13 +75,16 @@ impl Scenario {
     pub(super) fn parse(line: &str) -> Result<Self> {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
         let metric = match arguments.first().map(String::as_str) {
+            // `pairs` gives each publisher its own subscriber; `shared` uses a shared subscription.
             Some("fan-in" | "fan-out" | "pairs" | "shared") => CPU_PER_MILLION_DELIVERED,
             Some("latency") => LATENCY_P999,
             Some("connect") => CPU_PER_CONNECT,
             Some("reconnect") => CPU_PER_RECONNECT,
             Some("subscribe") => CPU_PER_FILTER,
+            // Publishes against a million subscribed filters.
             Some("million") => CPU_PER_PUBLISH,
             Some("idle") => MEMORY_PER_CONNECTION,
+            // A long, moderate load.
             Some("soak") => TOTAL_CPU,
             _ => bail!("`{line}` does not start with a supported quorate-bench scenario"),
         };

@@ -49,7 +49,7 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
 }
 
 /// Describes how much CPU time the hypervisor stole during the runs, and how many runs were
-/// repeated.
+/// repeated because it stole too much.
 fn steal_note(comparison: &Comparison) -> String {
     let steal_fractions: Vec<f64> = comparison.samples().map(Sample::steal_fraction).collect();
     let retries: usize = comparison.samples().map(Sample::retries).sum();

@@ -47,7 +47,8 @@ pub(super) enum ReadOutcome {
 }
 
 impl Connection {
-    /// Starts a non-blocking connect to `target`.
+    /// Starts a non-blocking connect to `target`. `sources` spreads loopback connections over
+    /// several local IP addresses, so that they do not run out of ports.
     pub(super) fn open(target: SocketAddr, sources: &mut SourceAddresses) -> io::Result<Self> {
         let socket = Socket::new(
             Domain::for_address(target),

@@ -17,6 +17,7 @@ pub trait ClientHandler {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>);
 
     /// Called for each received packet. An error closes the connection and is passed to `on_close`.
+    /// `now_ns` is the time on the pool's monotonic clock, in nanoseconds.
     fn on_packet(
         &mut self,
         client: usize,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! scenario --opens--> ConnectionPool: one poll loop and read buffer for all connections
-//!    |                  | received packets   ^ output, flushed once per turn
+//!    |                  | received packets   ^ output, flushed once per iteration
 //!    |                  v                    |
 //!    `---- drives ---> ClientHandler (Traffic, or the scenario's own)
 //!                        | PayloadHeader: publisher, sequence number, send time

@@ -9,7 +9,8 @@ use super::payload_header::PayloadHeader;
 
 const PADDING: u8 = b'.';
 
-/// A PUBLISH that is encoded once. Each copy gets its own packet ID and payload header.
+/// A PUBLISH that is encoded once. Each copy gets its own packet ID and `PayloadHeader`: the first
+/// 16 bytes of the payload, which hold the publisher, sequence number and send time.
 #[derive(Clone, Debug)]
 pub struct PublishTemplate {
     frame: Vec<u8>,

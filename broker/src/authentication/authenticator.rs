@@ -23,7 +23,9 @@ pub(crate) struct Authenticator {
     allow_anonymous: bool,
     /// `None` if no user file is configured.
     users: Option<Arc<Users>>,
+    /// The MQTT 5 enhanced authentication methods on offer: SCRAM, if there is a user file.
     methods: Methods,
+    /// Password checks waiting for the worker thread. It starts empty.
     password_queue: Arc<PasswordQueue>,
 }
 
@@ -60,7 +62,9 @@ impl Authenticator {
         })
     }
 
-    /// An authentication method takes precedence over a password, which the current methods ignore.
+    /// Decides how to authenticate the client. If the CONNECT names an authentication method, any
+    /// password in it is ignored.
+    ///
     /// A client with a verified certificate may omit credentials even if anonymous access is
     /// disabled.
     pub(crate) fn decide<'a>(
@@ -94,7 +98,8 @@ impl Authenticator {
         self.users.is_some() && check_name(name).is_ok() && check_password(password).is_ok()
     }
 
-    /// Runs the first step of an enhanced authentication method.
+    /// Runs the first step of an enhanced authentication method. `nonce` is the server's random
+    /// contribution to the exchange, and must be fresh.
     pub(crate) fn begin_exchange(&self, method: &str, initial_data: &[u8], nonce: &str) -> Step {
         self.methods.begin(method, initial_data, nonce)
     }

@@ -19,6 +19,7 @@ fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
         allow_anonymous,
         scram_users: None,
     };
+    // A user file entry whose keys are derived with 4,096 iterations.
     let line = user_line("alice", "secret", 4096).unwrap();
     let file = UserFile::parse(Path::new("users"), &line).unwrap();
     Authenticator {

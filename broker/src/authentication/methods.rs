@@ -21,6 +21,9 @@ impl Methods {
     }
 
     /// Runs the first step of the method called `name`, with limits on data size and step count.
+    ///
+    /// `initial_data` is the client's Authentication Data. `nonce` is for the server's challenge,
+    /// and must be fresh, unpredictable, printable and free of commas.
     pub(super) fn begin(&self, name: &str, initial_data: &[u8], nonce: &str) -> Step {
         match self.find(name) {
             Some(method) => bounded::first_step(initial_data, |initial_data| {

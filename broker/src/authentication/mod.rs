@@ -10,7 +10,9 @@
 //! carry it out. Enhanced authentication methods do no I/O: they turn client data and a random
 //! nonce into the next step.
 //!
-//! - `method`, `methods`, `bounded`, `scram`: MQTT 5 enhanced authentication and its limits.
+//! - `method`, `methods`, `scram`: the interface of MQTT 5 enhanced authentication methods, the set
+//!   of available ones, and SCRAM.
+//! - `bounded`: limits on the size and number of steps of an enhanced authentication.
 //! - `password`, `password_queue`, `password_worker`: checking CONNECT passwords off the reactors.
 //! - `user_file`, `user_line`, `users`: parsing, generating and reloading the user file.
 //! - `credentials`, `digest`: salted keys and the hash functions that derive them.

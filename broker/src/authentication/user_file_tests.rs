@@ -135,6 +135,7 @@ fn decoy_salt_is_stable_across_reloads_and_unique_per_name_and_file() {
     let (original, reloaded) = (parse(&text).unwrap(), parse(&text).unwrap());
     assert_eq!(salt_of(&original, "nobody"), salt_of(&reloaded, "nobody"));
     assert_ne!(salt_of(&original, "nobody"), salt_of(&original, "nobody2"));
+    // The new line has a fresh salt and so different keys, from which the decoys are derived.
     let other_file = parse(&line("alice", "secret")).unwrap();
     assert_ne!(salt_of(&original, "nobody"), salt_of(&other_file, "nobody"));
 }

@@ -185,6 +185,7 @@ impl Output {
     }
 }
 
+/// Returns whether a connection accepts more messages. `None` means that it has nothing to send.
 pub(super) fn has_capacity(output: Option<&Output>) -> bool {
     output.is_none_or(|output| output.pending_bytes() < MAX_PENDING_BYTES)
 }

@@ -2,7 +2,7 @@
 //! writes.
 //!
 //! The buffer copies packets into `bytes`, except for large payloads, which it holds by reference
-//! in `payloads`.
+//! in `payloads`, as pairs of an offset in `bytes` and the message whose payload belongs there.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -51,6 +51,7 @@ fn push_publish(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
         expires: MonotonicTime::NEVER,
         publisher: None,
     };
+    // The empty slice holds the MQTT 5 properties.
     let message = MessageRef::new(meta, "topic", &[], payload);
     let head = PublishHead {
         version: Version::V3_1_1,

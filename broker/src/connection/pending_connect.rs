@@ -24,8 +24,8 @@ pub(crate) struct PendingConnect {
     /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
     /// owner's epoch is the Raft index at which its own claim committed.
     pub(crate) expected_epoch: Option<Epoch>,
-    /// The current owner has already been asked to release the session, so the claim need not wait
-    /// for it again.
+    /// The claim takes the session even if the current owner has not handed it over. Set once this
+    /// node has stopped waiting for that owner, and cleared if the owner changes.
     pub(crate) is_forced: bool,
     /// This node already holds the persistent session, so the cluster need not return its state.
     pub(crate) has_local_session: bool,

@@ -107,7 +107,8 @@ impl Sequencer {
         }
     }
 
-    /// Whether the backlog starts with a QoS 2 PUBLISH and involves no subscription change.
+    /// Whether the backlog starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued
+    /// or unanswered. While the lease has expired, a QoS 0 PUBLISH may overtake such a backlog.
     pub(crate) fn waits_only_for_lease(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| {
             let front = backlog.packets.front();

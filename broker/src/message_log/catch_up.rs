@@ -91,6 +91,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
             from: start.0,
             min_revision: Revision::default(),
             sessions: Vec::new(),
+            // The serving node may long-poll instead of responding at once without messages.
             no_wait: false,
         };
         let mut bytes = 0;

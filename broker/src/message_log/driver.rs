@@ -98,8 +98,12 @@ impl Shared {
         let read = LogRead {
             shard,
             from: request.from,
+            // The serving node must first have applied the cluster state up to this Raft index, so
+            // that it knows the subscriptions to filter by.
             min_revision: request.min_revision,
+            // An empty list reads for all sessions of this node.
             sessions: Vec::new(),
+            // Respond at once, even without messages, instead of long-polling.
             no_wait: request.is_urgent,
         };
         let shared = Arc::clone(self);
@@ -147,6 +151,7 @@ impl Shared {
         reactor: ReactorNumber,
         mut request: GroupFetch,
     ) {
+        // Numbers the request, so that the shard's leader can reject superseded ones.
         request.sequence = self.group_fetch_seq.fetch_add(1, Ordering::Relaxed);
         let shared = Arc::clone(self);
         let (group, shard) = (request.group.clone(), request.shard);

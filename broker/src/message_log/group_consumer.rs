@@ -122,8 +122,9 @@ impl GroupConsumer {
     /// report.
     ///
     /// The dispatcher must have applied the cluster state up to Raft index `min_revision` before it
-    /// responds. `affinity` restricts the assignment to messages whose routing key hashes to this
-    /// node.
+    /// responds. `affinity` is set if the group sends related messages, such as those of one
+    /// publisher or topic, to the same member. Only messages that hash to this node are then
+    /// assigned to it.
     pub(crate) fn next_fetch(
         &mut self,
         shard: u8,
@@ -307,7 +308,7 @@ mod tests {
         assert_eq!((leased.len(), capacity), (leases.len(), 128));
     }
 
-    /// With a strategy that ties messages to members, other members may still have room for theirs.
+    /// When an affinity ties messages to members, other members may still have room for theirs.
     #[test]
     fn stuck_message_does_not_stall_a_shrunken_window() {
         let mut consumer = GroupConsumer::default();

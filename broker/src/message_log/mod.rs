@@ -89,6 +89,8 @@ impl MessageLog {
         let shards = (0..).zip(self.shards());
         let end_cursors = shards.map(|(shard, log_shard)| {
             let next = log_shard.tail.end()?;
+            // Nothing from `next` on has been sent to the client, so it has confirmed the receipt
+            // of no QoS 2 message either.
             Some(Cursor {
                 shard,
                 next,

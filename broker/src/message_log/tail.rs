@@ -134,7 +134,7 @@ impl Tail {
     }
 
     /// Handles the response to `request`. `batch` is `None` if the fetch failed, which leads to a
-    /// retry.
+    /// retry. `reactors` is the number of reactors that must dispatch the batch.
     pub(crate) fn on_response(
         &self,
         shard: u8,

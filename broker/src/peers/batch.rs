@@ -2,7 +2,7 @@
 //! forwarded message passes through it.
 //!
 //! A *link* is the ordered channel from one node to another; it has one *lane* per sending thread,
-//! and batches are numbered per lane.
+//! and batches are numbered per lane. A node's later links have higher IDs.
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8

@@ -65,6 +65,7 @@ pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
         };
         prepare_resend(&inner, &sender);
         if !was_reachable {
+            // Tell the reactors if this changes the backpressure that the link exerts.
             inner.notify_reactors(sender.mark_unreachable());
             relay_attempts += 1;
             if let Some(core) = inner.pick_relay(peer, relay_attempts) {
@@ -100,6 +101,7 @@ async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
 
 /// Returns whether the node responds to a direct request.
 async fn probe(node: NodeId, transport: &Transport) -> bool {
+    // Ask for the node's status. Only the fact that it answers matters.
     let request = ControlRequest::Report.encode().into();
     let response = transport.call(node, Service::Control, request, CONNECT_TIMEOUT);
     response.await.is_ok()
@@ -220,6 +222,7 @@ async fn handle_frame(
             };
             let mailbox = &broker.mailboxes[usize::from(lane) % broker.mailboxes.len()];
             // Mutants are deliberate bugs, enabled only to test the consistency checkers.
+            // `ForgetBatches` delivers a resent batch a second time.
             let inject_duplicates = broker.is_mutant(Mutant::ForgetBatches);
             let duplicate = inject_duplicates.then(|| messages.clone());
             // The closure runs only if this is the next batch of its lane.

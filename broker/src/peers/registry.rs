@@ -81,6 +81,7 @@ impl Peers {
         });
         let serving = serving.map(|member| (member.id, member.incarnation));
         *lock(&self.inner.members) = serving.collect();
+        // A staying core is one that is not leaving the cluster.
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
         *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
@@ -152,9 +153,9 @@ impl Peers {
         }
     }
 
-    /// Registers all local clients and their topic filters with the cluster again. The future
-    /// completes when every reactor has dropped its clone of `done`, which it does once it has
-    /// finished.
+    /// Registers all local clients and their topic filters with the cluster again, which may have
+    /// dropped them, for example when this node rejoined. The future completes when every reactor
+    /// has finished and dropped its clone of `done`.
     pub fn resync(&self) -> BoxFuture<'static, ()> {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
@@ -306,7 +307,7 @@ impl PeersInner {
         network.is_some_and(|(transport, _)| transport.incarnation() == incarnation)
     }
 
-    /// Picks a core node through which to reach `peer`, a different one for each attempt.
+    /// Picks a core node through which to reach `peer`, taking the next one on each attempt.
     pub(super) fn pick_relay(&self, peer: NodeId, attempt: usize) -> Option<NodeId> {
         let cores = lock(&self.cores);
         let mut candidates = cores.iter().copied().filter(|core| *core != peer);
@@ -336,7 +337,8 @@ impl PeersInner {
         network.clone()
     }
 
-    /// Posts a link's acknowledgements, undelivered batches and load changes to the reactors.
+    /// Posts a link's acknowledgements, undelivered batches and changes in its load (backpressure
+    /// level) to the reactors.
     pub(super) fn notify_reactors(&self, events: PeerEvents) {
         let Some(broker) = self.broker() else {
             return;

@@ -348,6 +348,7 @@ mod tests {
             node: NodeId::new(1),
             incarnation: Incarnation::new(1),
         };
+        // An arbitrary link ID.
         PeerSender::new(peer, 8)
     }
 

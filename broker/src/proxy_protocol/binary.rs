@@ -5,7 +5,8 @@
 //! body: source address, destination address, source port, destination port, TLV fields
 //! ```
 //!
-//! Integers are big-endian.
+//! The signature is 12 bytes long, and the next four fields are 4 bits each. Integers are
+//! big-endian. The TLV (type-length-value) fields are optional extensions.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -55,6 +56,7 @@ pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
     };
     let consumed = FIXED_HEADER_BYTES + length;
     let (mut header, tlvs) = split_body(family, body, consumed)?;
+    // Extracts the details of the client's TLS session, and verifies any checksum of the header.
     header.tls = tlv::read(&input[..consumed], tlvs)?;
     Ok(Some(header))
 }

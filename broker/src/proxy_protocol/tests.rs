@@ -1,4 +1,6 @@
 //! Tests of PROXY protocol parsing, for the text (version 1) and binary (version 2) formats.
+//!
+//! `read` is the parser under test. It returns `Ok(None)` while the header is incomplete.
 
 use proptest::prelude::*;
 

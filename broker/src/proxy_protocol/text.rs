@@ -11,6 +11,7 @@ pub(super) const SIGNATURE: &[u8] = b"PROXY ";
 pub(super) const MAX_LINE_BYTES: usize = 107;
 const LINE_END: &[u8] = b"\r\n";
 
+/// Parses the header at the start of `input`. Returns `None` if more bytes are needed.
 pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
     let window = &input[..input.len().min(MAX_LINE_BYTES)];
     let Some(end) = window.windows(2).position(|pair| pair == LINE_END) else {
@@ -28,6 +29,7 @@ pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
     Ok(Some(header))
 }
 
+/// Parses the text between the signature and CRLF. Returns `None` if it names no addresses.
 fn parse_line(line: &[u8]) -> Result<Option<Addresses>, ProxyError> {
     // The specification requires ignoring everything after `UNKNOWN`.
     if line == b"UNKNOWN" || line.starts_with(b"UNKNOWN ") {

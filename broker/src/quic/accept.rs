@@ -138,6 +138,7 @@ pub(super) async fn serve(
         state.dispatch_to_reactor(reactor_socket, &connection, names.is_some(), deadline);
     let limits = BridgeLimits {
         max_packet_bytes: state.shared.config.limits.max_packet_bytes as usize,
+        // For the hash tables that decide on which stream each outgoing packet is sent.
         hash_seed: state.shared.config.hash_seed,
     };
     bridge::run(connection, streams, bridge_socket, reactor_released, limits).await;

@@ -32,10 +32,12 @@ pub(super) async fn run(
         drop(writer_guard);
     };
     let reading = async {
-        // Wait until the control stream is relayed packet by packet, so that packets can be
-        // interleaved.
+        // While the control stream is the only one, its bytes are relayed without regard to packet
+        // boundaries. Wait until it is relayed in whole packets, so that this stream's packets
+        // cannot land in the middle of one.
         bridge.wait_for_stage(Stage::MultiStream).await;
         let source = StreamRef::Data(key);
+        // The empty `Bytes` means that nothing has been read from the stream yet.
         let _ = relay_packets(&bridge, source, &mut from_client, Bytes::new(), stop).await;
         bridge.end_stream(key);
     };

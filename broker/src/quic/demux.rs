@@ -63,6 +63,7 @@ struct DataStream {
 }
 
 impl Demux {
+    /// `hash_seed` prevents the client from choosing topic filters that collide in a hash table.
     pub(super) fn new(version: Version, hash_seed: u64) -> Self {
         Self {
             version,

@@ -19,6 +19,7 @@ use quorate_mqtt::packet_id::PacketId;
 
 use super::*;
 
+// The two data streams that `two_streams` opens. Their keys need only be distinct.
 const FIRST: StreamRef = StreamRef::Data(StreamKey(4));
 const SECOND: StreamRef = StreamRef::Data(StreamKey(8));
 
@@ -81,6 +82,7 @@ fn ack_packet(first_byte: u8, id: u16, reason: Option<u8>) -> Vec<u8> {
 }
 
 fn two_streams() -> Demux {
+    // The 1 is an arbitrary hash seed.
     let mut demux = Demux::new(Version::V5, 1);
     demux.open(StreamKey(4));
     demux.open(StreamKey(8));

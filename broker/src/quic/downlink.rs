@@ -124,6 +124,7 @@ impl Downlink<'_> {
             Mode::AwaitingConnAck(buffer) => {
                 buffer.extend_from_slice(&bytes);
                 let mut is_accepted = false;
+                // Visit each complete packet, with no limit on its size.
                 let (consumed, _) = split_packets(buffer, usize::MAX, |frame, _| {
                     is_accepted |= is_successful_connack(frame);
                     Ok::<_, Infallible>(())
@@ -181,8 +182,8 @@ impl Downlink<'_> {
             return Ok(());
         };
         buffer.extend_from_slice(&bytes);
-        // Each batch is a run of packets for one stream. There are no queues once the bridge has
-        // closed.
+        // Each batch is a run of packets for one stream. The data streams' output queues are gone
+        // once the bridge has closed.
         let (batches, consumed) = match self.bridge.lock_streams().get() {
             Some(queues) => queues.route_packets(buffer),
             None => return Ok(()),
@@ -197,6 +198,8 @@ impl Downlink<'_> {
             // A batch without a sender belongs to the control stream, which also takes the batches
             // of data streams that have closed.
             let for_control_stream = match batch.sender {
+                // `has_responses` says whether the batch answers a packet from the client, that
+                // is, contains anything other than PUBLISH.
                 Some(sender) => sender.send(bytes, batch.has_responses).await.err(),
                 None => Some(bytes),
             };

@@ -57,7 +57,9 @@ impl QuicListener {
         let state = Arc::new(AcceptState {
             shared: Arc::clone(shared),
             listener,
+            // Counts connections handed to reactors, for round-robin assignment.
             dispatched: AtomicUsize::new(0),
+            // Counts connections that have not yet opened their first stream.
             handshakes: AtomicUsize::new(0),
         });
         if let Some(tls) = shared.listeners[listener].tls() {

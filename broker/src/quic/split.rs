@@ -12,8 +12,9 @@ pub(super) enum SplitError<E> {
     Refused(E),
 }
 
-/// Calls `on_packet` for each complete packet. Returns the total length of the accepted packets,
-/// and the error that stopped the iteration, if any. A trailing partial packet is not an error.
+/// Calls `on_packet` with the frame (first byte and body) and the raw bytes of each complete
+/// packet. Returns the total length of the accepted packets, and the error that stopped the
+/// iteration, if any. A trailing partial packet is not an error.
 pub(super) fn split_packets<'a, E>(
     bytes: &'a [u8],
     max_packet_bytes: usize,

@@ -123,6 +123,7 @@ async fn relay_raw(
             return Ok(Some(Bytes::new()));
         }
         let chunk = tokio::select! {
+            // `true` requests the stream's bytes in order.
             chunk = from_client.read_chunk(READ_CHUNK_BYTES, true) => chunk,
             _ = stage.changed() => continue,
         };

@@ -47,6 +47,7 @@ impl Reactor {
         // Unlike the `SessionKey`, the number is never reused, so it shows later whether this is
         // still the same session.
         let session_number = entry.session.number();
+        // Hold back the later publishes of this client until the SUBACK is sent.
         self.begin_subscription_change(connection);
         let subscribe_slot = self.pending_subscribes.next_slot();
         let mut filters = Vec::new();

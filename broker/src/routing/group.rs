@@ -74,8 +74,8 @@ pub(super) struct SelectionContext<'a> {
 }
 
 impl SelectionContext<'_> {
-    /// Returns whether a member has refused the message. Others may refuse it too, so all are tried
-    /// in turn, whatever their backlog.
+    /// Returns whether a member has refused the message, because its queue is full or the message
+    /// is too large. Others may refuse it too, so all are tried in turn, whatever their backlog.
     const fn was_refused(&self) -> bool {
         matches!(
             self.failed_member,
@@ -209,6 +209,7 @@ impl Group {
         }
         let count = self.members.len();
         Some(match context.strategy {
+            // `Local` prefers members on the publisher's node, and is round-robin within a node.
             SharedStrategy::RoundRobin | SharedStrategy::Sticky | SharedStrategy::Local => {
                 self.next_index.load(Ordering::Relaxed)
             }

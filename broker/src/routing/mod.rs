@@ -11,7 +11,8 @@
 //! `$share/GROUP/` prefix.
 //!
 //! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` and `target` describe
-//! the result; `redispatch` covers messages that a group member could not take.
+//! the result, in which a *target* is one session that gets the message; `redispatch` covers
+//! messages that a group member could not take.
 
 mod group;
 mod pattern;
@@ -148,6 +149,7 @@ impl Router {
         };
         let member = Member::new(subscriber, session_number);
         let (last_group_number, groups) = (&mut self.last_group_number, &mut self.groups);
+        // The closure numbers the group, and runs only if the group is new.
         let (existed, is_first) = pattern.join(group, member, || {
             *last_group_number = last_group_number.saturating_add(1);
             groups.insert(GroupNumber(*last_group_number), (key, filter.clone()));
@@ -181,6 +183,7 @@ impl Router {
                 pattern.remove(addr);
                 was_live && !pattern.has_live_subscribers()
             }
+            // `leave` returns the group's number only if this was its last member.
             Some(group) => match pattern.leave(group, addr) {
                 Some(group_number) => {
                     if self.removed_groups.len() >= MAX_REMOVED_GROUPS {
@@ -201,7 +204,8 @@ impl Router {
         was_last
     }
 
-    /// Records whether a group member's client is connected, and clears its backlog count.
+    /// Records whether a group member's client is connected, and records that no messages are
+    /// queued for it.
     pub(crate) fn set_connected(
         &self,
         addr: SessionAddr,
@@ -504,8 +508,8 @@ impl Router {
         Some(filter)
     }
 
-    /// Returns whether the next message would go to a connected local member with no backlog.
-    /// Always false if the strategy ties messages to members.
+    /// Returns whether the next message would go to a connected local member with no queued
+    /// messages. Always false if the strategy ties messages to members, for example by topic.
     pub(crate) fn has_ready_member(&self, filter: &TopicFilter) -> bool {
         !self.strategy.has_affinity()
             && self

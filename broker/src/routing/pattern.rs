@@ -49,6 +49,7 @@ impl Pattern {
         previous
     }
 
+    /// Removes the individual subscription, if any, of the session that `addr` identifies.
     pub(super) fn remove(&mut self, addr: SessionAddr) {
         let removed = self.subscribers.remove(addr);
         self.live_count -= u32::from(removed.is_some_and(|removed| !removed.is_logged()));
@@ -59,7 +60,7 @@ impl Pattern {
     }
 
     /// Adds a member to the named group. Returns whether it was already a member, and whether the
-    /// group was created.
+    /// group was created. `new_group_number` supplies the ID of a new group.
     pub(super) fn join(
         &mut self,
         name: &str,

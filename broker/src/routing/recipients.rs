@@ -15,7 +15,7 @@ use crate::session_table::SessionTable;
 
 #[derive(Debug, Default)]
 pub(crate) struct Recipients {
-    /// The sessions of this reactor.
+    /// The sessions of this reactor, each with the options under which it gets the message.
     pub(crate) targets: Vec<Target>,
     /// Other reactors with matching non-shared subscribers.
     pub(crate) other_reactors: ReactorSet,
@@ -67,6 +67,7 @@ impl Recipients {
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
                 Some(existing_index) => self.targets[existing_index].merge(subscriber),
+                // The target belongs to no shared subscription group.
                 None => self.targets.push(Target::from_subscriber(subscriber, None)),
             }
         }

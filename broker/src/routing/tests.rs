@@ -26,7 +26,7 @@ use crate::session_table::SessionKey;
 const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
 const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);
 
-/// A router with the cache and sessions of `THIS_REACTOR`.
+/// A router, with the sessions of `THIS_REACTOR` and its cache of recent topic matches.
 struct Fixture {
     router: Router,
     cache: RouterCache,
@@ -88,6 +88,7 @@ impl Fixture {
             options: with_qos(QoS::AtLeastOnce),
             logged_since: Subscriber::LIVE,
         };
+        // An arbitrary session number that no other session in these tests has.
         let number = SessionNumber(99);
         self.router
             .subscribe(subscriber, number, &filter(filter_str));
@@ -100,6 +101,7 @@ impl Fixture {
         let message = message(topic, Some(publisher));
         self.router.route(
             &message,
+            // Deliver to every matching shared subscription group.
             GroupSelection::AllExcept(&[]),
             THIS_REACTOR,
             cache,
@@ -271,6 +273,7 @@ fn groups_choose_by_their_strategy() {
         // The number of members chosen for (one topic from many clients, many topics from one
         // client).
         let expected = match strategy {
+            // `Local` is round-robin among the members on the publisher's node.
             S::Random | S::RoundRobin | S::Local => (3, 3),
             S::Sticky => (1, 1),
             S::HashClientId => (3, 1),
@@ -346,6 +349,9 @@ fn group_avoids_backlogged_members() {
 
 #[test]
 fn refused_message_is_offered_to_every_member() {
+    // `route_to_fallback_member` picks another member after one has failed to take the message, and
+    // `attempts` counts the members tried so far.
+    //
     // These strategies always pick the same member first. Each case is (strategy, number of
     // backlogged members).
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
@@ -422,7 +428,8 @@ fn fallback_is_never_the_failed_member() {
     let shared = filter("$share/g/t");
     fixture.subscribe(session_b, "$share/g/t", with_qos(QoS::AtLeastOnce));
     assert_eq!(fallback(&fixture, disconnected), Some((session_b, 1)));
-    // An offline member is a fallback only when the first member's queue was full.
+    // An offline member is a fallback only when the first member's queue was full. It is not one
+    // for a `Declined` message, which remains in the durable message log and need not be queued.
     fixture
         .router
         .set_connected(local_addr(session_b), &shared, false);

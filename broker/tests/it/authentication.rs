@@ -18,6 +18,7 @@ use crate::support::scram_client::{METHOD, ScramClient};
 use crate::support::users::UserFile;
 use crate::support::{Client, SHORT_TIMEOUT, TestBroker, message};
 
+/// User names and passwords.
 const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
 
@@ -337,7 +338,8 @@ fn failed_reauthentication_disconnects_client() {
         send_proof(&mut client, &mut scram, &challenge);
         client.expect_disconnect(ReasonCode::NotAuthorized);
     }
-    // A removed user stays connected until it re-authenticates.
+    // A removed user stays connected until it re-authenticates. The new user file has only bob,
+    // with 4096 hash iterations; `reload_users` returns the number of users.
     let mut client = authenticate(&broker, "alice", alice());
     users.write(&quorate_broker::user_line("bob", "rubber", 4096).unwrap());
     assert_eq!(broker.broker().reload_users().unwrap(), 1);

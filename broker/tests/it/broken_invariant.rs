@@ -14,6 +14,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{Client, TestBroker};
 
+/// The result of a proposal that was committed at Raft index 1, but without any replies.
 const NO_REPLIES: Committed = Committed {
     revision: Revision::new(1),
     replies: Vec::new(),

@@ -2,7 +2,9 @@
 //!
 //! They run a real broker on loopback sockets against an in-memory cluster (see `support`).
 //! `conformance` checks the normative statements of the MQTT standard; each other module covers one
-//! feature.
+//! feature. Among them, `operator` covers broker-wide settings such as bans, `peers` messages from
+//! other nodes, `reactors` the broker's event-loop threads, and `replays` bulk deliveries of
+//! retained or retransmitted messages.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -211,6 +211,7 @@ fn banned_client_id_user_or_address_is_refused() {
                 BanSubject::User(_) => [false, true, true],
                 BanSubject::Address(_) => [false, false, false],
             };
+            // `true` also allows anonymous clients.
             let broker = TestBroker::with_authentication(users.auth_config(true));
             let try_all = || [&alice, &bob, &mallory].map(|connect| is_accepted(&broker, connect));
             ban(&broker, subject, Some(past));

@@ -1,9 +1,10 @@
 //! Checks that a client's packets take effect in the order it sent them.
 //!
 //! While a packet waits for a cluster commit, later ones queue in the connection's packet backlog.
-//! The tests provoke this by pausing commits in a fake control plane. Most use a requester, which
-//! subscribes to `reply` and then publishes to `request`, and a responder, which subscribes to
-//! `request`.
+//! The tests provoke this by pausing commits in a fake control plane, which stands in for the Raft
+//! cluster and its message log (the store of messages for persistent sessions). Most use a
+//! requester, which subscribes to `reply` and then publishes to `request`, and a responder, which
+//! subscribes to `request`.
 
 use std::net::Shutdown;
 use std::num::NonZeroU32;

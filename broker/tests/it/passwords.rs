@@ -1,8 +1,9 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
 //!
-//! `UserFile` is a temporary file of users and password hashes. The argument of its `auth_config`
-//! says whether anonymous clients are allowed.
+//! `UserFile` is a temporary file of users and password hashes, created from a file name prefix and
+//! the users. The argument of its `auth_config` says whether anonymous clients are allowed.
+//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -235,7 +236,7 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
         });
     }
     bystander.expect_nothing_pending();
-    // A client that got into the queue is accepted eventually.
+    // A client that got into the queue is accepted eventually: its CONNACK has reason code 0.
     assert_eq!(waiting[0].receive().body[1], 0);
 }
 

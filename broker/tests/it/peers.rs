@@ -58,6 +58,7 @@ impl Serve for BrokerService {
 /// Returns a cluster view (a node's copy of the cluster state) with node 1, which is under test,
 /// and node 2 in its second incarnation.
 fn two_node_view() -> ClusterView {
+    // The argument is a hash seed.
     let mut view = ClusterView::new(1);
     view.set_local_node(NodeId::new(1));
     for (id, incarnation) in [(1, 1), (2, 2)] {
@@ -68,6 +69,7 @@ fn two_node_view() -> ClusterView {
             key: [0; 32],
             addresses: Vec::new(),
             version: String::new(),
+            // Only Raft members have one; a replicant serves MQTT clients outside Raft.
             election_slot: None,
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,
@@ -239,6 +241,7 @@ impl TestCluster {
         let config = TestBroker::default_config();
         let broker =
             Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+        // The certificate authority of the cluster with ID 1.
         let ca = new_ca(1);
         let node = NodeBuilder {
             roles: Roles::Replicant,

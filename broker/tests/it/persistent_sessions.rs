@@ -3,8 +3,8 @@
 //!
 //! The replicated cluster state holds each session's subscriptions and progress. Its messages go to
 //! a separate replicated store, the message log, and its `lag` is the number of logged messages
-//! that it has not consumed. `control_plane` is a fake of both, which can pause or fail the changes
-//! that the broker proposes.
+//! that it has not consumed. `control_plane` is a fake of both stores, which can pause or fail the
+//! changes that the broker proposes.
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
@@ -51,7 +51,8 @@ fn progress_is_checkpointed_after_aborted_reconnect() {
     drop(subscriber);
 }
 
-/// Otherwise the subscription would reappear on another node, although the client got an UNSUBACK.
+/// If the UNSUBACK came first, the subscription could reappear when the client resumes its session
+/// on another node.
 #[test]
 fn unsuback_waits_until_the_removal_is_committed() {
     let broker = TestBroker::start();

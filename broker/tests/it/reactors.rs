@@ -397,6 +397,7 @@ fn shared_message_skips_member_with_full_queue() {
     const MESSAGES: usize = 40;
     let broker = TestBroker::with_config(|config| {
         config.threads = 4;
+        // Keep choosing the same member for as long as it stays connected.
         config.shared_strategy = SharedStrategy::Sticky;
         config.limits.max_inflight = NonZeroU16::MIN;
         config.limits.max_queue_messages = 2;
@@ -478,6 +479,7 @@ fn shutdown_leaves_wills_to_the_cluster() {
     clients.pop().unwrap().disconnect();
     let control_plane = Arc::clone(&broker.control_plane);
     broker.drain();
+    // The cluster offers the restarted node every will but that of the client that disconnected.
     assert_eq!(control_plane.restart_and_count_wills(), CLIENTS - 1);
 }
 

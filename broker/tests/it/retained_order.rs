@@ -19,6 +19,7 @@ fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
     }
 }
 
+/// Sends a SUBSCRIBE with packet ID 1, without waiting for the SUBACK.
 fn send_subscribe(client: &mut Client, filter: &str) {
     client.send_subscribe(
         1,

@@ -98,6 +98,7 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
     for id in 1..=3 {
         let drop_responses = Arc::new(AtomicBool::new(false));
         drop_flags.push(Arc::clone(&drop_responses));
+        // The core's outgoing link, which loses all responses while its flag is set.
         let link = LossyLink {
             inner: network.link(node(id)),
             requests: Default::default(),

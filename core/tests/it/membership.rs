@@ -2,7 +2,8 @@
 //! snapshot.
 //!
 //! Each core is one Raft member, on in-memory storage and an in-memory network. Some calls are made
-//! twice, to check that they are idempotent.
+//! twice, to check that they are idempotent. The tests write *settings*: key-value pairs in the
+//! replicated state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ fn frequent_snapshot_config(id: u64) -> quorate_core::CoreConfig {
     // The second argument says that this is the node's first start.
     let mut config = config(id, 1);
     config.compaction.min_log_bytes = 16 * 1024;
+    // The number of entries kept in the log after a snapshot.
     config.compaction.tail_entries = 2;
     config
 }
@@ -52,6 +54,7 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     }
     form_cluster(&cores[0], &[1, 2, 3]).await;
     for number in 0..60 {
+        // 1024 letters, with `number` as the random seed.
         let value = random_letters(1024, number);
         cores[number % 3]
             .propose(set_setting(&format!("key{number}"), &value))

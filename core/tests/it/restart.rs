@@ -53,6 +53,7 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
         key: COMMIT_INDEX_KEY.to_vec(),
         value: engine.get(Tree::Meta, COMMIT_INDEX_KEY).unwrap().unwrap(),
     };
+    // Random, so that compression cannot make the entry small. The last argument is the seed.
     let value = random_letters(LARGE_VALUE_BYTES, 1);
     leader_core
         .propose(set_setting("key", &value))
@@ -64,6 +65,7 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
 
     let drop_responses = Arc::new(AtomicBool::new(true));
     let link_drop_responses = Arc::clone(&drop_responses);
+    // The leader's connection to its peers. `requests` records what it sends, and is unused here.
     let link = Arc::new(LossyLink {
         inner: network.link(node(id)),
         requests: Mutex::default(),

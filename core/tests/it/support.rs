@@ -65,6 +65,7 @@ pub(crate) async fn start_with_link(
     link: Arc<dyn Link>,
 ) -> TestCore {
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
+    // `IoMode::Thread` runs storage I/O on a dedicated thread, as in production.
     let core = Core::start(config, engine, IoMode::Thread, link, clock, observer)
         .await
         .unwrap();
@@ -77,6 +78,7 @@ pub(crate) async fn stop(core: TestCore, network: &MemoryNetwork) {
     core.shutdown().await;
 }
 
+/// The membership record of core `id`: up, not leaving (`retiring`), with a dummy public key.
 pub(crate) fn member(id: u64) -> Member {
     Member {
         id: node(id),
@@ -122,7 +124,8 @@ pub(crate) fn random_letters(count: usize, seed: usize) -> String {
     std::iter::repeat_with(next_letter).take(count).collect()
 }
 
-/// A command that makes the proposing node the owner of an MQTT client ID.
+/// A command that makes the proposing node the owner of an MQTT client ID. It succeeds only if the
+/// ID has no owner yet, which is what `expected_epoch: None` requires.
 pub(crate) fn claim(client: &str) -> Command {
     Command::Claim {
         client: ClientId::new(client).unwrap(),

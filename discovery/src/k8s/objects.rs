@@ -79,6 +79,7 @@ pub(super) struct Address {
     pub(super) hostname: Option<String>,
 }
 
+/// Records which cluster was formed, as its holder, so that a second one cannot be formed.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Lease {
     #[serde(default)]

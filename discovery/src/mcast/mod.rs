@@ -236,6 +236,7 @@ impl Strategy for Mcast {
         self.lookup().boxed()
     }
 
+    /// Responds to queries on behalf of the local core, if there is one. Never completes.
     fn register(&self) -> BoxFuture<'_, ()> {
         match &self.local_core {
             Some(local_core) => self.run_responder(local_core).boxed(),

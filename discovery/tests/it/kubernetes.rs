@@ -54,7 +54,7 @@ async fn find_error(strategy: &K8s) -> (String, String) {
 async fn lists_all_pages_and_skips_terminating_pods() {
     let server = ApiServer::start();
     server.state().page_size = 1;
-    // Each pod is (IP address, host name, is terminating).
+    // Each slice has a port and pods. Each pod is (IP address, host name, is terminating).
     server.state().slices = vec![
         endpoint_slice(
             5000,
@@ -103,8 +103,9 @@ async fn falls_back_to_endpoints_if_slices_are_missing_or_forbidden() {
         "notReadyAddresses": [{ "ip": "fd00::2" }],
         "ports": [{ "port": 18083, "protocol": "TCP" }],
     }] });
+    // Simulate a Kubernetes version without the EndpointSlice API.
     server.state().predates_slices = true;
-    // The Service has no UDP port, so the configured default port is used.
+    // Nodes communicate over UDP. The Service has no UDP port, so the default port is used.
     let expected = ["10.0.0.1:4370", "[fd00::2]:4370"];
     assert_eq!(find_addresses(&strategy(&server)).await, expected);
     server.state().predates_slices = false;

@@ -16,6 +16,7 @@ fn config(ports: &[u16]) -> McastConfig {
         interface: Ipv4Addr::LOCALHOST,
         ttl: 1,
         loopback: true,
+        // The HMAC key that the nodes of one cluster share; any value will do.
         secret: [7; 32],
     }
 }
@@ -46,6 +47,7 @@ async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
+    // The second argument of `Mcast::new` is the core to respond for; the searcher has none.
     let result = lookup(
         &Mcast::new(core, Some(local_core)),
         &Mcast::new(searcher, None),
@@ -78,6 +80,7 @@ async fn port_in_use_is_skipped() {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
+    // With only the occupied port, the core cannot respond, and its own lookup says why.
     let core = Mcast::new(config(&ports[..1]), Some(local_core));
     let warning = lookup(&core, &core).await.warning.unwrap();
     assert!(

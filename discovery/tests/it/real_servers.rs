@@ -103,6 +103,7 @@ async fn dns_follows_record_changes_and_reports_server_failures() {
     wait_for_addresses(&cores, &["10.0.0.1:4370"]).await;
     server.set_records("cores A 10.0.0.1\ncores A 10.0.0.2");
     wait_for_addresses(&cores, &["10.0.0.1:4370", "10.0.0.2:4370"]).await;
+    // The zone `broken` has an invalid zone file, so the server fails all queries for it.
     let broken = dns(&server, "cores.broken", RecordType::A);
     let error = broken.find().await.unwrap_err();
     assert!(
@@ -169,10 +170,12 @@ fn spawn_registered(config: &EtcdConfig, number: u32) -> (Arc<Etcd>, tokio::task
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_lists_cores_while_they_renew_their_leases() {
+    // One etcd server, without TLS.
     let server = EtcdCluster::start(1, None);
     let config = etcd_config(&server, false);
     let (first, first_task) = spawn_registered(&config, 1);
     let (_second, second_task) = spawn_registered(&config, 2);
+    // With no local core to register, this instance only looks up the others.
     let searcher = Etcd::new(config.clone(), None);
     let both = ["10.0.0.1:4370", "10.0.0.2:4370"];
     wait_for_addresses(&searcher, &both).await;
@@ -346,8 +349,8 @@ async fn etcd_with_client_certificate_authentication() {
     assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
 }
 
-/// Before forming a cluster, a core claims its ID in etcd. Only the first ID is accepted, although
-/// that claim may be repeated.
+/// Before forming a cluster, a core claims the new cluster's ID in etcd. Only the first ID is
+/// accepted, although that claim may be repeated.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_allows_only_one_cluster_to_form() {

@@ -92,7 +92,8 @@ pub(super) struct SessionState {
     /// Outgoing QoS 1 and 2 publishes that have not completed, by packet ID.
     in_flight: BTreeMap<u16, InFlightPublish>,
     /// Packet IDs of received QoS 2 messages that await PUBREL, used to drop duplicates. Shared
-    /// between clones, because a superseded connection may deliver the same message.
+    /// between clones, because an old connection that is kept open after a takeover may deliver the
+    /// same message.
     awaiting_rel: Arc<Mutex<BTreeSet<u16>>>,
 }
 
@@ -320,6 +321,7 @@ impl Driver {
         };
         self.write_packet(&packet)?;
         let mut tracker = lock(&self.reporter.tracker);
+        // The request just written is the oldest one in the tracker's queue of unsent requests.
         match packet {
             // QoS 1 and 2 publishes outlive the connection, so the session state tracks them
             // instead.
@@ -401,6 +403,7 @@ impl Driver {
         // unsubscribe again.
         let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
         if let Some(filter) = finished_read {
+            // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
             lock(&self.reporter.tracker).enqueue_front(PendingRequest::ReadCleanup);
             self.send_request(Request::Unsubscribe { filter })?;
         }
@@ -427,6 +430,7 @@ impl Driver {
 
     /// Encodes `packet` into the output buffer; `flush` sends it.
     fn write_packet(&mut self, packet: &Packet) -> io::Result<()> {
+        // `None`: no limit on the packet size.
         let result = packet.write(&mut self.output, None);
         result.map(|_| ()).map_err(io::Error::other)
     }

@@ -53,6 +53,7 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
                 if let Some(filter) = tracker.handle_packet(&packet) {
                     tracker.enqueue(super::tracker::PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {
+                        // The UNSUBSCRIBE will not be sent, so take it off the tracker's queue.
                         tracker.reject_last();
                     }
                 }

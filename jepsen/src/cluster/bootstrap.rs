@@ -29,6 +29,7 @@ impl Cluster {
             self.nodes[replicant].start()?;
         }
         for core in cores {
+            // Log checks skip everything so far, which includes the core's own single-node cluster.
             self.nodes[core].mark_joined();
         }
         let deadline = Instant::now() + STEP_TIMEOUT;
@@ -86,6 +87,7 @@ impl Cluster {
             core: format!("{}@{address}", self.nodes[seed].name),
             // No join token is needed, because all nodes share a secret (the cookie).
             token: None,
+            // Do not allow the join to discard data that `joiner` stored as a single-node cluster.
             wipe: false,
         };
         let client = self.nodes[joiner].admin_client();

@@ -112,9 +112,11 @@ impl Node {
                 ]);
             }
         }
-        // The harness's `exec-node` subcommand sets up limits and the network namespace, then
-        // executes the node's binary.
+        // The `exec-node` subcommand of the harness (this program) sets up limits and the network
+        // namespace, then executes the node's binary. The pinned path refers to the file that the
+        // harness holds open, so a rebuild does not affect the run.
         let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
+        // Stdin is a pipe from the harness, so the node stops if the harness dies.
         arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
         for setting in settings {
             arguments.extend(["--set".into(), setting.into()]);

@@ -37,6 +37,7 @@ pub(crate) struct ActiveFault {
     nodes: Vec<usize>,
     /// Counter values from before the fault, as a baseline for evidence.
     packets_before: PacketCounts,
+    /// How many faults had been injected into the target's disk operations before this one began.
     disk_faults_before: u64,
     /// Node index and term of the leader, if the fault must cause an election.
     leader_to_depose: Option<(usize, u64)>,
@@ -83,6 +84,7 @@ impl ActiveFault {
             is_healed: false,
         };
         if let FaultKind::Packet(faults) = &mut active.kind {
+            // Leave out the packet faults that this kind of test network cannot inject.
             *faults = cluster.network.supported_faults(*faults);
         }
         active.description = active.describe(cluster);
@@ -133,6 +135,7 @@ impl ActiveFault {
             FaultKind::Partition(_) => format!("{targets} partitioned from the other nodes"),
             FaultKind::DropInbound(_) => format!("all packets to {targets} dropped"),
             FaultKind::DropOutbound(_) => format!("all packets from {targets} dropped"),
+            // The first target is the bridge: a node that still reaches both sides.
             FaultKind::Bridge { .. } => {
                 let (bridge, side) = self.nodes.split_at(1);
                 let (bridge, side) = (names(bridge), names(side));

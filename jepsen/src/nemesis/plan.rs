@@ -248,6 +248,7 @@ mod tests {
     #[test]
     fn schedule_is_deterministic_sequential_and_ends_before_load() {
         for seed in 0..200 {
+            // The arguments are the workload, the nemesis and the seed.
             let settings = settings("all", "all", seed);
             let plan = Plan::new(settings.clone());
             assert_eq!(plan, Plan::new(settings.clone()));

@@ -47,7 +47,7 @@ pub(super) struct Metrics<'a> {
     pub(super) failed: Vec<u64>,
     /// Messages received per time bucket.
     pub(super) received: Vec<u64>,
-    /// The time, new leader and term of each leader change.
+    /// The time, new leader (`None` if the nodes reported none) and term of each leader change.
     pub(super) leader_changes: Vec<(Micros, Option<String>, u64)>,
 }
 

@@ -1,6 +1,7 @@
-//! CSS for the HTML report and its SVG charts, with light and dark themes.
+//! CSS for the HTML report of a fault-injection run and its SVG charts, with light and dark themes.
 
 /// Colour variables. The series colours `--c0` to `--c5` are distinguishable in both themes.
+/// `--open` marks an outcome or verdict that is unknown.
 pub(super) const COLOURS: &str = "
 :root{--background:#fff;--text:#1c2127;--faint:#68707a;--line:#d9dde2;--panel:#f5f6f8;
 --c0:#2563ae;--c1:#c2571a;--c2:#2c8a57;--c3:#8b4fa8;--c4:#b08900;--c5:#4b8c9e;
@@ -9,7 +10,8 @@ pub(super) const COLOURS: &str = "
 --line:#343a42;--panel:#1e2227;--c0:#6aa5ea;--c1:#ef8f52;--c2:#5fc48c;--c3:#c48be0;--c4:#dcb53c;
 --c5:#7fc3d6;--fault:#ff6b70;--good:#5fc48c;--bad:#ff7b82;--open:#dcb53c}}";
 
-/// Chart styles. The classes `sN` and `fN` stroke and fill with series colour N.
+/// Chart styles. The classes `sN` and `fN` stroke and fill with series colour N. `idle` marks
+/// a period without a Raft leader.
 pub(super) const CHART: &str = "
 svg{font:12px system-ui,sans-serif}
 svg text{fill:var(--text)}svg .faint{fill:var(--faint)}

@@ -9,6 +9,7 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     // 100% of the clients available to this workload, and at least one.
     let clients = builder.client_share(100, 1);
     for _ in 0..clients {
+        // The client ID is `sub` followed by a number.
         builder.add_client("sub");
         let mut subscribed = Vec::<String>::new();
         // The clients share `rate`, the workload's operations per second. Each holds at most 21

@@ -11,6 +11,7 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     for index in 0..publishers {
         let is_persistent = index % 3 == 2;
         builder.add_client("pub").is_persistent = is_persistent;
+        // The publishers share `builder.rate`, the workload's operations per second.
         builder.add_steps(f64::from(builder.rate) / f64::from(publishers), |rng| {
             Op::Publish {
                 topic: format!("qos/{}", rng.below(4)),

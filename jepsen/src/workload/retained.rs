@@ -3,9 +3,9 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
-/// Adds the clients' scripts: 80% of the clients publish to 20 topics, at `builder.rate` messages a
-/// second in total, and 20% subscribe to all topics at QoS 1. There is at least one client of each
-/// kind.
+/// Adds each client's script, the sequence of operations to perform: 80% of the clients publish to
+/// 20 topics, at `builder.rate` messages a second in total, and 20% subscribe to all topics at
+/// QoS 1. There is at least one client of each kind.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let writers = builder.client_share(80, 1);
     for _ in 0..writers {

@@ -6,8 +6,10 @@ use crate::plan::{Op, ScriptBuilder, Subscription};
 const TOPIC_COUNT: u64 = 8;
 
 /// Adds the clients' scripts. Publishers make up 40% of the clients and perform 80% of the
-/// operations (`builder.rate` per second). The others alternately subscribe and unsubscribe. There
-/// is at least one client of each kind.
+/// operations, which total `builder.rate` per second. The others alternately subscribe and
+/// unsubscribe. There is at least one client of each kind.
+///
+/// `add_steps` takes the operations per second of the client added last, and their generator.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let publishers = builder.client_share(40, 1);
     for _ in 0..publishers {

@@ -9,6 +9,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// can issue node certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CertificateAuthority {
+    /// DER-encoded.
     pub certificate: Vec<u8>,
     pub key: SecretKey,
 }

@@ -31,6 +31,7 @@ pub enum EventKind {
         node: NodeId,
         name: NodeName,
         roles: Roles,
+        /// What admitted the node, such as a join token or the cookie (a cluster-wide secret).
         credential: JoinCredential,
     },
     /// A new incarnation started (the node restarted or rejoined), or the node's addresses or
@@ -41,6 +42,7 @@ pub enum EventKind {
         incarnation: Incarnation,
         addresses: Vec<String>,
     },
+    /// This incarnation of the node was marked down. The node is still a member.
     Down {
         node: NodeId,
         name: NodeName,

@@ -60,6 +60,7 @@ fn check(name: &str) -> Result<(), ClusterNameError> {
     if valid { Ok(()) } else { Err(ClusterNameError) }
 }
 
+// Implements `as_str` and formatting, and runs `check` again when rkyv decodes a name.
 validated_text!(ClusterName, ArchivedClusterName, check);
 
 #[cfg(test)]

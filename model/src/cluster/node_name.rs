@@ -81,6 +81,7 @@ fn host_is_valid(host: &str) -> bool {
     host.len() <= MAX_HOST_BYTES && !is_numeric && host.split('.').all(label_is_valid)
 }
 
+// Implements `as_str` and formatting, and runs `check` again when rkyv decodes a name.
 validated_text!(NodeName, ArchivedNodeName, check);
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use crate::protocol::feed::FeedRefusal;
 use crate::protocol::frame::{self, Format, FrameError};
 use crate::session::client_id::ClientId;
 
+// Each frame is marked with a four-letter tag and the version of its layout.
 const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
 
@@ -58,7 +59,8 @@ pub enum LogResponse {
     Proposed { outcome: Vec<u8> },
     /// The response to `Read`.
     Messages(MessageBatch),
-    /// The core rejected the request.
+    /// The core rejected the request. The reasons are shared with the feed, the protocol by which
+    /// nodes outside Raft follow the cluster state.
     Refused(FeedRefusal),
     /// The response to `FetchGroup`: the messages that the node is to deliver.
     Assigned(Assignment),
@@ -85,7 +87,7 @@ pub struct FetchedMessage<'a> {
     /// The cluster state revision that the publisher's node had applied. Subscriptions made later
     /// do not receive the message.
     pub view_revision: Revision,
-    /// The cluster time at which the message was appended.
+    /// When the message was appended, by the wall clock of the shard's leader.
     pub time: Timestamp,
     pub topic: &'a str,
     pub body: &'a [u8],

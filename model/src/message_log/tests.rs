@@ -5,7 +5,8 @@
 //! duplicate, keeps its offset and is reported as *discarded*. The shard detects a resent QoS 2
 //! message by remembering its ID as *unreleased* until a `ReleaseIds` command, and ignores IDs from
 //! a node that no longer owns the client. `Trim` marks the messages before an offset as no longer
-//! needed. The tests also cover snapshots and message framing.
+//! needed, and drops the deduplication state of removed nodes and ended sessions. The tests also
+//! cover snapshots and message framing.
 
 #![allow(clippy::unwrap_used)]
 
@@ -74,6 +75,7 @@ fn request(node: u64, incarnation: u64, sequence: u64, commands: Vec<Command>) -
 fn apply(state: &mut ShardState, requests: Vec<Request>) -> ShardApplied {
     let revision = state.revision().next();
     let time = Timestamp::new(revision.get() * 10);
+    // The last argument stands in for the encoded form of the entry.
     let applied = state.apply(revision, &Batch { time, requests }, b"entry");
     state.validate();
     applied
@@ -169,6 +171,7 @@ fn commands_from_former_owner_are_ignored() {
 #[test]
 fn retried_and_stale_requests_have_no_effect() {
     let mut state = ShardState::default();
+    // The arguments are the node, its incarnation and the sequence number.
     let first = request(1, 1, 1, vec![append(&[0, 0])]);
     let outcomes = apply(&mut state, vec![first.clone()]).outcomes;
     let retried = apply(&mut state, vec![first.clone()]);
@@ -298,6 +301,7 @@ proptest! {
         prop_assert_eq!(validator.finish().unwrap(), state.revision());
         let restored = ShardState::restore(&chunks).unwrap();
         restored.validate();
+        // `progress` says how far the Raft log has been applied; the digest is a hash of the state.
         prop_assert_eq!(restored.progress, state.progress);
         prop_assert_eq!(restored.digest(), state.digest());
         prop_assert!(ShardState::restore(&chunks[..chunks.len() - 1]).is_err());

@@ -6,6 +6,9 @@
 //! part of the cluster state (the *view*) from a core, and serve MQTT clients for as long as they
 //! hold a lease from the leader. An *incarnation* is one run of a node, and an `Origin` names a
 //! node with its incarnation. A *revision* is a Raft log index.
+//!
+//! A node *owns* a client if it holds the client's session. The cluster numbers the certificate
+//! authorities (CAs) that sign node certificates with increasing *serials*.
 
 use std::time::Duration;
 
@@ -20,6 +23,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 /// entry. Shorter than any election, after which another leader may have renewed the lease.
 pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
 
+// The four-byte tag and the format version that identify each kind of frame.
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
 const CONTROL_RESPONSE: Format = Format::new(*b"QCAN", 1);
 

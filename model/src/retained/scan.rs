@@ -47,6 +47,7 @@ pub(crate) fn scan(
         visited,
         stopped_at,
     };
+    // The filter without any `$share/GROUP/` prefix.
     let pattern = filter.pattern();
     let mut from = match after {
         Some(after) => Bound::Excluded(after.clone()),

@@ -323,6 +323,8 @@ mod tests {
         let (node, other) = (NodeId::new(1), NodeId::new(2));
         let filters = ["$share/g/x", "a", "b", "c/#", "x", "y", "z"]
             .map(|text| TopicFilter::new(text).unwrap());
+        // The hash seed is arbitrary. The table maps each route to the incarnation (run) of the
+        // node that added it.
         let (mut index, mut routes) = (RouteIndex::new(1), Table::<Routes>::default());
         for filter in filters.clone() {
             index.insert(&filter, node);
@@ -330,6 +332,7 @@ mod tests {
         }
         let [group, .., y, z] = &filters;
         index.insert(y, other);
+        // A cache of lookup results with a single slot.
         let mut cache = MatchCache::new(1);
         assert_eq!(index.cached_targets("a", &mut cache, |_| true).len(), 1);
 

@@ -20,7 +20,8 @@ pub enum Change {
     MemberRemoved {
         node: NodeId,
     },
-    /// Adds a route: the node in `origin` now needs the messages that match `filter`.
+    /// Adds a route: the node in `origin` now needs the messages that match `filter`. `origin`
+    /// also gives that node's incarnation (restart counter).
     RouteAdded {
         origin: Origin,
         filter: TopicFilter,

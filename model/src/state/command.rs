@@ -163,6 +163,7 @@ pub enum Command {
         subject: BanSubject,
     },
 
+    /// Sets an entry in the cluster state's key-value table of settings.
     SetSetting {
         key: String,
         value: String,
@@ -207,7 +208,8 @@ pub enum Command {
         view_revision: Revision,
         messages: Vec<u8>,
     },
-    /// For a shard: forgets these QoS 2 IDs, since their publishers will not resend the messages.
+    /// For a shard: forgets the IDs by which it deduplicates these QoS 2 messages, since their
+    /// publishers will not resend them.
     ReleaseIds {
         ids: Vec<PublishId>,
     },

@@ -151,7 +151,8 @@ mod tests {
         .len()
     }
 
-    /// Sample commands whose variable-length fields scale with `text`.
+    /// Sample commands whose variable-length fields scale with `text`. Only their size matters, so
+    /// all other values are arbitrary.
     fn sample_commands(text: &str) -> Vec<Command> {
         let filter = TopicFilter::new(text).unwrap();
         let topic = TopicName::new(text).unwrap();
@@ -287,6 +288,7 @@ mod tests {
         ]
     }
 
+    /// Like `sample_commands`, for the commands that concern persistent sessions.
     fn sample_session_commands(text: &str) -> Vec<Command> {
         let client = ClientId::new(text).unwrap();
         let filter = TopicFilter::new(text).unwrap();

@@ -56,8 +56,9 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
 }
 
 /// Routes and client ownership must belong to a node that is up, in its current incarnation (run).
-/// A will that is not yet due must come from the client's current connection, which the owner's
-/// `epoch` identifies. Requests cached to deduplicate retries must come from a member.
+/// A stored will has no `due` time while its client's owner is up. Such a will must come from the
+/// client's current connection, which the owner's `epoch` identifies. Requests cached to
+/// deduplicate retries must come from a member.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
         let member = view.members.get(&node);

@@ -41,6 +41,7 @@ pub(super) struct CoreTables {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoreRows {
     pub(super) owners: Table<Owners>,
+    /// The IDs of removed nodes, which must not be reused.
     pub(super) tombstones: Table<Tombstones>,
     /// The last applied request of each node, to deduplicate retries.
     pub(super) requests: Table<Requests>,
@@ -114,6 +115,7 @@ impl CoreTables {
     }
 
     pub(super) fn set_owner(&mut self, client: &ClientId, owner: Owner) {
+        // To save memory, share the allocation of the client ID with its session, if it has one.
         let (client, node) = (self.intern_client_id(client), owner.node);
         if let Some(previous) = self.rows.owners.insert(client.clone(), owner) {
             self.clients_by_node
@@ -186,7 +188,7 @@ impl CoreTables {
             self.set_will(client, StoredWill { due, ..stored });
         }
         // A session without an expiry time was still connected, so its owner never recorded what it
-        // had sent.
+        // had sent. `mark_owner_lost` assumes that any message up to `time` may have been sent.
         self.update_session(client, |session| {
             if session.expires.is_none() {
                 session.mark_owner_lost(time);

@@ -12,7 +12,8 @@
 //! `apply` is total, synchronous and deterministic. It reads no clock: the leader writes the time
 //! into each batch.
 //!
-//! - Input: `command`, `command_size`. Output: `reply`, `change`, `notice`.
+//! - Input: `command`, `command_size`.
+//! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
 //! - `view`, `core_tables`: the data, built on `table`, `schema` and `digest`.
 //! - `session_index`, `session_scan`: derived data and queries for persistent sessions.
@@ -248,6 +249,7 @@ impl ClusterState {
             origin,
             revision,
             time: self.progress.time,
+            // Counts the wills and subscriptions that this request handles in claiming client IDs.
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
             mutant: self.mutant,
@@ -296,8 +298,8 @@ impl ClusterState {
     }
 
     /// Caches the replies for a retry. Skipped for a node that was just removed, whose tombstone
-    /// rejects retries, and for an incarnation whose `MemberUp` failed, which must not overwrite
-    /// the row of the current incarnation.
+    /// (record of removal) rejects retries. Also skipped for an incarnation that failed to register
+    /// itself with `MemberUp`, which must not overwrite the row of the current incarnation.
     fn cache_replies(&mut self, request: &Request, replies: &Replies) {
         let Origin { node, incarnation } = request.origin;
         let member = self.view.member(node);
@@ -337,7 +339,7 @@ impl ClusterState {
         self.core.owner(client)
     }
 
-    /// Iterates over the owned clients in ID order, starting at `client`.
+    /// Iterates over the clients that have an owner node, in ID order, starting at `client`.
     pub fn owners_from(
         &self,
         client: Option<&ClientId>,

@@ -93,6 +93,7 @@ pub enum Rejection {
     InvalidFounders,
     #[error("{0}")]
     Join(JoinRefusal),
+    /// A problem with a join token, an expiring credential that admits new nodes.
     #[error("{0}")]
     Token(TokenRefusal),
     #[error("token ID {id} is already in use; choose another")]
@@ -164,6 +165,7 @@ pub enum CommandLimit {
     AuthorityKey,
     RetainedMessages,
     Wills,
+    /// A route is a topic filter and a node that needs its messages.
     Routes,
     Sessions,
 }

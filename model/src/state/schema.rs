@@ -30,6 +30,8 @@ use crate::state::table::Schema;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
+/// The nodes of the cluster. A member's `election_slot` staggers its Raft election timeout, and
+/// `retiring` means that it is leaving.
 pub(crate) struct Members;
 /// The topic filters for which each node has subscribers, with the incarnation that added each.
 pub(crate) struct Routes;
@@ -430,6 +432,7 @@ fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
     }
 }
 
+/// Hashes what a node was admitted with. The cookie is a secret shared by all nodes.
 fn hash_credential(credential: JoinCredential, hasher: &mut RowHasher) {
     let (tag, token) = match credential {
         JoinCredential::Token(id) => (0, id.get()),

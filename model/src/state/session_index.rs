@@ -50,11 +50,14 @@ pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
         }
     }
     for ((client, filter), subscription) in rows.subscriptions.iter() {
+        // A subscription is *logged* if it is served from the message log: for the whole group if
+        // it is shared, and otherwise for this session.
         if is_logged_for_group(filter, subscription.params) {
             add_ref(NodeId::LOG, filter);
         }
         if is_logged(filter, subscription.params) {
             add_ref(NodeId::LOG, filter);
+            // The owner is the node that currently serves the client.
             if let Some(owner) = rows.owners.get(client) {
                 add_ref(owner.node.reader(), filter);
             }

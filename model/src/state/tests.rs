@@ -42,6 +42,7 @@ use crate::topic::name::TopicName;
 
 #[test]
 fn requests_are_rejected_before_cluster_is_formed() {
+    // The argument is a hash seed, which does not affect results.
     let mut state = ClusterState::new(0);
     let batch = Batch {
         time: Timestamp::new(1),
@@ -52,6 +53,7 @@ fn requests_are_rejected_before_cluster_is_formed() {
         }],
     };
     let digest = state.digest();
+    // The last argument stands in for the encoded Raft entry, which is only hashed.
     let applied = state.apply(Revision::new(1), &batch, b"entry");
     assert_eq!(applied.outcomes, [Err(RequestRejection::NotFormed)]);
     assert_eq!(state.digest(), digest);
@@ -68,6 +70,7 @@ fn cluster_is_formed_once_and_only_by_valid_founders() {
     let second_form = cluster.execute(1, 1, form(vec![member(3, "x@h")]));
     assert_eq!(second_form, Reply::Rejected(Rejection::AlreadyFormed));
 
+    // A replicant serves MQTT clients but is not a Raft member.
     let mut replicant = member(1, "a@h");
     replicant.roles = crate::cluster::member::Roles::Replicant;
     // No founder, no core among the founders, a duplicate node ID, and a duplicate name.
@@ -507,6 +510,7 @@ fn reapplying_an_entry_panics() {
 fn cached_targets_track_route_changes() {
     let mut cluster = TestCluster::formed();
     let topic = TopicName::new("a/b").unwrap();
+    // A cache of lookup results with 16 slots.
     let mut cache = MatchCache::new(16);
     let mut target_nodes = |cluster: &TestCluster| -> Vec<u64> {
         let view = cluster.state.view();

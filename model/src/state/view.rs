@@ -163,6 +163,7 @@ impl ClusterView {
                 self.replicant_count -=
                     previous.map_or(0, |member| usize::from(!member.roles.is_core()));
             }
+            // `origin` is the route's holder, with the incarnation (run) of the node that added it.
             Change::RouteAdded { origin, filter } => {
                 let node = origin.node;
                 if let Some(index) = self.route_index.get_mut()

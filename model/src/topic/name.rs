@@ -8,8 +8,8 @@ use thiserror::Error;
 use crate::text::{self, Text, TextError};
 use crate::validated_text::validated_text;
 
-/// A valid topic name: non-empty, free of wildcards and accepted by [`text::check`]. Empty levels
-/// count: `/a` has two.
+/// A valid topic name: non-empty, free of wildcards and accepted by [`text::check`] (at most 65,535
+/// bytes, no U+0000). Levels may be empty: `/a` has two levels.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicName(#[rkyv(with = Text)] Arc<str>);
@@ -32,7 +32,8 @@ impl TopicName {
         Ok(Self(topic.into()))
     }
 
-    /// Wraps `text` without validation. Only for range bounds, which need not be valid topics.
+    /// Wraps `text` without validation. Only for the bounds of a range scan over retained
+    /// messages, which need not be valid topics.
     pub(crate) fn unchecked(text: &str) -> Self {
         Self(text.into())
     }
@@ -50,6 +51,7 @@ fn check(topic: &str) -> Result<(), TopicNameError> {
     }
 }
 
+// Implements `as_str` and the common traits, and runs `check` again when a name is decoded.
 validated_text!(TopicName, ArchivedTopicName, check);
 
 #[cfg(test)]

@@ -3,6 +3,10 @@
 //!
 //! A new format version gets new files; existing files never change. To create a missing file, run
 //! with `QUORATE_WRITE_GOLDEN=1`.
+//!
+//! A *revision* is a Raft log index. A node *claims* a client ID to become its owner, and the
+//! revision of that claim is its *epoch*. A *route* records that a node has subscribers for a topic
+//! filter. The *digest* is a hash of the state, and the *chain hash* one of all entries so far.
 // The crate itself may not perform I/O, but these tests read files.
 #![allow(clippy::disallowed_methods)]
 
@@ -59,9 +63,12 @@ fn member(id: u64, roles: Roles) -> Member {
         key: [id as u8; 32],
         addresses: vec![format!("10.0.0.{id}:4370"), "[2001:db8::1]:4370".into()],
         version: "0.1.0".into(),
+        // Staggers the cores' election timeouts.
         election_slot: roles.is_core().then_some(id as u32 - 1),
+        // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        // Whether the node is leaving the cluster.
         retiring: false,
     }
 }
@@ -104,6 +111,7 @@ fn security_commands() -> Vec<Command> {
         certificate: vec![0x30, serial as u8],
         key: SecretKey::new(vec![0xff, serial as u8, 0]),
     };
+    // `renewed` lists the nodes that have a certificate from the new authority.
     let remove_authority = |serial, renewed: &[u64]| Command::RemoveAuthority {
         serial,
         renewed: renewed.iter().copied().map(NodeId::new).collect(),
@@ -167,6 +175,7 @@ fn batch() -> Batch {
             name: ClusterName::new("quorate").unwrap(),
             founders,
         },
+        // The cookie is a secret shared by all nodes.
         join(3, Roles::Replicant, JoinCredential::Cookie),
         join(4, Roles::Core, JoinCredential::Certificate),
         Command::MemberUp {
@@ -302,6 +311,7 @@ fn snapshot_v1() {
         file.extend_from_slice(chunk);
     }
     assert_golden("snapshot.v1.bin", &file);
+    // The first argument is another hash table seed.
     let restored = ClusterState::restore(2, &chunks).unwrap();
     restored.validate();
     assert_eq!(restored.digest(), state.digest());
@@ -316,6 +326,7 @@ fn digests_v1() {
         "{}\n{}\n{}\n",
         state.chain_hash(),
         state.digest(),
+        // The view is the part of the state that replicants hold.
         state.view().digest()
     );
     assert_golden("digests.v1.txt", digests.as_bytes());
@@ -328,8 +339,11 @@ fn feed_v1() {
     let poll = FeedRequest::Poll(FeedPoll {
         after: Revision::new(17),
         chain_hash: Digest::new(5),
+        // Bytes already received of an entry too large for one response.
         offset: 3,
+        // The poller has acted on the changes up to this revision.
         applied: Revision::new(16),
+        // Every node that serves clients is known to have applied this revision.
         watermark: Revision::new(12),
         poll_seq: 99,
     });
@@ -341,6 +355,7 @@ fn feed_v1() {
         chain_hash: Digest::new(6),
         digest: Some(Digest::new(7)),
         changes: vec![feed::encode_changes(&changes)],
+        // The next page of an entry too large for one response.
         partial: Vec::new(),
         notices: vec![Notice::TakenOver {
             client: ClientId::new("meter-1").unwrap(),
@@ -348,6 +363,7 @@ fn feed_v1() {
         }],
         core_revision: Revision::new(20),
         watermark: Revision::new(15),
+        // The latest poll that renewed the poller's lease, its permission to serve clients.
         leased_poll_seq: Some(98),
     });
     let golden = assert_golden("steps.v1.bin", &update.encode());

@@ -19,6 +19,7 @@ pub(super) const PACKET_TYPE: u8 = 3;
 const DUP_FLAG: u8 = 0b1000;
 const RETAIN_FLAG: u8 = 0b0001;
 
+/// The properties that a PUBLISH may carry besides user properties, which are always allowed.
 const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,

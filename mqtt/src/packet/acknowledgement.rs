@@ -9,6 +9,7 @@ use crate::reason::ReasonCode;
 pub struct Acknowledgement<'a> {
     pub packet_id: PacketId,
     pub reason: ReasonCode,
+    /// The optional Reason String and User Properties of MQTT 5.
     pub diagnostics: Diagnostics<'a>,
 }
 

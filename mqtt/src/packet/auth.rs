@@ -9,6 +9,7 @@ pub struct Auth<'a> {
     pub reason: ReasonCode,
     pub method: Option<&'a str>,
     pub data: Option<&'a [u8]>,
+    /// The Reason String and user properties.
     pub diagnostics: Diagnostics<'a>,
 }
 

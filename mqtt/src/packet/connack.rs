@@ -12,6 +12,7 @@ pub struct ConnAck<'a> {
     pub session_present: bool,
     pub reason: ReasonCode,
     pub capabilities: ServerCapabilities<'a>,
+    /// The Reason String and User Properties (MQTT 5).
     pub diagnostics: Diagnostics<'a>,
 }
 

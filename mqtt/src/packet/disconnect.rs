@@ -10,6 +10,7 @@ pub struct Disconnect<'a> {
     pub session_expiry_s: Option<u32>,
     /// Another server for the client to use. Sent only by servers.
     pub server_reference: Option<&'a str>,
+    /// The Reason String and User Properties (MQTT 5).
     pub diagnostics: Diagnostics<'a>,
 }
 

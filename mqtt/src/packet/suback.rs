@@ -1,4 +1,6 @@
 //! The SUBACK and UNSUBACK packets.
+//!
+//! In both, `diagnostics` holds the optional Reason String and User Properties of MQTT 5.
 
 use super::Diagnostics;
 use crate::packet_id::PacketId;

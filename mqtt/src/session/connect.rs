@@ -194,6 +194,7 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     NegotiatedLimits {
         version,
+        // Whether the client has declared itself to be another broker.
         is_bridge: connect.is_bridge,
         send_quota: requested.min(limits.max_inflight),
         receive_maximum: version.is_v5().then_some(limits.receive_maximum),

@@ -71,7 +71,8 @@ impl Session {
         packet: Packet<'a>,
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
-        // Ignore packets that arrive after the session has started to close the connection.
+        // `Attached` means that the client is connected. Ignore packets that arrive after the
+        // session has started to close the connection.
         if self.phase != Phase::Attached {
             return Output::Nothing;
         }
@@ -411,8 +412,8 @@ impl Session {
         };
         let token = self.ack_token(id, QoS::ExactlyOnce);
         match self.is_persistent {
-            // Involve the cluster even for an unknown ID: the PUBLISH may have gone to another
-            // node.
+            // The cluster must release the packet ID before the PUBCOMP is sent. This applies even
+            // to an unknown ID: the PUBLISH may have gone to another node.
             true => Output::Release(token, reason),
             false => self.send_pubcomp(token, reason, outbox),
         }

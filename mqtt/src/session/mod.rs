@@ -21,7 +21,7 @@
 //! - Lifecycle: `connect`, `negotiated`, `closing`, `timers`, `will`.
 //! - Client to broker: `from_client`, `inbound`, `ack_order`.
 //! - Broker to client: `outbound`, `queue`, `inflight`, `transmit`, `aliases`, `subscription_ids`.
-//! - Message log: `log_progress`, `lease`.
+//! - Message log: `log_progress`, and `lease` for the messages of shared subscriptions.
 
 mod ack_order;
 mod aliases;
@@ -310,12 +310,14 @@ impl Session {
             Input::Packet(packet) => self.on_packet(context, packet, outbox),
             Input::Delivery(delivery) => self.on_delivery(context, &delivery, outbox),
             Input::PublishResult(token, result) => self.on_publish_result(token, result, outbox),
+            // A retained message reached its subscribers but could not be stored for later ones.
             Input::DeliveredNotStored(token, reason) => {
                 self.on_delivered_not_stored(token, reason, outbox)
             }
             Input::CheckpointCommitted(seq) => self.on_checkpoint_committed(context, seq, outbox),
-            // Always report success, even for an unknown ID: another node may have handled the
-            // PUBREL and failed before sending the PUBCOMP.
+            // The cluster has freed the packet ID of a PUBREL. Always report success, even for an
+            // unknown ID: another node may have handled the PUBREL and failed before sending the
+            // PUBCOMP.
             Input::ReleaseCommitted(token) => self.send_pubcomp(token, ReasonCode::Success, outbox),
             Input::Writable => self.flush(context, outbox),
             Input::Activity => {

@@ -79,6 +79,8 @@ impl Outbound {
 
     /// Sends the message now if ordering, quota and outbox space allow, and queues it otherwise.
     /// Also returns the number of older messages evicted from the queue.
+    ///
+    /// `outlives_connection` is whether the session continues after the client disconnects.
     pub(super) fn deliver(
         &mut self,
         delivery: &Delivery<'_>,
@@ -352,6 +354,7 @@ impl Outbound {
         };
         let message_ref = MessageRef::from_shared(&message);
         let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position);
+        // `false`: this is not a retransmission.
         let sent = sender.transmit(
             &outbound.to_delivery(&message_ref),
             packet_id,

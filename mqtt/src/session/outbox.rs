@@ -11,8 +11,8 @@ use crate::packet::Packet;
 pub trait Outbox {
     /// Whether the buffer can accept more messages now.
     fn has_room(&self) -> bool;
-    /// Sends a packet other than PUBLISH, dropping its diagnostics if it would exceed the client's
-    /// Maximum Packet Size.
+    /// Sends a packet other than PUBLISH, dropping its Reason String and User Properties if it
+    /// would exceed the client's Maximum Packet Size.
     fn send(&mut self, packet: &Packet<'_>);
     /// Sends a PUBLISH that consists of `head` and the payload of `message`.
     fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>);

@@ -68,7 +68,7 @@ pub enum Output<'a> {
     /// the session's progress; the PUBREL waits for it.
     CheckpointNeeded,
     /// A persistent session received a PUBREL. Release the packet ID in the cluster, then respond
-    /// with [`Input::ReleaseCommitted`].
+    /// with [`Input::ReleaseCommitted`]. The reason code is the one for the PUBCOMP.
     Release(AckToken, ReasonCode),
     /// The queue has room again: redeliver the messages that were deferred to the message log.
     ResumeDelivery,

@@ -13,8 +13,8 @@ use crate::time::MonotonicTime;
 /// Two FIFO queues with a common limit.
 ///
 /// Unreliable messages wait only for space in the connection's send buffer, whereas reliable ones
-/// also wait for send quota. Unreliable messages may therefore overtake reliable ones, but each
-/// class stays in order.
+/// also wait for send quota (the client's Receive Maximum). Unreliable messages may therefore
+/// overtake reliable ones, but each class stays in order.
 #[derive(Debug)]
 pub(super) struct Queue {
     /// QoS 0 messages, which may be evicted.
@@ -218,12 +218,14 @@ mod tests {
             expires: MonotonicTime::NEVER,
             publisher: None,
         };
+        // Topic `a`, with no properties and no payload.
         let message = MessageRef::new(meta, "a", &[], &[]);
         let delivery = Delivery {
             message: &message,
             qos: QoS::AtMostOnce,
             retain: false,
             subscription_ids: &[],
+            // Neither for a shared subscription (`group`, `lease`) nor from the message log.
             group: None,
             log_position: None,
             lease: None,

@@ -29,7 +29,8 @@ impl<O: Outbox> SendContext<'_, O> {
     }
 
     /// Writes one PUBLISH to the outbox, or returns why it was dropped. A retransmission
-    /// (`duplicate`) is sent even if the message has expired.
+    /// (`duplicate`) is sent even if the message has expired. A redelivery, which may have been
+    /// sent before, possibly by another node, also gets the DUP flag.
     #[inline]
     pub(super) fn transmit(
         &mut self,

@@ -19,7 +19,8 @@ pub struct PageRequest {
     pub limit: u32,
 }
 
-/// Operations on MQTT clients that a node provides to the admin API.
+/// Operations on MQTT clients that a node provides to the admin API. A `Reply` is a future that
+/// yields the result or a `Problem`, the API's error type.
 pub trait ClientService: Send + Sync {
     fn list_clients(&self, page: PageRequest) -> Reply<'_, ClientPage>;
 
@@ -48,6 +49,7 @@ pub trait ClientService: Send + Sync {
     /// Adds a ban and disconnects the clients that it covers.
     fn ban(&self, request: BanRequest) -> Reply<'_, ()>;
 
+    /// Removes the ban on `subject`, which is `client:ID`, `user:NAME` or `address:IP`.
     fn unban(&self, subject: String) -> Reply<'_, ()>;
 }
 

@@ -37,10 +37,11 @@ pub trait AdminService: Send + Sync + 'static {
     /// Starts leaving the cluster. Progress is reported as for [`AdminService::join`].
     fn leave(&self) -> Reply<'_, ()>;
 
-    /// Returns the running or most recent operation, or `None` if there has been none.
+    /// Returns the running or most recent join, leave or init, or `None` if there has been none.
     fn operation(&self) -> Reply<'_, Option<Operation>>;
 
-    /// Returns the status of core discovery, or `None` if the strategy is `manual`.
+    /// Returns the status of core discovery, or `None` if the configured strategy is `manual`, in
+    /// which an operator joins each core by hand.
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>>;
 
     /// Enables or disables core discovery. The setting survives restarts.

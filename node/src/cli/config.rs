@@ -1,5 +1,5 @@
 //! `quorate config`: validates and shows the configuration, and generates examples and user
-//! entries. Needs no running node.
+//! entries (the lines of the MQTT password file). Needs no running node.
 
 use std::io::{BufRead, Read};
 use std::path::Path;
@@ -14,7 +14,8 @@ use super::{Failure, Output};
 use crate::config::load;
 use crate::mqtt;
 
-/// Runs `command`. `dir` is the global `--dir`, if given.
+/// Runs `command`. `dir` is the global `--dir` (the data directory), if given. A command's
+/// `sources` are the configuration file and the `--set KEY=VALUE` overrides.
 pub(super) fn run(
     command: &ConfigCommand,
     dir: Option<&Path>,
@@ -30,6 +31,7 @@ pub(super) fn run(
         ConfigCommand::Show { origin, sources } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
+            // With `origin`, the output also shows where each value came from.
             output.text(&loaded.show(*origin))
         }
         ConfigCommand::User { name, iterations } => {

@@ -22,6 +22,7 @@ pub(super) async fn run(
     output.text(&table(&events).render(output.palette))
 }
 
+/// REVISION is the event's Raft log index, and BY the node that requested the change, if known.
 fn table(events: &[HistoryEvent]) -> Table {
     let mut table = Table::new(&[
         ("REVISION", Align::Right),

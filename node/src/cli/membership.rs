@@ -39,6 +39,7 @@ pub(super) async fn join(
     let request = JoinRequest {
         core: core.to_string(),
         token: args.token.map(resolve_token).transpose()?,
+        // Whether to discard any data that this node stored as a single-node cluster.
         wipe: args.wipe,
     };
     client.join(&request).await?;
@@ -65,6 +66,7 @@ pub(super) async fn force_leave(
     output.line(&format!("removed {} from the cluster", name.as_str()))
 }
 
+/// Starts replacing the cluster's certificate authority or, with `finish`, retires the old one.
 pub(super) async fn rotate_ca(
     client: AdminClient,
     finish: bool,

@@ -8,6 +8,7 @@ use quorate_admin::api::{Quorum, ThisNode};
 
 use super::*;
 
+/// Disables terminal colours.
 const PLAIN: Palette = Palette { enabled: false };
 
 fn node(name: &str, role: &str, state: NodeState, revision: Option<u64>) -> NodeStatus {
@@ -55,6 +56,8 @@ fn healthy_status() -> ClusterStatus {
     }
 }
 
+/// The status of a node that lists no members. `phase` is its stage of membership, such as idle or
+/// joining, and `detail` says what it is doing or waiting for.
 fn status_without_cluster(phase: Phase, detail: Option<&str>) -> ClusterStatus {
     let mut status = healthy_status();
     status.nodes.clear();

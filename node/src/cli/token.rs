@@ -1,4 +1,6 @@
-//! `quorate token`: creates, lists and revokes the join tokens that admit nodes to the cluster.
+//! `quorate token`: creates, lists and revokes the join tokens that admit nodes to the cluster. A
+//! token's role says what it admits: a core (Raft member) or replicants (nodes that serve MQTT
+//! clients).
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, NewToken, TokenInfo, TokenRole, TokenState};

@@ -41,6 +41,7 @@ async fn refresh_loop(client: &AdminClient, json: bool, output: &Output) -> Resu
     }
     let mut last_printed = None;
     loop {
+        // Unlike a `ClientError`, a `Problem` (the API's error body) can be compared.
         let current = latest.map_err(Problem::from);
         if last_printed.as_ref() != Some(&current) {
             let is_first = last_printed.is_none();
@@ -63,6 +64,7 @@ fn render_frame(latest: &Result<ClusterStatus, ClientError>, output: &Output) ->
             one_line(&error.to_string())
         ),
     };
+    // The status is stale if the node cannot reach a Raft leader or a quorum.
     if let Some(warning) = latest.as_ref().ok().and_then(stale_warning) {
         let label = palette.paint(Tone::Warning, "warning:");
         text.push_str(&format!("{label} {warning}\n"));

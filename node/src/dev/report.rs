@@ -1,4 +1,7 @@
 //! Reports the warnings, exits and startup failures of `quorate dev` nodes to the user.
+//!
+//! `quorate dev` runs a local cluster, with one child process per node. A node's `plan` holds its
+//! name and ports.
 
 use std::process::ExitStatus;
 

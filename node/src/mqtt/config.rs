@@ -11,6 +11,7 @@ use quorate_conf::{Config, MqttConfig};
 use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_mqtt::limits::Limits;
 
+/// `hash_seed` seeds the broker's hash tables, so that clients cannot choose colliding keys.
 pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
     let mqtt = &config.mqtt;
     BrokerConfig {
@@ -32,6 +33,7 @@ pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
             bytes: mqtt.max_retained_bytes.bytes(),
         },
         shared_strategy: shared_strategy(mqtt.shared_subscription_strategy),
+        // Whether QoS 0 messages are stored for persistent sessions too.
         keep_qos_0: mqtt.keep_qos_0,
         threads: config
             .broker
@@ -131,6 +133,7 @@ fn limits(mqtt: &MqttConfig) -> Limits {
         max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
         max_queue_messages: mqtt.max_queue_messages as usize,
         session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
+        // For MQTT 3 clients, which cannot request a session expiry interval.
         session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
         keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
         server_keep_alive_s: mqtt.server_keepalive,
@@ -139,6 +142,7 @@ fn limits(mqtt: &MqttConfig) -> Limits {
         max_topic_levels: usize::from(mqtt.max_topic_levels),
         max_subscriptions: mqtt.max_subscriptions as usize,
         max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
+        // The prefix of the Response Information in a CONNACK.
         response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
         max_qos: match mqtt.max_qos {
             0 => QoS::AtMostOnce,

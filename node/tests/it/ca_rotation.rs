@@ -4,6 +4,8 @@
 //! Starting a rotation adds a second trusted CA, from which the nodes then renew their
 //! certificates. Finishing it removes the old one. The original CA has serial number 1, and its
 //! replacement 2.
+//!
+//! `assert_refused` checks a command's exit code, parts of its error message, and its hint.
 
 use std::net::Ipv4Addr;
 
@@ -27,6 +29,7 @@ fn issuer_serial(node: &Node) -> u32 {
         .build()
         .unwrap();
     let peer_identity = runtime.block_on(async {
+        // `ADMISSION_ALPN` selects the protocol with which nodes ask to join.
         let connection = RawQuicClient::anonymous(&[ADMISSION_ALPN])
             .connect(target)
             .await;

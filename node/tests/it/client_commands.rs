@@ -57,6 +57,8 @@ subscriptions  2
     server.stop().await;
 }
 
+/// A session's lag counts all stored messages after its read position, and its backlog only those
+/// that match its subscriptions. Dropping a session kicks its client, which also deletes it.
 #[tokio::test]
 async fn session_list_show_and_drop() {
     let server = ScriptedServer::start().await;

@@ -51,6 +51,7 @@ fn writes_survive_a_lost_disk() {
 fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
+    // `targets` holds the admin clients through which the writer reaches the nodes.
     let writer = Writer::start(cluster.targets.clone());
     wait_until("the first writes are acknowledged", || {
         let writes = writer.ledger.write_count();
@@ -73,6 +74,7 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     let incarnations_before = latest_incarnations(&check_history(cluster));
     let mut failovers: Vec<FailoverTimes> = Vec::new();
     let mut restarts: BTreeMap<String, u64> = BTreeMap::new();
+    // The larger count applies only with `TEST_FULL=1`.
     for _ in 0..quick_or_full(3, 20) {
         let leader = cluster.leader_index();
         let lost_at = Instant::now();

@@ -6,6 +6,9 @@
 //! WIPE`, where the core is the Raft member to contact, and a new token as `create_token
 //! TTL_SECONDS`.
 //!
+//! `running_operation` takes the current step and, optionally, the number of Raft log entries
+//! replicated so far. `finished_operation` takes the final message and the error, if any.
+//!
 //! The token secret in these tests is `hush`. Exit code 75 means "try again" (`EX_TEMPFAIL`).
 
 use std::io::{BufRead, BufReader, Read};
@@ -104,6 +107,7 @@ async fn join_prints_one_line_per_step() {
         "-",
         "--wipe",
     ];
+    // `--token -` reads the token from stdin. The closure leaves the command unmodified.
     let output = server.run_with(&args, "hush\n", |_| ()).await;
     assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
     assert_eq!(

@@ -47,6 +47,7 @@ fn check_rejects_invalid_users_and_certificate_files() {
 fn user_prints_a_valid_users_file_entry() {
     let temp_dir = tempfile::tempdir().unwrap();
     let command = quorate(&["config", "user", "alice"]);
+    // The password is the first line of stdin.
     let output = run_to_exit(command, "wonderland\nnot this\n");
     assert_eq!(output.code, 0, "{output:?}");
     let entry = output.stdout;
@@ -98,6 +99,8 @@ fn check_reports_all_errors_at_once() {
 fn check_prints_warning_but_succeeds() {
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("q.toml");
+    // The cookie is the secret that admits nodes to the cluster, so a world-readable file causes a
+    // warning, which must not reveal it.
     fs::write(&file, format!("[node]\ncookie = \"{}\"\n", "5e".repeat(32))).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let file = file.display().to_string();

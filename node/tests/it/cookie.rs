@@ -37,6 +37,7 @@ fn node_with_matching_cookie_joins() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
         nodes: vec![start_node(base_dir.path(), "core1", &[COOKIE_SETTING])],
+        // Only tests with a background writer need `targets`, its admin clients.
         targets: Default::default(),
     };
     // core3 reads the same cookie from a file with a trailing newline.

@@ -58,6 +58,7 @@ fn assert_refuses_twice(node: &Node, error: &str) {
             &node.start_expecting_failure(),
             EXIT_CONFIG,
             &[error, ADVICE],
+            // The text expected in the `hint:` lines; any will do.
             "",
         );
     }

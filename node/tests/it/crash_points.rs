@@ -108,6 +108,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
                     NodeState::Down | NodeState::Learner | NodeState::Candidate
                 )
             });
+            // A status is stale if the node can reach no leader or no quorum.
             if status.stale || has_member_in_transition || status.leader.is_none() {
                 return Err(format!("{status:?}"));
             }

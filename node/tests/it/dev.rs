@@ -165,6 +165,7 @@ impl Drop for DevProcess {
 fn status(dir: &Path) -> ClusterStatus {
     let mut command = quorate(&["cluster", "status", "--json", "--dir"]);
     command.arg(dir);
+    // The second argument is the command's stdin.
     let output = run_to_exit(command, "");
     assert_eq!(output.code, 0, "{output:?}");
     serde_json::from_str(&output.stdout).unwrap()

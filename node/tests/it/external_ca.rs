@@ -136,6 +136,7 @@ fn cluster_forms_and_restarts_with_renewed_certificates() {
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let mut cluster = Cluster {
         nodes: vec![ca.start_node(base_dir.path(), "core1")],
+        // Admin API clients to share with a background writer, which these tests do not have.
         targets: Default::default(),
     };
     for short_name in ["core2", "core3"] {

@@ -38,6 +38,7 @@ fn status_reports_client_count_per_node() {
     let port = free_port();
     let mut broker = Node::new(base_dir.path(), "serving");
     broker.settings = vec![format!("listeners.tcp.default.bind=127.0.0.1:{port}")];
+    // It starts as a single-node cluster of its own, and `add` joins it to the first node.
     broker.start();
     broker.wait_until_member();
     cluster.add(broker);
@@ -112,6 +113,7 @@ fn node_is_not_ready_while_shutting_down() {
             .ok_or(response)
     });
     node.send_sigterm();
+    // `[-]` marks a failed readiness check; `serving` fails once the broker is shutting down.
     wait_until("the node reports that it is shutting down", || {
         let response = readiness(&node)?;
         response

@@ -24,6 +24,7 @@ fn request_and_reply(requester: &mut Client, responder: &mut Client) {
     for round in 0..ROUNDS {
         let reply_topic = format!("reply/{round}");
         let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        // The 1 is the packet ID.
         requester.send_subscribe(1, &[(reply_topic.as_str(), options)]);
         requester.publish(&message("request", QoS::AtMostOnce, b"question"));
         responder.expect_message("request", b"question");

@@ -25,6 +25,7 @@ const KEY_FILE: &str = "server.key";
 
 /// Opens a QUIC connection and completes the MQTT handshake on its first stream.
 async fn connect(address: SocketAddr) -> Result<(Connection, SendStream, RecvStream), String> {
+    // No client certificate; `mqtt` is the ALPN protocol.
     let client = RawQuicClient::anonymous(&[b"mqtt"]);
     let connection = client.connect(address).await;
     let connection = connection.map_err(|error| error.to_string())?;
@@ -119,6 +120,7 @@ fn reloads_certificate_without_dropping_clients() {
         runtime.block_on(connect(address))
     });
     assert_eq!(server_certificate(&connection), old_certificate);
+    // The node polls the files and reloads them when they change.
     let new_certificate = write_certificate(base_dir.path());
     // Send no CONNECT here: it would take over the existing client's session.
     wait_until("the listener presents the new certificate", || {

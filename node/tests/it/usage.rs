@@ -107,6 +107,7 @@ fn help_hides_token_from_environment() {
 #[test]
 fn commands_fail_when_no_node_is_running() {
     let temp_dir = tempfile::tempdir().unwrap();
+    // A data directory, named `absent`, that does not exist.
     let dir = nonexistent_path(temp_dir.path());
     for command_line in [
         "cluster status",

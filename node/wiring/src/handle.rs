@@ -100,6 +100,7 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => {
                 if let Some(core) = node.core() {
+                    // Reads the local state, which may miss recent writes.
                     core.read_stale(|state| read(state.view()));
                 }
             }
@@ -136,6 +137,7 @@ impl ClusterHandle {
         let upstream = node.upstream().map(|(core, _)| core);
         let mut cores: Vec<NodeId> = upstream.into_iter().collect();
         node.view(|view| {
+            // Skip cores that are leaving the cluster.
             let members = view.members().filter(|member| member.is_staying_core());
             cores.extend(
                 members
@@ -152,6 +154,7 @@ impl ClusterHandle {
     pub async fn is_isolated(&self) -> bool {
         let mut others = Vec::new();
         self.view(|view| {
+            // `is_replicant` also holds for a core that serves clients.
             let serving = view
                 .members()
                 .filter(|member| member.is_up() && member.roles.is_replicant());
@@ -162,6 +165,7 @@ impl ClusterHandle {
             let ring = ring.filter(|id| Some(**id) != view.local_node());
             others = ring.take(MAX_PROBED_PEERS).copied().collect();
         });
+        // Ask each node for a report of its status.
         let calls = others
             .iter()
             .map(|node| self.call(*node, ControlRequest::Report));

@@ -13,7 +13,8 @@
 //!
 //! - `control_plane`: carries the broker's requests to the cluster.
 //! - `handle`: one interface over both roles.
-//! - `observer`: carries cluster changes and the lease state to the broker.
+//! - `observer`: carries cluster changes and the lease state to the broker, and disconnects the
+//!   clients of a node that stays cut off from the cluster.
 
 mod control_plane;
 mod handle;

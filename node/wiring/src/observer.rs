@@ -8,7 +8,9 @@
 //! again.
 //!
 //! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
-//! leader. Without one, this module *fences* the broker, so that it acknowledges nothing.
+//! leader. Without one, this module *fences* the broker, so that it acknowledges nothing. A fenced
+//! node is *isolated* if another node is ready to serve, or if it cannot reach a majority of the
+//! other nodes that it probes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -192,7 +192,7 @@ pub struct StateDump {
     pub node: String,
     /// Each topic filter with the nodes that have subscribers for it.
     pub routes: Vec<(String, Vec<String>)>,
-    /// Each client ID with the node that owns it.
+    /// Each client ID with the node that serves its session.
     pub clients: Vec<(String, String)>,
 }
 

@@ -200,6 +200,7 @@ impl Script {
         self.record(Event::Fail { operation, reason })
     }
 
+    /// Sends the PUBLISH of the message `id` again, on `connection`.
     pub(crate) fn retransmit(self, connection: u32, id: &str) -> Self {
         let operation = self.publish_operation(id);
         self.record(Event::Retransmitted {
@@ -216,7 +217,7 @@ impl Script {
         script.complete(Response::Retained { message_id })
     }
 
-    /// Reads the retained message of `topic` and gets none.
+    /// Reads the retained message of `topic` and gets none, so the operation stays pending.
     pub(crate) fn read_nothing(self, connection: u32, topic: &str) -> Self {
         let topic = topic.to_owned();
         self.invoke(Action::ReadRetained { connection, topic })
@@ -294,6 +295,7 @@ impl Script {
         self.record(Event::Fault { fault_id, stage })
     }
 
+    /// Records that the process of `node` aborted by itself.
     pub(crate) fn crash(self, node: &str) -> Self {
         self.record(Event::Crashed {
             node: node.to_owned(),

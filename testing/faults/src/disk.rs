@@ -30,8 +30,14 @@ impl FaultyDisk {
         &self.library
     }
 
-    /// Sets the active fault. See `shim/disk_fault.c` for details. One of:
-    /// `none`, `eio`, `eio-sync`, `enospc`, `no-sync` or `slow MILLISECONDS`.
+    /// Sets the active fault. One of:
+    ///
+    /// - `none`: no fault.
+    /// - `eio`: writes and syncs fail with `EIO`.
+    /// - `eio-sync`: only syncs fail with `EIO`.
+    /// - `enospc`: writes fail with `ENOSPC`.
+    /// - `no-sync`: syncs do nothing, but report success.
+    /// - `slow MILLISECONDS`: syncs take that much longer.
     pub fn set_fault(&self, fault: &str) -> io::Result<()> {
         // Replace the file atomically, so that the process never reads a partial write.
         let temporary = self.control_file.with_extension("new");

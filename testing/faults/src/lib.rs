@@ -3,8 +3,11 @@
 //! - [`FaultyDisk`]: makes one process's writes and syncs fail or slow down.
 //! - [`LoopDisk`] and [`SmallDisk`]: real file systems that can lose power or fill up.
 //! - [`SkewedClock`]: shifts one process's wall clock.
+//! - `preload`: builds the `LD_PRELOAD` value that loads fault libraries into a process.
 //!
-//! The public modules are utilities shared by the tests of several crates.
+//! The public modules are utilities shared by the tests of several crates: `files` for file
+//! locks and descriptor limits, `ports` for free ports, and `scale` for how many rounds an
+//! expensive test runs.
 
 mod clock;
 mod disk;

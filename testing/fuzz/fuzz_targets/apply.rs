@@ -31,6 +31,7 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
         assert_eq!(applied.outcomes.len(), batch.requests.len());
         left.validate();
     }
+    // The digest is a hash of the state, and the chain hash one of all entries applied.
     assert_eq!(left.digest(), right.digest());
     assert_eq!(left.chain_hash(), right.chain_hash());
 });

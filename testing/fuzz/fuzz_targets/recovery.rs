@@ -145,6 +145,7 @@ impl Machine for NoopMachine {
         Ok(())
     }
 
+    /// Called instead of `apply` for a blank or joint membership entry.
     fn skip(&mut self, _: u64) {}
 
     fn apply_voters(&mut self, _: u64, _: &BTreeSet<u64>) {}
@@ -161,6 +162,7 @@ impl Machine for NoopMachine {
         Ok(())
     }
 
+    /// Installs the state that `restore` decoded from a snapshot.
     fn replace(&mut self, _: ()) {}
 }
 

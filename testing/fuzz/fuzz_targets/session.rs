@@ -217,6 +217,7 @@ impl<'a> Driver<'a> {
             retain: flags & 64 != 0,
             subscription_ids: subscription_id.as_slice(),
             group: (flags & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
+            // These two are only set for a message read from the cluster's message store.
             log_position: None,
             lease: None,
             is_redelivery: false,
@@ -231,6 +232,7 @@ impl<'a> Driver<'a> {
             5 | 6 => self.deliver(),
             7 => {
                 self.outbox.capacity = usize::from(self.next_byte());
+                // `Activity` restarts the keep-alive timer; `Writable` resumes sending.
                 self.handle(Input::Activity);
                 self.handle(Input::Writable);
             }

@@ -10,8 +10,8 @@ use quorate_model::protocol::frame::{self, Format, HEADER_BYTES};
 ///
 /// 1. the input unchanged;
 /// 2. the input as the body of a frame;
-/// 3. the input minus its header as the body of a frame, for seeds such as the golden files that
-///    are already framed.
+/// 3. the input minus its header as the body of a frame, for seed inputs that are already framed,
+///    such as the golden files (checked-in samples of the disk and wire formats).
 pub fn input_variants(format: Format, bytes: &[u8]) -> [Vec<u8>; 3] {
     let body = bytes.get(HEADER_BYTES..).unwrap_or_default();
     [

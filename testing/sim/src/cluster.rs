@@ -43,6 +43,7 @@ pub struct RunOutcome {
     pub simulated: Duration,
     /// Time from the end of the faults to full recovery; `None` if the cluster did not recover.
     pub recovery: Option<Duration>,
+    /// Which situations of interest the run reached.
     pub coverage: Coverage,
     /// Human-readable events; empty unless the run was asked to record them.
     pub timeline: Vec<String>,
@@ -170,6 +171,7 @@ impl Cluster {
     }
 
     fn final_states(&self) -> Vec<FinalState> {
+        // Each node reports its final value of everything that the clients operated on.
         let objects = lock(&self.world.oracle).history.objects();
         let nodes = self.nodes.iter();
         nodes
@@ -253,6 +255,7 @@ impl Cluster {
     }
 
     fn apply_network_conditions(&mut self, previous: &Conditions, next: &Conditions) {
+        // The pairs of simulated addresses that carry the traffic from one node to another.
         let paths = |from, to| [(address(from), address(to))];
         simulation::apply_network_conditions(
             &self.sim,

@@ -11,7 +11,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::runtime::{PauseGate, lock};
 
 /// Factor applied to measured CPU time. A real node takes about three times as long per Raft entry
-/// as a simulated one.
+/// as a simulated one, so this errs on the slow side.
 const CPU_TIME_FACTOR: u32 = 4;
 
 #[derive(Debug, Default)]

@@ -11,7 +11,8 @@
 //! | full cluster | `--full-cluster` | Cores and replicants with their brokers, and MQTT clients. |
 //! | bootstrap | tests only | The state machine by which new cores agree to form one cluster. |
 //!
-//! The last three are in `membership`, `full_cluster` and `bootstrap`. The Raft scenario is at the top level:
+//! The last three are in `membership`, `full_cluster` and `bootstrap`. The Raft scenario is at the
+//! top level:
 //!
 //! ```text
 //! seed -> plan -> cluster: steps turmoil, applies faults
@@ -20,6 +21,10 @@
 //!                                                     |     invariants, checkers
 //!                  runner: shrinks failing plans <----+
 //! ```
+//!
+//! A *plan* is the schedule of one run, including its faults, and turmoil is the crate that
+//! simulates the hosts and network. The *oracle* receives every event. It keeps a hash of all
+//! events (`trace`), the client operations (`history`) and the committed values (`journal`).
 //!
 //! The scenarios share `simulation` (turmoil setup), `runtime` (task context), `fault`, `clock`,
 //! `cpu`, `disk`, `process_disk`, `machine_storage` and `runner`.

@@ -1,4 +1,5 @@
-//! Request/response transport for the Raft scenario, over turmoil's simulated UDP.
+//! Request/response transport over turmoil's simulated UDP, for the scenario that simulates the
+//! Raft nodes alone.
 //!
 //! ```text
 //! request -> fragments -> turmoil -> reassembly -> handler -> fragments -> reply
@@ -270,11 +271,13 @@ mod tests {
         faults.duplicate_permille.store(300, Ordering::Relaxed);
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         let result = Arc::new(Mutex::new(None));
+        // The second argument is the gate that pauses a node; it stays open here.
         let context = |node| NodeContext::new(Rng::new(node), Arc::default());
         let (server_faults, server) = (faults.clone(), context(1));
         sim.host(address(1), move || {
             let faults = server_faults.clone();
             server.scope(async move {
+                // Both nodes are in their first incarnation.
                 let endpoint = Endpoint::bind(faults, 1).await?;
                 let echo = |_, request: Bytes| async move { request }.boxed();
                 endpoint.run(echo).await;

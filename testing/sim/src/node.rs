@@ -149,6 +149,7 @@ impl Node {
             node: self.id,
             incarnation: self.incarnation.fetch_add(1, Ordering::Relaxed) + 1,
         };
+        // The labels select an independent random stream of the run's seed.
         let rng = Rng::derive(
             self.world.plan.seed,
             &[1, process.node, process.incarnation],
@@ -369,9 +370,11 @@ fn founding_member(node: u64) -> Member {
         key: [0; 32],
         addresses: Vec::new(),
         version: "sim".to_owned(),
+        // Staggers the election timeouts, as in `Node::config`.
         election_slot: Some((node - 1) as u32),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        // The node is not leaving the cluster.
         retiring: false,
     }
 }

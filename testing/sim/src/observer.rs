@@ -31,11 +31,14 @@ impl Observer {
         let now_ms = lock(&self.world.oracle).now() / 1_000;
         StateSummary {
             revision: state.revision().get(),
+            // The chain hash covers all entries applied so far. The digests hash the current
+            // tables: all of them, and the view (the part that nodes outside Raft also hold).
             chain_hash: state.chain_hash().get(),
             state_digest: state.digest().get(),
             view_digest: state.view().digest().get(),
             changes: applied.map_or_else(Vec::new, |applied| applied.changes.clone()),
             outcomes: applied.map_or_else(Vec::new, |applied| applied.outcomes.clone()),
+            // The node that owns each MQTT client ID for which the simulated load is competing now.
             owners: workload::active_client_ids(now_ms)
                 .into_iter()
                 .map(|client| (client, workload::owner_of(state, client)))

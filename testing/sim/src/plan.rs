@@ -22,7 +22,7 @@ pub struct Plan {
     /// The time at which load and faults end and the recovery phase starts.
     pub load_ms: u64,
     pub load: Load,
-    /// Maximum sync latency in the absence of disk faults.
+    /// Maximum disk sync latency in the absence of disk faults.
     pub sync_ms: u64,
     pub snapshots: SnapshotPolicy,
     pub faults: Vec<Fault>,
@@ -33,7 +33,8 @@ pub struct Load {
     pub clients_per_node: u64,
     /// Maximum delay between two operations of a client.
     pub think_ms: u64,
-    /// Percentage of operations that read a setting, retained message or route.
+    /// Percentage of operations that read a setting (a replicated key-value pair), a retained
+    /// message or a route (a topic filter and a node that subscribes to it).
     pub read_percent: u64,
     /// Percentage of operations that claim, release or read the ownership of an MQTT client ID.
     pub claim_percent: u64,
@@ -51,6 +52,7 @@ pub struct SnapshotPolicy {
 
 impl Plan {
     pub fn new(seed: u64) -> Self {
+        // The number passed to `derive` is an arbitrary label of an independent random stream.
         let mut rng = Rng::derive(seed, &[0]);
         let founders = if rng.percent(20) { 5 } else { 3 };
         let spares = u64::from(rng.percent(30));

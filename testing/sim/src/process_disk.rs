@@ -23,7 +23,7 @@ pub trait DiskInterceptor: Send + Sync + 'static {
 }
 
 /// A simulated disk as one node process sees it. `Engine` is the key-value interface beneath the
-/// Raft store.
+/// Raft store, and a `Tree` is one of its keyspaces.
 pub struct ProcessDisk<I> {
     disk: Arc<SimDisk>,
     interceptor: Arc<I>,

@@ -45,7 +45,7 @@ pub fn run_membership(plan: &MembershipPlan, record_timeline: bool) -> Membershi
     })
 }
 
-/// Runs one plan of the full-cluster scenario.
+/// Runs one plan of the full-cluster scenario, which includes MQTT brokers and clients.
 pub fn run_full_cluster(
     plan: &FullClusterPlan,
     mutant: ActiveMutant,
@@ -60,6 +60,7 @@ pub fn run_full_cluster(
 
 fn catching_panics<T>(run: impl FnOnce() -> T) -> Result<T, Violation> {
     panics::catch(run).map_err(|detail| Violation {
+        // The simulated time of the panic is not known here.
         at: 0,
         invariant: NO_PANICS,
         detail,

@@ -91,8 +91,11 @@ impl NodeContext {
             return Poll::Pending;
         }
         let _guard = ContextGuard::new(self);
+        // A panic fails the run and becomes `Pending`, so that it does not unwind into tokio.
         let mut poll = || panics::poll_catching(|| poll(cx));
         let result = match &self.cpu {
+            // Closes the gate once the node has used a `TICK` (one simulation step) more CPU time
+            // than has elapsed.
             Some(cpu) => cpu.run(&self.gate, TICK, poll),
             None => poll(),
         };

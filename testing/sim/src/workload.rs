@@ -75,6 +75,7 @@ impl Client {
         while self.world.is_load_phase() {
             let action = self.choose_action();
             self.perform(action).await;
+            // Pause for a random time, up to the plan's maximum, before the next operation.
             let think_ms = self.rng.below(self.world.plan.load.think_ms + 1);
             tokio::time::sleep(Duration::from_millis(think_ms)).await;
         }
@@ -225,6 +226,7 @@ impl Client {
         Ok((committed.revision, response))
     }
 
+    /// Performs a linearizable read.
     async fn read(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
         let read = self
             .core
@@ -234,6 +236,7 @@ impl Client {
         Ok((read.revision, read.value))
     }
 
+    /// Reads the local state, which may miss recent writes.
     fn read_stale(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
         let stale = self.core.read_stale(|state| read_object(state, object));
         Ok((stale.revision, stale.value))

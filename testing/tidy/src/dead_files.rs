@@ -32,6 +32,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         .map(|path| {
             Finding::new(
                 *path,
+                // No line number: the finding applies to the whole file.
                 0,
                 "this file is not reachable from any target, so it is never compiled",
                 "declare it with `mod` in its parent module, or remove the file",

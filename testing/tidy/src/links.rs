@@ -7,6 +7,7 @@ use crate::tree::Tree;
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for file in tree.files.iter().filter(|file| file.path.ends_with(".md")) {
+        // Code blocks and spans are blanked out, so links inside them are not checked.
         for (index, line) in without_code(&file.text).iter().enumerate() {
             for target in link_targets(line) {
                 let is_broken = match resolve(&file.path, target) {

@@ -30,6 +30,7 @@ fn repository_is_loaded() {
     assert!(TREE.rust_files().count() > 30);
 }
 
+/// `LAYERS` lists the workspace crates that each crate may depend on.
 #[test]
 fn crates_depend_only_on_lower_layers() {
     assert_none("layers", layers::check(&TREE, LAYERS));
@@ -50,6 +51,7 @@ fn every_file_is_compiled() {
     assert_none("dead files", dead_files::check(&TREE));
 }
 
+/// Leftovers are to-do markers without an issue number, debug prints and commented-out code.
 #[test]
 fn no_development_leftovers() {
     assert_none("leftovers", leftovers::check(&TREE));

@@ -1,5 +1,5 @@
 //! The `backlog` scenario: measures how quickly a broker finds the few messages that a persistent
-//! session needs among many stored ones.
+//! session needs among many stored ones. `Target` describes the broker under test.
 //!
 //! While all subscribers are offline, `publishing` sends messages of which only a few match the
 //! measured clients' filter. One more offline session subscribes to everything, so the broker must
@@ -121,6 +121,7 @@ impl Backlog {
         let key = "all_messages_max_us";
         report.add_percentile(key, "CONNECT to last message max, µs", last_message, 1_000);
         let key = "returned_per_s";
+        // The last argument is the number of decimal places.
         report.add_number(key, "backlog messages delivered per second", rate, 0);
 
         for group in [&mut group, &mut catch_all] {
@@ -195,7 +196,8 @@ fn create_offline_sessions(
     Ok(group)
 }
 
-/// Deletes the group's sessions from the broker by reconnecting with Clean Start.
+/// Deletes the group's sessions from the broker by reconnecting with Clean Start, with at most
+/// `concurrent` connection attempts at a time.
 fn delete_sessions(
     group: &mut ClientGroup,
     pool: &mut ConnectionPool,

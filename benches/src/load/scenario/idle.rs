@@ -49,6 +49,7 @@ impl Idle {
             ..ClientOptions::DEFAULT
         };
         let mut group = ClientGroup::new(target, "idle", self.connections, options);
+        // The broker's resource usage is `None` unless `--broker-pid` was given.
         let broker_memory = || {
             target
                 .broker_processes()
@@ -74,6 +75,7 @@ impl Idle {
         group.hold(&mut pool, Duration::from_secs_f64(self.hold))?;
         let cpu_after = broker_cpu_s()?;
 
+        // Each metric has a key and a label. `add_number` also takes the number of decimal places.
         let mut report = Report::new("idle");
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count("connections", "connections", group.connected as u64);

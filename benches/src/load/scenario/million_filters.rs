@@ -91,6 +91,7 @@ impl MillionFilters {
         target: &Target,
         matches_per_message: f64,
     ) -> Result<Report> {
+        // The broker's resource usage is `None` unless `--broker-pid` was given.
         let broker_memory = || {
             target
                 .broker_processes()
@@ -110,6 +111,7 @@ impl MillionFilters {
         let measurement = measure(&mut pool, &mut traffic, target, limits)?;
         traffic.tear_down(&mut pool)?;
 
+        // Each metric has a key and a label. `add_number` also takes the number of decimal places.
         let mut report = Report::new("million");
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count("filters", "filters", self.filters as u64);

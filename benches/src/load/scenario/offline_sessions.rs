@@ -66,7 +66,7 @@ impl OfflineSessions {
             }
             group.connect_all(&mut pool, target.concurrent)?;
             group.subscribe_all(&mut pool)?;
-            // Close without DISCONNECT, so that the sessions remain.
+            // `false`: close without DISCONNECT, so that the sessions remain.
             group.close_all(&mut pool, false)?;
             groups.push(group);
         }
@@ -82,9 +82,10 @@ impl OfflineSessions {
             group.connect_all(&mut pool, target.concurrent)?;
             seconds += start.elapsed().as_secs_f64();
             resumed += group.resumed;
-            // In MQTT 5, this DISCONNECT also ends the sessions.
+            // `true`: send DISCONNECT first. In MQTT 5, it also ends the sessions.
             group.close_all(&mut pool, true)?;
         }
+        // Each row has a JSON key, a label and a value. `add_number` also takes the decimal places.
         report.add_text("mqtt", "MQTT", version.to_string());
         report.add_count("sessions", "sessions", self.sessions as u64);
         let lost = self.sessions - resumed;

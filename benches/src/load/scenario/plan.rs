@@ -24,6 +24,7 @@ const FILTERS_PER_PACKET: usize = 50;
 /// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`, a group
 /// with a common flow-control window. Flows are indexed in the order in which they are added.
 pub(super) struct TrafficPlan<'a> {
+    /// The broker under test and how to connect to it.
     pub(super) target: &'a Target,
     pub(super) options: &'a PublishOptions,
     pub(super) qos: QoS,
@@ -135,6 +136,7 @@ impl<'a> TrafficPlan<'a> {
 
     /// Runs the scenario as fast as flow control allows.
     pub(super) fn run(self, name: &str) -> Result<Report> {
+        // The number of messages per socket write at QoS 0.
         let burst = self.options.burst;
         self.run_with_pacing(name, |_| Pacing::Windowed { burst })
     }

@@ -45,6 +45,7 @@ impl Reconnect {
             let subscriptions = SubscribeQueue::new(vec![filter], QoS::AtLeastOnce, 1);
             group.set_subscriptions(client, subscriptions);
         }
+        // The broker's resource usage is `None` unless `--broker-pid` was given.
         let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
         group.connect_all(&mut pool, target.concurrent)?;
         group.subscribe_all(&mut pool)?;
@@ -60,6 +61,7 @@ impl Reconnect {
 
         // `resumed` counts the CONNACKs with Session Present set.
         let lost = self.clients - group.resumed;
+        // Each metric has a key and a label. `add_number` also takes the number of decimal places.
         let mut report = Report::new("reconnect");
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count("reconnects", "reconnects", group.connected as u64);

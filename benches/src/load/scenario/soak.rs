@@ -83,6 +83,7 @@ impl Soak {
             self.publishers,
         );
         let filter = format!("{}/#", plan.prefix);
+        // `plan.qos` applies to the clients added after it is set.
         plan.qos = QoS::ExactlyOnce;
         for index in 0..self.subscribers {
             // Expect every message of all publishers, starting at publisher 0.
@@ -135,6 +136,7 @@ impl Soak {
         let start = Instant::now();
         let (mut last_sample, mut last_slow_read, mut last_flap) = (start, start, start);
         while start.elapsed().as_secs_f64() < self.seconds && !clients.has_failed() {
+            // Publish every message that is due, however many there are.
             clients.traffic.publish_pending(pool, u64::MAX);
             pool.turn(clients, Some(Duration::from_millis(1)))?;
             if last_slow_read.elapsed() >= SLOW_READ_INTERVAL {
@@ -152,6 +154,7 @@ impl Soak {
                     samples.push((start.elapsed().as_secs_f64(), bytes));
                 }
             }
+            // The bar tracks time, so the count of completed items is ignored.
             progress.update(0, || {
                 format!("{} delivered", clients.traffic.counters().delivered)
             });

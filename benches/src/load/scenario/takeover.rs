@@ -71,6 +71,7 @@ impl Takeover {
                     state.connect_start_ns[client] = pool.now_ns();
                     pool.open(client)?;
                 }
+                // One iteration of the event loop, which calls the `ClientHandler` methods.
                 pool.turn(&mut state, Some(POLL_TIMEOUT))?;
                 watchdog.check(state.connected, &state.counters)?;
             }

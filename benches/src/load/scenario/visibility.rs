@@ -69,6 +69,7 @@ impl Visibility {
             pool.open(client)?;
         }
         while clients.connected < 2 * self.pairs {
+            // One iteration of the event loop, which calls the `ClientHandler` methods.
             pool.turn(&mut clients, Some(POLL_TIMEOUT))?;
             watchdog.check(clients.connected, &clients.counters)?;
         }
@@ -94,6 +95,8 @@ impl Visibility {
         let (cpu_after, seconds) = (broker_cpu_s()?, start.elapsed().as_secs_f64());
         let filters = clients.message_latency.count();
         let mut report = Report::new("visibility");
+        // Each metric has a machine-readable key and a label. The last argument of `add_number` is
+        // the number of decimal places.
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count("filters", "filters", filters);
         let rate = filters as f64 / seconds;

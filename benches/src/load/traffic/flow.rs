@@ -39,6 +39,7 @@ pub enum DeliveryMode {
 }
 
 impl Flow {
+    /// Creates a flow with `subscribers` subscribers. It has no credit until `update_credit`.
     pub fn new(mode: DeliveryMode, subscribers: usize, window: u64) -> Self {
         Self {
             mode,

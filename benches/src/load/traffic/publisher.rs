@@ -30,15 +30,16 @@ pub struct Publisher {
     messages: Vec<Message>,
     packet_ids: PacketIds,
     published: u32,
-    /// Scheduled send times of fixed-rate messages that are due but not yet sent. Bounded by the
-    /// run's rate times its duration.
+    /// In a run with a fixed message rate, the scheduled times (in nanoseconds) of the messages
+    /// that are due but not yet sent. Bounded by the run's rate times its duration.
     pub(super) queued: VecDeque<u64>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Message {
     pub template: PublishTemplate,
-    /// Number of subscribers that receive this message; used only by `DeliveryMode::PerMessage`.
+    /// Number of subscribers that receive this message. Used only by flows in which that number
+    /// varies from message to message.
     pub deliveries: u32,
 }
 
@@ -91,7 +92,8 @@ impl Publisher {
         if credit < burst { 0 } else { burst }
     }
 
-    /// Appends the next message to `out`.
+    /// Appends the next message to `out`. Its payload starts with a header that carries `sent_ns`,
+    /// the send time on the load generator's clock.
     ///
     /// # Panics
     /// In debug builds, if `can_send` is false.

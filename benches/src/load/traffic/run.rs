@@ -103,8 +103,8 @@ struct Run<'a> {
 
 impl<'a> Run<'a> {
     fn new(pool: &'a mut ConnectionPool, traffic: &'a mut Traffic, goal: Goal) -> Self {
-        // A fixed rate needs frequent wake-ups to publish on schedule. Windowed publishers can only
-        // continue when a packet arrives.
+        // A fixed rate needs frequent wake-ups to publish on schedule. Windowed publishers send
+        // until flow control stops them, and can only continue when a packet arrives.
         let poll_timeout = match traffic.pacing {
             Pacing::FixedRate {
                 busy_poll: true, ..

@@ -10,8 +10,10 @@ use super::publisher::Publisher;
 #[derive(Clone, Debug)]
 pub struct Subscriber {
     pub client_id: String,
+    /// The filters to subscribe to, and how many of them have been sent and acknowledged.
     pub subscriptions: SubscribeQueue,
-    /// Index of the `Flow` (flow-control group) that this subscriber belongs to.
+    /// Index of this subscriber's `Flow`: a group of publishers and their subscribers, in which the
+    /// publishers pause while the subscribers lag too far behind.
     pub flow_index: usize,
     /// Position among the subscribers of its `Flow`.
     pub index_in_flow: usize,

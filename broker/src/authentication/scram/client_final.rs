@@ -6,7 +6,8 @@ use super::attributes::{check_extensions, check_nonce, parse_utf8};
 use crate::authentication::digest::Digest;
 use crate::authentication::method::Refusal;
 
-/// A parsed `c=biws,r=nonce,p=proof`.
+/// A parsed `c=biws,r=nonce,p=proof`. `biws` is the base64 of `n,,`, the GS2 header of a client
+/// that uses no channel binding.
 pub(super) struct ClientFinal<'a> {
     /// Must repeat the GS2 header of client-first; this copy is covered by the proof.
     pub(super) channel_binding: Vec<u8>,

@@ -7,6 +7,9 @@
 //! server-final   v=signature
 //! ```
 //!
+//! `CLIENT` and `SERVER` are each side's part of the nonce. `n,,` is the *GS2 header*, which
+//! client-final repeats in base64 (`biws`) as its channel binding.
+//!
 //! An unknown user gets a decoy salt and fails only at the proof, so clients cannot tell which
 //! users exist. `client_first` and `client_final` parse the client's messages, using the helpers in
 //! `attributes`.
@@ -92,6 +95,7 @@ impl Exchange for AwaitingProof {
         let message = self.auth_message.as_bytes();
         let is_valid = credentials.verify_proof(&client_final.proof, message);
         let signature = credentials.server_signature(message);
+        // `user` is `None` if the name is unknown.
         match user.filter(|_| is_valid) {
             Some(user) => Step::Granted {
                 data: format!("v={}", BASE64.encode(&signature)).into_bytes(),

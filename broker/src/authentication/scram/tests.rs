@@ -25,6 +25,7 @@ const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
 fn scram() -> Scram {
     let salt = BASE64.decode(SALT.as_bytes()).unwrap();
     let users = [("user", "pencil"), ("a,b=c", "rubber")];
+    // 4096 is the iteration count of the key derivation.
     let lines = users.map(|(name, password)| line_with_salt(name, password, 4096, &salt).unwrap());
     let file = UserFile::parse(Path::new("users"), &lines.join("\n")).unwrap();
     Scram::new(Arc::new(Users::from_file(file)))

@@ -31,6 +31,7 @@ enum Prefix {
     Raw(Vec<u8>),
 }
 
+/// Progress towards sending the close frame. A code of `None` gives a frame with an empty payload.
 #[derive(Debug, Default)]
 enum CloseState {
     #[default]

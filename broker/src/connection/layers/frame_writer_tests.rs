@@ -179,6 +179,7 @@ fn output_queued_mid_frame_goes_into_next_frame() {
 fn first_close_code_wins_and_is_sent_only_after_close() {
     let mut writer = FrameWriter::default();
     writer.set_close_code(Some(CloseCode::TOO_BIG));
+    // On its own, `None` would choose a close frame without a code.
     writer.set_close_code(None);
     assert!(!writer.wants_write());
     writer.close();

@@ -126,6 +126,7 @@ fn no_input_passes_after_an_error() {
 #[test]
 fn layers_are_built_only_when_configured() {
     assert!(LayersBuilder::default().build().unwrap().is_none());
+    // No limit on the byte rate; the message rate limit alone makes the layers necessary.
     let rate_limiter = RateLimiter::new(None, NonZeroU32::new(1), MonotonicTime::from_millis(0));
     let builder = LayersBuilder {
         rate_limiter,
@@ -196,6 +197,7 @@ fn pump(
         let chunks: Vec<&[u8]> = to_server.chunks(chunk_size).collect();
         decoded.extend(decode_chunks(layers, &chunks, &mut local_addr()));
         let mut to_client = Vec::new();
+        // `None`: there are no MQTT packets to send, only the layers' own output.
         layers.write(None, &mut to_client).unwrap();
         if to_server.is_empty() && to_client.is_empty() {
             return (decoded, response);
@@ -253,7 +255,7 @@ fn client_name_from_proxy_is_used_only_if_verified() {
         let mut header = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x1f".to_vec();
         header.extend([192, 0, 2, 7, 192, 0, 2, 1, 0xc3, 0xcb, 0x07, 0x5b]);
         // SSL TLV: the client used TLS and presented a certificate. A result of 0 means that it was
-        // verified.
+        // verified. The nested TLV 0x22 holds the certificate's Common Name.
         header.extend([0x20, 0, 16, 3, 0, 0, 0, verify_result, 0x22, 0, 8]);
         header.extend(b"sensor 8");
         assert_eq!(

@@ -32,6 +32,7 @@ fn connect_with_will(
     fixture: &QuicFixture,
     transport: TransportConfig,
 ) -> (QuicClient, QuicStream, Client) {
+    // "mqtt" is the ALPN protocol to offer.
     let connection = fixture.try_open(&["mqtt"], transport).unwrap();
     let stream = connection.open_stream();
     let mut control = Client::from_stream(Box::new(stream.clone()), Version::V5);
@@ -41,6 +42,7 @@ fn connect_with_will(
     (connection, stream, control)
 }
 
+/// Connects a TCP client that receives every message, including wills.
 fn connect_watcher(fixture: &QuicFixture) -> Client {
     let mut watcher = fixture.tcp_client("watcher");
     watcher.subscribe_to("#", QoS::AtMostOnce);
@@ -108,6 +110,7 @@ fn disconnect_discards_will() {
     // A PUBLISH and a DISCONNECT sent just before the end of the stream are both processed.
     let (connection, stream, mut control) = connect_with_will(&fixture, TransportConfig::default());
     control.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"last")));
+    // A DISCONNECT.
     control.send_bytes(&[0xe0, 0]);
     stream.finish();
     connection.wait_closed();

@@ -3,7 +3,8 @@
 //!
 //! A client's first stream is its control stream, which carries CONNECT; further streams are data
 //! streams. `fixture.open` only opens a QUIC connection, while `fixture.client` also connects over
-//! MQTT and returns the connection and its control stream.
+//! MQTT and returns the connection and its control stream. `fixture.try_open` takes the ALPN
+//! protocols to offer. `expect_nothing_pending` pings and expects PINGRESP as the next packet.
 
 use std::io::Read;
 use std::num::NonZeroU32;

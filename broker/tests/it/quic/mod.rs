@@ -51,6 +51,7 @@ impl QuicFixture {
     }
 
     fn try_open(&self, alpn: &[&str], transport: TransportConfig) -> Result<QuicClient, String> {
+        // `None`: the client presents no certificate.
         let tls = self
             .ca
             .client_config_with(&[&rustls::version::TLS13], None, alpn);

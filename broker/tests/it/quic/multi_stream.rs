@@ -1,5 +1,8 @@
 //! Tests of QUIC clients that use data streams in addition to the control stream (the one that
 //! carried CONNECT). Responses and deliveries use the stream of the packet that caused them.
+//!
+//! `fixture.client` returns a QUIC connection and a client on its control stream, already past
+//! CONNACK. `publish` waits for the acknowledgement, whereas `send` only writes the packet.
 
 use std::io::Write;
 use std::time::Duration;
@@ -231,8 +234,8 @@ fn concurrent_large_packets_are_all_delivered() {
         .collect();
     let mut watcher = fixture.tcp_client("watcher");
     watcher.subscribe_to("#", QoS::AtMostOnce);
-    // The flow-control windows hold more than half of each packet, and no stream waits for another
-    // to finish.
+    // All four packets fit in the flow-control windows at once, so no stream has to wait for
+    // another to finish.
     for (number, stream) in (1..).zip(&mut streams) {
         let mut publish = message("large", QoS::AtLeastOnce, &[3; 100_000]);
         publish.packet_id = Some(to_packet_id(number));

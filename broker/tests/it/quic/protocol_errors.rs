@@ -121,6 +121,8 @@ fn packet_id_in_use_on_another_stream_is_a_protocol_error() {
     let mut first = connection.client_on_new_stream(Version::V5);
     let mut second = connection.client_on_new_stream(Version::V5);
     let publish = message("a", QoS::ExactlyOnce, b"x");
+    // Both streams use packet ID 1. That is allowed here, because `publish` completes the QoS 2
+    // exchange and so frees the ID. `send` below leaves it in use.
     first.publish(&publish);
     second.publish(&publish);
     first.send(&Packet::Publish(publish.clone()));

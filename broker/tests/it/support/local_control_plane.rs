@@ -294,12 +294,15 @@ fn founder() -> Member {
         id: NodeId::new(1),
         name: NodeName::new("node@127.0.0.1").unwrap(),
         roles: Roles::Both,
+        // A dummy public key.
         key: [1; 32],
         addresses: vec!["127.0.0.1:4370".to_owned()],
         version: "0.1.0".to_owned(),
+        // The node's place in the order of Raft election timeouts.
         election_slot: Some(0),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        // The node is not leaving the cluster.
         retiring: false,
     }
 }

@@ -86,8 +86,8 @@ impl LocalLog {
             }
         }
         let assignment = Assignment {
-            // The leader never changes here, and the group's cursor (`committed`) stays at the
-            // start.
+            // The leader never changes here. `committed`, the offset below which the group's
+            // acknowledgements have been saved, stays at the start.
             leader_term: 1,
             committed: Offset::default(),
             is_redelivery: false,
@@ -130,6 +130,7 @@ impl State {
         let batch = Batch {
             time: Timestamp::new(1_000),
             requests: vec![Request {
+                // Every write comes from node 1 in its first incarnation (run).
                 origin: Origin {
                     node: NodeId::new(1),
                     incarnation: Incarnation::new(1),

@@ -113,7 +113,9 @@ impl TestBroker {
             max_partial_packet_bytes: 1 << 30,
             max_sessions: 1_000,
             retained_quota: RetainedQuota::UNLIMITED,
+            // How a shared subscription picks the member that receives a message.
             shared_strategy: SharedStrategy::RoundRobin,
+            // QoS 0 messages are not stored for persistent sessions.
             keep_qos_0: false,
             threads: 3,
             server_reference: None,

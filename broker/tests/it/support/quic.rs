@@ -86,7 +86,8 @@ impl QuicClient {
         })
     }
 
-    /// Opens the control stream, sends CONNECT on it and expects it to be accepted.
+    /// Opens the connection's first stream (the control stream), sends CONNECT on it and expects it
+    /// to be accepted.
     pub(crate) fn connect(&self, connect: &Connect<'_>) -> Client {
         let mut client = self.client_on_new_stream(connect.version);
         client.connect(connect);

@@ -1,4 +1,8 @@
 //! Tests of TLS listeners: protocol versions, client certificates and certificate reloads.
+//!
+//! `client_via` connects an MQTT client with the given version and client ID, and
+//! `expect_nothing_pending` proves with a ping that its connection works. `listener` names every
+//! listener `some.name`.
 
 use std::fs;
 use std::io::{Read, Write};

@@ -180,8 +180,8 @@ fn fragmented_message_over_the_size_limit_is_refused() {
     let mut web_socket = open_connected(&broker);
     web_socket.send(false, Opcode::Binary, &encode_all(&[Packet::PingReq]));
     assert_eq!(web_socket.receive(), Some((Opcode::Binary, vec![0xd0, 0])));
-    // This final fragment announces exactly the limit of 1,100,000 bytes, so together with the
-    // first fragment the message exceeds it.
+    // This final fragment announces exactly the message size limit of `websocket_config`, 1,100,000
+    // bytes, so together with the first fragment the message exceeds it.
     web_socket
         .stream
         .write_all(&[0x80, 0xff, 0, 0, 0, 0, 0, 0x10, 0xc8, 0xe0, 0, 0, 0, 0])

@@ -4,6 +4,9 @@
 //!
 //! The seed is the core that the candidate contacts. The candidate proves that it holds the token
 //! and its own private key by signing the `binding`, a value unique to the TLS session.
+//!
+//! The `1` in `Environment::system(1)` is an arbitrary random seed, in `Incarnation::new(1)` a
+//! node's restart counter, and in `CertificateAuthority::generate` the CA's serial number.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -76,6 +79,7 @@ async fn send_request(
             id: credentials.token.id,
             signature: credentials.token.prove(connection.binding()).unwrap(),
         },
+        // Empty, so the cluster issues the candidate's certificate on admission.
         certificates: Vec::new(),
     };
     let timeout = std::time::Duration::from_secs(20);
@@ -172,6 +176,7 @@ impl Serve for FakeAdmissionService {
                     addresses: vec![free_address().to_string()],
                     incarnation: Incarnation::new(1),
                 }],
+                // Needed only by nodes that join with the cluster's shared secret, the cookie.
                 cookie_proof: None,
             }),
             AdmissionRequest::Admit(application) => {
@@ -219,6 +224,7 @@ async fn start_fake_node(
         },
         directory: Arc::<PeerDirectory>::default(),
         handler: Arc::new(service),
+        // Counts and logs refused connections.
         refusals: Arc::default(),
     });
     let token = JoinToken::generate(

@@ -32,6 +32,7 @@ async fn join_resumes_after_disk_failure_and_token_revocation() {
 async fn join_resumes_after_the_seed_core_leaves() {
     let [first_machine, second_machine, joiner] = ["one", "two", "joiner"].map(TestMachine::new);
     let first = start_single_node(&first_machine).await;
+    // `second` joins through `first`, which runs on `first_machine`.
     let second = start_and_join(&second_machine, &first_machine, &first).await;
     admit_then_fail_disk(&joiner, &first_machine, &first).await;
     first.leave().await.unwrap();
@@ -56,6 +57,8 @@ async fn pending_join_accepts_a_new_core_address() {
     let node = joiner.start().await;
     // The join must complete with the node ID and key from the first attempt.
     let pending = node.identity().pending_join.unwrap();
+    // A second `join` is merged into the pending one, so it needs only the seed's new address, not
+    // a token. `may_wipe` would allow the node's own data to be discarded.
     let options = JoinOptions {
         core: seed.address(),
         token: None,
@@ -78,6 +81,7 @@ async fn data_written_during_join_needs_operator_to_allow_wipe() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let seed_node = start_single_node(&seed).await;
     let node = start_single_node(&joiner).await;
+    // Pause the join just after the seed has admitted the node.
     let (was_admitted, resume) = joiner.pause_at(FaultPoint::JoinAdmitted);
     let options = join_options(&seed, create_core_token(&seed_node).await);
     node.join(options.clone()).await.unwrap();

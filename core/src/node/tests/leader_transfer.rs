@@ -32,6 +32,7 @@ async fn leader_leaves_under_write_load() {
     let leader = start_single_node(&machines[0]).await;
     let mut followers = Vec::new();
     for machine in &machines[1..] {
+        // Joins the cluster of `leader`, which runs on the first machine.
         followers.push(start_and_join(machine, &machines[0], &leader).await);
     }
     assert_eq!(leader.core().unwrap().metrics().role, Role::Leader);
@@ -42,6 +43,7 @@ async fn leader_leaves_under_write_load() {
             tokio::spawn(write_until_stopped(node, writer_id, Arc::clone(&stop)))
         })
         .collect();
+    // `leave` only starts the operation; `wait_for_outcome` waits for it to finish.
     leader.leave().await.unwrap();
     wait_for_outcome(&leader).await.unwrap();
     stop.store(true, Ordering::Relaxed);

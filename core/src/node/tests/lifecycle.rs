@@ -6,6 +6,10 @@
 //! `admit_then_fail_disk` has the joiner admitted, fails the write of its new identity and leaves
 //! it stopped. `apply_failed_write` then lets that write take effect, as if the node had crashed
 //! just after it.
+//!
+//! A machine's configured cluster name defaults to its own name, and `joiner` runs a single-node
+//! cluster of its own before it joins. `wait_for_outcome` returns the result of a join or leave,
+//! which runs in the background.
 
 use quorate_model::cluster::member::Roles;
 

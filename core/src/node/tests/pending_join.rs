@@ -1,5 +1,5 @@
 //! Tests of a node whose request to join a cluster is still pending: the operator corrects the
-//! address or disconnects, or the wrong cluster responds.
+//! address, the caller goes away, or the wrong cluster responds.
 //!
 //! A `TestMachine` is a disk and an address on which a core (Raft member) can be started. `node`
 //! runs on `joiner` and joins the cluster of `member`, which runs on `seed`. `join` only starts the
@@ -81,6 +81,8 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     assert_eq!(member_names(&impostor).len(), 1);
     assert!(node.identity().pending_join.is_some());
     let member = seed.start().await;
+    // Retry at the seed's new address. Without a token, the cookie authenticates the node.
+    // `may_wipe` would allow the node's existing data to be discarded.
     let options = JoinOptions {
         core: seed.address(),
         token: None,

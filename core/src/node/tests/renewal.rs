@@ -100,6 +100,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     member.rotate_ca().await.unwrap();
     // Wait until the node reports a certificate from the second CA. `finish_ca_rotation` checks
     // that report, which lags behind the stored certificate.
+    // `authority` is the serial number of the CA that signed the certificate.
     let renewed = async {
         loop {
             let status = member.status().await.unwrap();
@@ -118,7 +119,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
         async move { member.finish_ca_rotation().await }
     });
     was_reached.await;
-    // The cluster admits the joiner, which stops before it has stored its new certificate.
+    // The cluster admits the joiner, whose write of its new certificate then fails and stops it.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     resume.send(()).unwrap();
     let result = finish_task.await.unwrap();
@@ -182,7 +183,8 @@ async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
     member.shutdown().await;
 }
 
-/// Otherwise a client that was connected when all cores lost power would find its session expired.
+/// If cluster time caught up only later, a client that was connected when all cores lost power
+/// would find its session expired.
 #[tokio::test]
 async fn first_entry_after_outage_includes_the_downtime() {
     let machine = TestMachine::new("outage");
@@ -196,7 +198,8 @@ async fn first_entry_after_outage_includes_the_downtime() {
     member.shutdown().await;
 }
 
-/// Commits an entry and returns the resulting cluster time.
+/// Commits an arbitrary entry and returns the resulting cluster time. `read_stale` reads the
+/// node's local state.
 async fn time_of_next_entry(member: &Node) -> Timestamp {
     let core = member.core().unwrap();
     let key = String::from("key");

@@ -55,8 +55,10 @@ impl Serve for EmptyResponder {
 
 /// Gets a replicant admitted and returns its transport, over which a test can send any request.
 async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
+    // A join token, the credential that admits a node, valid for an hour.
     let token = member.create_token(TokenRole::Replicant, HOUR);
     let (token, _) = token.await.unwrap();
+    // The real runtime, clock and resolver; 1 seeds the retry jitter.
     let (environment, config) = (Environment::system(1), TransportConfig::default());
     let (address, key) = (free_address(), NodeKey::generate().unwrap());
     let name = NodeName::new("joiner@127.0.0.1").unwrap();
@@ -68,6 +70,8 @@ async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
         addresses: vec![address.to_string()],
         version: String::from("test"),
     };
+    // The token is the only credential: no shared secret (`cookie`), and no certificate from an
+    // operator's CA. The node has no earlier ID and accepts any cluster.
     let applicant = Applicant {
         environment: &environment,
         transport: &config,
@@ -107,6 +111,7 @@ async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
         },
         directory,
         handler: Arc::new(EmptyResponder),
+        // Counts and logs refused connections.
         refusals: Arc::default(),
     });
     transport.unwrap()
@@ -235,12 +240,15 @@ fn claim_session(client: &ClientId) -> Command {
     Command::ClaimSession {
         client: client.clone(),
         request: SessionRequest {
+            // The client ID must have no owner yet.
             expected: None,
             clean_start: true,
             expiry_s: 60,
             user: None,
             will: None,
+            // The session's initial position in each shard of the message log.
             cursors: Vec::new(),
+            // These two matter only if the session has had an owner.
             has_local_state: false,
             force_takeover: false,
         },
@@ -251,12 +259,15 @@ fn claim_session(client: &ClientId) -> Command {
 fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     let subscription = Subscription {
         filter: TopicFilter::new(filter).unwrap(),
+        // Ignored: the state machine assigns the revision at which the subscription starts.
         since: Revision::default(),
         params: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
+            // Set only for a subscription that was downgraded to QoS 0.
             was_logged: false,
+            // No MQTT subscription identifier.
             id: 0,
         },
     };
@@ -314,6 +325,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         let mut messages = MessageWriter::default();
         for topic in topics {
             messages.add(&StoredMessage {
+                // Only QoS 2 messages have an ID, by which the log deduplicates them.
                 id: None,
                 topic,
                 body: b"body",
@@ -346,7 +358,8 @@ async fn replicant_has_limited_access_to_the_message_log() {
         );
         assert!(is_refused, "{response:?}");
     }
-    // Reads for one session or, with `None`, for all sessions of the replicant.
+    // Reads for one session or, with `None`, for all sessions of the replicant. The core must have
+    // applied the cluster state up to `min_revision`, and `no_wait: false` allows a long poll.
     let read = async |from, client: Option<_>| {
         call(LogRequest::Read(LogRead {
             shard: 0,

@@ -5,6 +5,10 @@
 //! Raft group with a replica on every core, and a message is addressed by its offset in its shard.
 //! A further Raft group, reached through `node.core()`, replicates the cluster state. A
 //! `TestMachine` is the in-memory disk and the port on which a node runs.
+//!
+//! `start_and_join` takes the new node's machine, then the machine and node of an existing member.
+//! `Shard::read` takes an offset and a byte limit, and `select` filters its result by the reader's
+//! revision (Raft index of the cluster state), another byte limit and topic.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,6 +58,8 @@ async fn wait_until_settled(nodes: &[&Node]) {
 fn append_command(topics: &[String]) -> Command {
     let mut messages = MessageWriter::default();
     for (packet_id, topic) in (1..).zip(topics) {
+        // The publisher's session and packet ID, and the epoch (fencing token) under which its node
+        // owns the session.
         let id = PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
@@ -191,6 +197,7 @@ async fn messages_outlive_the_leader_of_their_shard() {
     // A leaving core leaves its shards first, and the remaining cores carry on.
     let leaver = nodes.remove(0);
     leaver.leave().await.unwrap();
+    // `leave` only starts the operation, so wait for it to finish.
     wait_for_outcome(&leaver).await.unwrap();
     assert!(shards(&leaver).is_empty());
     let all_nodes = nodes.iter().collect::<Vec<_>>();

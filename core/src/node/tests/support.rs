@@ -54,6 +54,7 @@ pub(super) struct TestMachine {
     disk: Mutex<Disk>,
     fault_hook: Mutex<Option<FaultHook>>,
     clock: Arc<OffsetClock>,
+    /// How the node finds the cores with which to bootstrap, that is, form or join a cluster.
     discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
 }
 
@@ -263,21 +264,27 @@ impl TestMachine {
             advertise: vec![self.address()],
             version: String::from("test"),
             cookie: self.cookie.lock().unwrap().clone(),
+            // No external certificates: the cluster's own CA issues them.
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
+            // Partitions of the message log.
             shards: 2,
             timing: Timing::FAST,
             transport: TransportConfig::default(),
             environment: Environment {
                 time: self.clock.clone(),
+                // The 7 seeds the retry jitter.
                 ..Environment::system(7)
             },
+            // There is no MQTT broker, so no messages are forwarded and no clients are counted.
             forward_handler: Arc::new(NoForwarding),
             client_count: Arc::new(|| None),
+            // Inject no deliberate bug.
             mutant: ActiveMutant::NONE,
             // No session reads the message log in these tests, so it has no size limit.
             adjust_config: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
+                // With fewer free bytes, messages for persistent sessions are refused.
                 min_free_disk: Some(100),
                 hash_seed: 7,
                 ..config
@@ -411,6 +418,7 @@ pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions 
     JoinOptions {
         core: seed.address(),
         token: Some(token),
+        // Do not allow the joining node's existing data to be discarded.
         may_wipe: false,
     }
 }

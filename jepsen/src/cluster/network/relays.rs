@@ -224,7 +224,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_direction_can_be_blocked_independently() {
-        // Two Raft members and no other nodes.
+        // Two Raft members, no non-Raft nodes and no spare nodes to join later.
         let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
         let relays = Relays::start(&layout).await.unwrap();
         let first = UdpSocket::bind(layout.transport_address(0)).await.unwrap();

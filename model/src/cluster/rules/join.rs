@@ -54,7 +54,7 @@ join the node as a replicant, or remove a core first"
 ///
 /// Replicants may lose their disks, so a new replicant replaces one of the same name that has been
 /// down long enough. Joining is idempotent: a member may join again with the same name, roles and
-/// key, unless it is leaving.
+/// public key, unless it is leaving (`retiring`).
 pub fn check_join<'a>(
     members: impl Iterator<Item = &'a Member>,
     was_removed: bool,
@@ -249,6 +249,7 @@ then join again to be admitted as a new node"
         let members: Vec<_> = (1..=MAX_MEMBERS as u64)
             .map(|id| Member {
                 roles: Roles::Replicant,
+                // Only cores have a slot, which staggers their election timeouts.
                 election_slot: None,
                 ..member(id, &format!("n{id}@h"))
             })

@@ -14,7 +14,8 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         Command::MemberDown { node: target, .. } => *target == node,
         // A replicant's own registration and its clients' state. A route subscribes the node to a
         // topic filter, a claim makes it the owner of a client ID, and cursors are a persistent
-        // session's read positions in the stored messages.
+        // session's read positions in the stored messages. `TakeWill` removes a stored will to
+        // publish or discard it, and `LeaveSession` starts a session's expiry on disconnect.
         Command::MemberUp { .. }
         | Command::AddRoute { .. }
         | Command::RemoveRoute { .. }
@@ -32,8 +33,11 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials, settings and cluster maintenance. The last three commands apply
-        // to the log of messages for persistent sessions, not to the cluster state.
+        // Membership, credentials (join tokens and certificate authorities), settings and cluster
+        // maintenance. `OfferWills` asks a node to publish the wills that are due, and
+        // `AdvanceCursors` moves the cursors of offline sessions. The last three commands apply to
+        // the log of messages for persistent sessions, not to the cluster state: they store
+        // messages, forget QoS 2 packet IDs and discard old messages.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::RetireMember { .. }

@@ -123,6 +123,7 @@ mod tests {
             (Some(&used), 5, Roles::Core, at_expiry, expired()),
         ];
         for (row, (token, id, roles, now, expected)) in table.into_iter().enumerate() {
+            // "n@h" is an arbitrary node name.
             let mut node = candidate(id, "n@h");
             node.roles = roles;
             assert_eq!(check_token(token, &node, now), expected, "row {row}");

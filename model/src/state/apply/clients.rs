@@ -44,6 +44,7 @@ impl Execution<'_> {
         {
             return Err(Rejection::UserMismatch);
         }
+        // `true`, because deleting the session also deletes its subscriptions.
         self.check_claim(client, expected_epoch, will, true)?;
         self.delete_session(client);
         Ok(self.grant_without_session(client, will))
@@ -149,7 +150,7 @@ impl Execution<'_> {
     }
 
     /// Removes a will so that the requesting node can publish or discard it. Until the will has a
-    /// due time, only the client's owner may do so.
+    /// due time, only the client's owner may do so. A will has no due time while that owner is up.
     pub(in crate::state) fn take_will(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
         let stored = self.core.will(client);
         let stored = stored.filter(|stored| stored.epoch == epoch);

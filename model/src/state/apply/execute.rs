@@ -64,6 +64,7 @@ impl Execution<'_> {
                 version,
             } => self.member_up(*incarnation, addresses, version),
             Command::MemberDown { node, incarnation } => self.member_down(*node, *incarnation),
+            // The node did not renew its lease with the leader in time, so it is marked down.
             Command::ExpireLease {
                 node,
                 incarnation,
@@ -88,6 +89,8 @@ impl Execution<'_> {
             Command::RemoveAuthority { serial, renewed } => self.remove_authority(*serial, renewed),
             Command::AddRoute { filter } => self.add_route(filter),
             Command::RemoveRoute { filter } => self.remove_route(filter),
+            // A claim makes the sender the owner of a client ID. Its epoch is the claim's Raft
+            // index, which later commands carry to prove that they come from the current owner.
             Command::Claim {
                 client,
                 expected_epoch,
@@ -118,6 +121,7 @@ impl Execution<'_> {
                 epoch,
                 filter,
             } => self.unsubscribe(client, *epoch, filter),
+            // A cursor is a persistent session's read position in one shard of the message log.
             Command::CommitCursors {
                 client,
                 epoch,
@@ -134,6 +138,8 @@ impl Execution<'_> {
                 sessions,
                 drops_messages,
             } => self.advance_cursors(*shard, sessions, *drops_messages),
+            // These are for the message log, which stores the messages of persistent sessions and
+            // has Raft groups of its own.
             Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
                 Err(Rejection::WrongRaftGroup)
             }

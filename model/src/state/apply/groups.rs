@@ -50,6 +50,7 @@ impl Execution<'_> {
             Option<PersistentSubscription>,
         ),
     ) {
+        // Only shared subscriptions with QoS above 0 count.
         let is_member = |subscription: Option<PersistentSubscription>| {
             subscription
                 .is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
@@ -88,6 +89,8 @@ impl Execution<'_> {
         });
         let cursors: Vec<Cursor> = cursors.collect();
         *self.sessions_created += 1;
+        // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
+        // session between nodes, so they only need initial values here.
         let session = PersistentSession {
             id: SessionId::from_revision(self.revision, *self.sessions_created),
             epoch: Epoch::new(self.revision),
@@ -108,7 +111,9 @@ impl Execution<'_> {
                 qos: QoS::ExactlyOnce,
                 no_local: false,
                 retain_as_published: true,
+                // Only set for a subscription that was downgraded to QoS 0.
                 was_logged: false,
+                // No MQTT subscription identifier.
                 id: 0,
             },
         };
@@ -130,8 +135,8 @@ impl Execution<'_> {
         }
     }
 
-    /// If `client` is the session ID of a group that still has non-persistent members, postpones
-    /// the session's expiry and returns `true`.
+    /// If `client` is the key of a group's session and the group still has non-persistent members,
+    /// postpones the session's expiry and returns `true`.
     pub(in crate::state) fn extend_group_if_active(&mut self, client: &ClientId) -> bool {
         let Some(filter) = client.to_group() else {
             return false;

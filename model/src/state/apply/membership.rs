@@ -64,7 +64,8 @@ impl Execution<'_> {
         }
         // A removed node leaves a tombstone, so that its ID cannot join again.
         let has_tombstone = self.core.rows.tombstones.contains(&candidate.id);
-        // A new broker-only node may replace one of the same name that has been down long enough.
+        // A new node that is not a core may replace one of the same name that has been down long
+        // enough.
         let replaced = rules::check_join(self.view.members(), has_tombstone, candidate, self.time);
         let replaced = replaced.map_err(Rejection::Join)?;
         let Candidate {
@@ -88,7 +89,7 @@ impl Execution<'_> {
         }
         self.consume_credential(id, credential);
         let is_core = roles.is_core();
-        // The slot staggers the cores' election timeouts.
+        // Each core has a unique slot number, which staggers the cores' election timeouts.
         let election_slot = is_core.then(|| rules::lowest_free_slot(self.view.members()));
         self.emit(Change::MemberSet(Member {
             id,
@@ -160,8 +161,9 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Marks the incarnation down, unless the leader's decision is so old that another leader may
-    /// have renewed the lease.
+    /// Marks the incarnation down because the leader found at `decided_at` that its lease (the time
+    /// for which a node may serve clients without contacting the leader) had expired. Fails if that
+    /// decision is so old that another leader may have renewed the lease.
     pub(in crate::state) fn expire_lease(
         &mut self,
         node: NodeId,
@@ -280,6 +282,7 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
         .iter()
         .filter(|member| member.roles.is_core())
         .count();
+    // Each core, and no other node, must have an election slot of its own.
     let slots_valid = rules::find_invalid_slot(founders.iter()).is_none();
     let within_limits = core_count <= MAX_CORES && founders.len() <= MAX_MEMBERS;
     if all_distinct && all_valid && core_count > 0 && slots_valid && within_limits {

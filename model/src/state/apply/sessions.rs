@@ -368,6 +368,7 @@ impl Execution<'_> {
             if let Some(reader) = self.core.reader_node(client) {
                 self.remove_reader_routes(client, reader);
             }
+            // Leaves the client without an owner, and starts the delay of its will.
             self.core.orphan_client(client, time);
         }
         Ok(Reply::Done)
@@ -398,6 +399,7 @@ impl Execution<'_> {
             && bytes < MAX_EXPIRED_BYTES
             && let Some(client) = self.core.sessions.oldest_expired(cutoff).cloned()
         {
+            // A group's session is kept for as long as the group has non-persistent members.
             if self.extend_group_if_active(&client) {
                 rows += 1;
                 continue;

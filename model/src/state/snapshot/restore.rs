@@ -37,6 +37,8 @@ pub enum RestoreError {
 impl ClusterState {
     /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
     /// match the snapshot's digest, and the invariants between tables hold.
+    ///
+    /// `hash_seed` seeds the in-memory topic index and does not affect results.
     pub fn restore(
         hash_seed: u64,
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -73,6 +75,8 @@ impl RestoringView {
         self.0.push(chunk)
     }
 
+    /// Checks that the snapshot is complete and matches its digest. `hash_seed` seeds the in-memory
+    /// topic index.
     pub fn finish(self, hash_seed: u64) -> Result<RestoredView, RestoreError> {
         let restorer = self.0;
         restorer.order.finish()?;
@@ -279,11 +283,13 @@ mod tests {
                     .view
                     .apply_change(&Change::RouteAdded { origin, filter });
             },
-            // Election slots: a duplicate, a core without one, and a non-core with one.
+            // Election slots (unique numbers that stagger the cores' election timeouts): a
+            // duplicate, a core without one, and a non-core with one.
             |state| set_member(state, 2, Roles::Core, Some(0)),
             |state| set_member(state, 2, Roles::Both, None),
             |state| set_member(state, 2, Roles::Replicant, Some(1)),
-            // Join tokens: used by an unknown node, a reusable one marked as used, and too many.
+            // Join tokens: used by an unknown node, one for non-cores (which is reusable) marked as
+            // used, and too many.
             |state| set_token(state, 1, token(TokenRole::Core, Some(9))),
             |state| set_token(state, 1, token(TokenRole::Replicant, Some(1))),
             |state| {
@@ -294,10 +300,11 @@ mod tests {
             |state| set_authorities(state, &[0]),
             |state| set_authorities(state, &[1, 3]),
             |state| set_authorities(state, &[1, 2, 3]),
-            // Events: one from a future revision, and too many.
+            // Membership history events: one from a future revision, and too many.
             |state| set_event(state, 0, 1),
             |state| (0..=MAX_EVENTS as u32).for_each(|index| set_event(state, index, 0)),
         ];
+        // The arguments 1 of `restore` and 7 of `new` are arbitrary hash seeds.
         let round_trip = |state: &ClusterState| {
             let mut snapshot = state.snapshot();
             let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();

@@ -55,11 +55,17 @@ enum Stage {
 /// The stages for the tables that are not part of the view.
 #[derive(Clone, Debug)]
 enum CoreStage {
+    /// The node that owns each client ID.
     Owners(Option<ClientId>),
+    /// Removed nodes.
     Tombstones(Option<NodeId>),
+    /// The last applied request of each node, to deduplicate retries.
     Requests(Option<NodeId>),
+    /// Join tokens, which admit nodes to the cluster.
     Tokens(Option<TokenId>),
+    /// Certificate authorities (CAs), by serial.
     Authorities(Option<u32>),
+    /// The history of membership and credential changes, by revision and position in that entry.
     Events(Option<(Revision, u32)>),
     Wills(Option<ClientId>),
     Sessions(Option<ClientId>),

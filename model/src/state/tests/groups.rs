@@ -7,6 +7,10 @@
 //!
 //! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
 //! `targets` lists where the state routes a message on a topic. `cluster.time` is in milliseconds.
+//!
+//! A node *claims* a client ID to become its owner. `session_request` takes the epoch of the owner
+//! to replace, if any, and the session expiry in seconds; `claim` takes the same epoch. A
+//! *revision* is a Raft log index.
 
 use super::harness::{TestCluster, add_route, claim, client, filter};
 use super::sessions::{
@@ -61,6 +65,7 @@ fn group_exists_while_it_has_members() {
     let advance_cursors = Command::AdvanceCursors {
         shard: 0,
         sessions: vec![new_cursor],
+        // The range that the cursor skips holds no messages for the group.
         drops_messages: false,
     };
     cluster.execute(2, 1, advance_cursors);

@@ -155,6 +155,7 @@ pub(super) fn claim(name: &str, expected_epoch: Option<u64>) -> Command {
     }
 }
 
+/// Registers a new incarnation of the node that sends the command.
 pub(super) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),

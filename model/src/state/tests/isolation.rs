@@ -44,6 +44,7 @@ fn apply_to_all_clients(
 /// Returns the cluster and the epoch under which node 1 owns all clients.
 fn cluster_with_large_sessions() -> (TestCluster, u64) {
     let mut cluster = TestCluster::formed();
+    // `None`: the clients have no owner yet, so there is no epoch to expect.
     apply_to_all_clients(&mut cluster, 1, |client| {
         claim_session(client, session_request(None, 60))
     });
@@ -73,6 +74,7 @@ fn resume(client: &str, epoch: Option<u64>) -> Command {
 #[test]
 fn checkpoint_disconnect_and_reconnect_change_no_routes() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
+    // Shard 0 of the message log has been consumed up to offset 9.
     let checkpoint = |client: &str| commit_cursors(client, epoch, vec![cursor(0, 9, &[])]);
     assert_eq!(apply_to_all_clients(&mut cluster, 1, checkpoint).len(), 0);
     let disconnect = |client: &str| leave_session(client, epoch, Some(60));
@@ -105,6 +107,7 @@ fn reader_routes_move_and_end_with_ownership() {
 fn clean_starts_beyond_the_budget_are_deferred() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
     for remaining in (0..CLIENTS.len()).rev() {
+        // A plain `claim` is a clean start: it deletes the client's persistent session.
         let changes = apply_to_all_clients(&mut cluster, 1, |client| claim(client, Some(epoch)));
         // Only one session is deleted per request, with both routes of each filter.
         assert_eq!(changes.len(), 2 * FILTERS_PER_SESSION);
@@ -127,7 +130,7 @@ fn reclaims_after_lease_expiry_beyond_the_budget_are_deferred() {
 #[test]
 fn expiry_is_bounded_by_bytes() {
     let (mut cluster, _) = cluster_with_large_sessions();
-    // Mark node 1 down, which starts the expiry of its sessions.
+    // Mark incarnation 1 of node 1 down, which starts the expiry of its sessions.
     cluster.execute(2, 1, member_down(1, 1));
     cluster.time += 100_000;
     // Each command stops after two sessions, which together exceed its byte limit.

@@ -8,6 +8,10 @@
 //! `TestCluster::formed` has cores 1 and 2. `execute` and `submit` take the sender's node ID and
 //! incarnation (restart counter) first. Each line of `event_log` starts with the node that
 //! requested the change, if there is one.
+//!
+//! *Founders* are the initial members of a cluster, and a *cookie* is a shared secret that admits a
+//! node. In a `TestCluster`, `time` is the next entry's timestamp in milliseconds and `sequence`
+//! is the last request's number. The argument of `ClusterState::new` is an arbitrary hash seed.
 
 use std::collections::BTreeSet;
 

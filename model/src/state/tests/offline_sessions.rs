@@ -77,6 +77,8 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
     );
     // `scan_offline` covers all shards, here two, and lists the sessions whose lag is strictly
     // above the threshold. It also returns the client ID at which to resume the scan.
+    // The pair passed to it is (lag threshold, most sessions to scan). `need` is what a session
+    // still needs from the log: its next offset in each shard, and its filters.
     let log_ranges = [end, Offset::new(7)].map(|end| Offset::default()..end);
     let list_offline = |lag_threshold| {
         let (offline, resume_at) =
@@ -104,6 +106,7 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
     let advance_cursors = Command::AdvanceCursors {
         shard: 0,
         sessions: names.into_iter().map(|client| (client, end)).collect(),
+        // The skipped range holds messages for these sessions, which they lose.
         drops_messages: true,
     };
     cluster.execute(1, 1, advance_cursors);
@@ -118,9 +121,8 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         [109, 9, 9]
     );
     // Dropping messages changed the epoch, so the previous owner's local state is stale and it
-    // receives the subscriptions again.
-    // Claims the session again. Returns whether the node's own copy is still valid, and how many
-    // subscriptions the cluster sends it.
+    // receives the subscriptions again. `reconnect` claims a session, and returns whether the
+    // node's own copy is still valid and how many subscriptions the cluster sends it.
     let mut reconnect = |name: &str| {
         let request = SessionRequest {
             has_local_state: true,

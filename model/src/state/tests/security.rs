@@ -2,7 +2,8 @@
 //!
 //! A token admits either one core (a Raft member) or any number of replicants (nodes that serve
 //! clients). `TestCluster::formed` starts with the cores 1 and 2, and with its clock, `time`, at
-//! 1,000 ms. `execute` takes the sender's node ID and incarnation (restart counter) first.
+//! 1,000 ms. `execute` applies one command and `submit` several. Both take the sender's node ID and
+//! incarnation (restart counter) first.
 
 use super::harness::{TestCluster, member_up};
 use crate::cluster::authority::SecretKey;
@@ -287,6 +288,7 @@ fn token_stays_used_after_its_core_is_removed() {
     cluster.execute(1, 1, create_token(7, TokenRole::Core));
     cluster.execute(1, 1, join_with_token(7, core(3)));
     let node = NodeId::new(3);
+    // Node 3 reports that it is up in its first incarnation, and is then removed.
     cluster.submit(3, 1, vec![member_up(1)]).unwrap();
     cluster.execute(1, 1, Command::RemoveMember { node });
     let rejoin_reply = cluster.execute(1, 1, join_with_token(7, core(3)));

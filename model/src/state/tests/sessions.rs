@@ -8,6 +8,8 @@
 //! topic must go: to a node, to a shared subscription group, or into the message log (`"Log"`).
 //!
 //! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
+//! `TestCluster::formed` has nodes 1 and 2, and its `time` is in milliseconds. An epoch is the
+//! revision (Raft log index) of the claim.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +36,7 @@ pub(super) fn session_request(expected: Option<u64>, expiry_s: u32) -> SessionRe
         expiry_s,
         user: None,
         will: None,
+        // Where a new session starts to read the message log.
         cursors: vec![cursor(0, 5, &[])],
         has_local_state: false,
         force_takeover: true,
@@ -56,6 +59,7 @@ pub(super) fn claim_session(name: &str, request: SessionRequest) -> Command {
     Command::ClaimSession { client, request }
 }
 
+/// Subscribes client `name` to the filter `text`.
 pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command {
     Command::Subscribe {
         client: client(name),
@@ -68,7 +72,9 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
                     qos,
                     no_local: false,
                     retain_as_published: true,
+                    // Set only for a subscription that was downgraded to QoS 0.
                     was_logged: false,
+                    // An arbitrary MQTT Subscription Identifier.
                     id: 7,
                 },
             },
@@ -163,6 +169,7 @@ fn session_resumes_on_another_node() {
     let second = expect_grant(cluster.execute(2, 1, claim_session("a", session_request(None, 60))));
     assert_eq!(second.session, first.session);
     assert_eq!(second.previous_epoch, Some(first.epoch));
+    // No message published after `sent_until` has been sent to the client.
     assert_eq!(second.sent_until, Timestamp::new(cluster.time));
     // The first node went down without a handover, so any message may have been sent.
     let with_unknown_sent = |original: Cursor| Cursor {
@@ -273,6 +280,7 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
         ..session_request(Some(epoch), 60)
     };
     let grant = expect_grant(cluster.execute(1, 1, claim_session("a", clean)));
+    // A grant without a previous epoch is for a new session.
     assert_eq!(grant.previous_epoch, None);
     assert!(targets(cluster.state.view(), "t").is_empty());
 

@@ -6,7 +6,9 @@
 //! wills of a failed node are offered to another node, which then takes them.
 //!
 //! `execute`, `submit` and `request` start with the sender's node ID and incarnation (restart
-//! counter).
+//! counter). `member_down` takes the same pair for the failed node, and `member_up` the new
+//! incarnation. A claim names the epoch that it expects to replace, or `None` if the client ID has
+//! no owner. An epoch is the revision (Raft log index) of its claim.
 
 use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;

@@ -38,7 +38,8 @@ use crate::topic::filter::{TopicFilter, check_pattern, pattern_is_wildcard};
 
 /// A map from filter patterns to values that can find all patterns matching a topic.
 ///
-/// A pattern is what [`TopicFilter::pattern`](crate::topic::filter::TopicFilter::pattern) returns.
+/// A pattern is a topic filter without its `$share/group/` prefix, as returned by
+/// [`TopicFilter::pattern`](crate::topic::filter::TopicFilter::pattern).
 /// Inserting anything else is a bug and panics, but lookups accept any string. No result depends on
 /// the hash seed.
 pub struct FilterIndex<V> {

@@ -1,4 +1,4 @@
-//! Returns the memory of the filter index's hash tables after many removals.
+//! Frees unused memory in the hash tables of the topic filter index after many removals.
 
 use hashbrown::HashTable;
 

@@ -28,7 +28,9 @@ const NONE: u32 = u32::MAX;
 pub(super) struct WildcardTrie<V> {
     hashing: Hashing,
     nodes: Slab<Node>,
+    /// The literal edges, in a hash table whose shards resize independently to keep pauses short.
     edges: ShardedTable<Edge>,
+    /// The interned level strings, reference-counted by the edges that use them.
     segments: Segments,
     /// `None` only in free slots.
     values: Slab<Option<V>>,
@@ -135,6 +137,7 @@ impl<V> WildcardTrie<V> {
         if handle == NONE {
             return None;
         }
+        // `None` is the placeholder left in the freed slot.
         let value = self.values.release(handle, None);
         let (ValueSlot::Exact(node) | ValueSlot::MultiLevel(node)) = slot;
         self.prune(node, path);

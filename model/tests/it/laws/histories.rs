@@ -181,12 +181,15 @@ fn member(id: u64) -> Member {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@host")).unwrap(),
         roles: Roles::Core,
+        // A stand-in for the node's public key.
         key: [id as u8; 32],
         addresses: vec![],
         version: "0.1.0".into(),
+        // Staggers the Raft election timeouts; must be unique among the cores.
         election_slot: Some(id as u32 - 1),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
+        // The node is not leaving the cluster.
         retiring: false,
     }
 }
@@ -284,11 +287,13 @@ fn command() -> impl Strategy<Value = Command> {
             expiry_s: Some(3),
         }),
         1 => Just(Command::ExpireSessions),
+        // Moves an offline session's read offset in one shard of the stored messages.
         1 => (client(), any::<bool>()).prop_map(|(client, drops_messages)| Command::AdvanceCursors {
             shard: 0,
             sessions: vec![(client, Offset::new(9))],
             drops_messages,
         }),
+        // Asks the node `to` to publish the wills that are due.
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
         4 => (topic(), message(), retained_quota()).prop_map(
@@ -327,6 +332,7 @@ fn token_role() -> impl Strategy<Value = TokenRole> {
     prop_oneof![3 => Just(TokenRole::Core), 1 => Just(TokenRole::Replicant)]
 }
 
+/// What admits a joining node: an expiring token, the cluster's shared secret or a certificate.
 fn credential() -> impl Strategy<Value = JoinCredential> {
     prop_oneof![
         4 => (1..4_u64).prop_map(|id| JoinCredential::Token(TokenId::new(id))),
@@ -400,7 +406,9 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
         user: None,
         will,
         cursors: Vec::new(),
+        // The claiming node does not have the session in memory.
         has_local_state: false,
+        // Do not wait for the client's previous node to commit the session's progress.
         force_takeover: true,
     }
 }
@@ -413,7 +421,9 @@ fn subscription(filter: TopicFilter) -> Subscription {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
+            // Only set for a subscription that was downgraded to QoS 0.
             was_logged: false,
+            // No MQTT subscription identifier.
             id: 0,
         },
     }

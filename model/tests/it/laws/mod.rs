@@ -158,7 +158,7 @@ proptest! {
     fn garbage_with_valid_checksum_is_handled_safely(body in prop::collection::vec(any::<u8>(), 0..400)) {
         use quorate_model::protocol::frame::{self, Format};
         // The frame tags of a batch, a compressed frame, a request, an outcome and a snapshot
-        // chunk.
+        // chunk. `Format::new` takes a tag and a format version.
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
             let framed = frame::encode_raw(Format::new(kind, 1), &body);
             prop_assert_eq!(wire::check_batch(&framed), wire::decode_batch(&framed).map(drop));
@@ -205,7 +205,8 @@ fn generated_histories_cover_all_outcomes() {
     for _ in 0..1_000 {
         let history: History = history().new_tree(&mut runner).unwrap().current();
         let mut state = ClusterState::new(1);
-        // Count the kinds of reply by their names in the `Debug` output.
+        // Count the kinds of reply by their names in the `Debug` output. A claim makes a node the
+        // owner of a client ID, and may return the previous will or a persistent session.
         for line in history.results(&mut state) {
             done += line.matches("Done").count();
             claimed += line.matches("Claimed {").count();

@@ -116,6 +116,7 @@ fn order_survives_sequence_wraparound() {
 #[test]
 fn rejection_is_reported_only_once_it_is_sent() {
     let mut client = v5().open();
+    // The empty slices mean that there is no QoS 2 state to restore.
     client.session.as_mut().unwrap().make_persistent(&[], &[]);
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);

@@ -68,6 +68,7 @@ fn closing_twice_panics() {
 #[test]
 fn protocol_error_disconnect_has_reason_string() {
     for mut client in [v5().open(), client_without_problem_information()] {
+        // The alias exceeds the broker's Topic Alias Maximum.
         client.publish_with(|packet| packet.topic_alias = 9999.try_into().ok());
         assert_eq!(client.outbox.with_reason_string, ["DISCONNECT"]);
     }
@@ -76,10 +77,13 @@ fn protocol_error_disconnect_has_reason_string() {
 #[test]
 fn acks_have_no_reason_string_without_problem_information() {
     let mut client = client_without_problem_information();
+    // `publish` takes the topic, QoS and packet ID. `reject_publish` makes the broker refuse the
+    // message with that packet ID.
     client.publish("a", 1, 1);
     client.reject_publish(1, ReasonCode::NotAuthorized);
     client.publish("a", 2, 2);
     client.reject_publish(2, ReasonCode::NotAuthorized);
+    // An unknown packet ID, then a payload that is wrongly declared to be UTF-8.
     client.pubrel(9);
     client.pubrec(9);
     client.publish_with(|packet| {
@@ -94,6 +98,7 @@ fn acks_have_no_reason_string_without_problem_information() {
 fn new_session_reports_initial_state() {
     let client = v5().open();
     let session = client.session();
+    // The harness sets the client ID, the session's node-local number and the expiry interval.
     assert_eq!(session.client_id().as_str(), "c");
     assert_eq!(session.number(), SessionNumber(7));
     assert!(session.is_attached());

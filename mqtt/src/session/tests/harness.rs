@@ -169,6 +169,7 @@ impl ClientBuilder {
     }
 
     pub(super) fn open(self) -> Client {
+        // The start time and the session number, which identifies it on its node, are arbitrary.
         let now = MonotonicTime::from_millis(1_000_000);
         let session = Session::open(self.connect_params(), SessionNumber(7), now);
         session.validate();

@@ -390,6 +390,7 @@ impl Fixture {
             retain: false,
             subscription_ids: &[],
             group: spec.is_shared.then_some(GroupNumber(group)),
+            // These two are set only for messages read from the cluster's replicated message log.
             log_position: None,
             lease: None,
             is_redelivery: false,
@@ -480,6 +481,7 @@ impl Fixture {
             .collect();
         for (id, message) in &inflight {
             match message.qos {
+                // `is_received` means that the client has sent PUBREC.
                 QoS::ExactlyOnce if message.is_received => self.pubcomp(*id),
                 QoS::ExactlyOnce => self.pubrec(*id, false),
                 _ => self.puback(*id),

@@ -3,7 +3,9 @@
 //!
 //! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0, by default with a Keep Alive of 0.
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. The `wait_*` calls advance a simulated clock.
+//! is none. The `wait_*` calls advance a simulated clock. `publish` takes a topic, a QoS and a
+//! packet ID (0 for none), `test_message` a topic and a QoS, and `puback` and `accept_publish` a
+//! packet ID.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet::Packet;
@@ -47,6 +49,7 @@ fn outbound_messages_do_not_reset_timer() {
     for _ in 0..14 {
         assert_eq!(client.wait_s(1), "");
         client.deliver(&test_message("a", 0));
+        // Tells the session that the connection is writable, which is not client activity either.
         client.set_outbox_capacity(usize::MAX);
     }
     assert_eq!(client.wait_s(1), TIMEOUT_TRACE);

@@ -10,6 +10,7 @@ use crate::packet::Packet;
 #[test]
 fn qos0_subscriber_allocates_no_state() {
     for mut client in [v3().open(), v5().open()] {
+        // The broker delivers a QoS 0 message on topic `a`.
         client.deliver(&test_message("a", 0));
         client.send(Packet::PingReq);
         // Stray acknowledgements for packet ID 1 must not allocate either.

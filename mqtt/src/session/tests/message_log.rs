@@ -37,6 +37,7 @@ fn packet_id_for(offset: u64) -> u16 {
 
 fn persistent_client(builder: ClientBuilder) -> Client {
     let mut client = builder.open();
+    // There is no outbound or inbound QoS 2 state to restore.
     client.session.as_mut().unwrap().make_persistent(&[], &[]);
     client
 }
@@ -71,6 +72,7 @@ impl Client {
             qos: QOS[qos],
             retain: false,
             subscription_ids: &[],
+            // `group` and `lease` are only for shared subscriptions.
             group: None,
             lease: None,
             log_position: Some(log_position(offset)),

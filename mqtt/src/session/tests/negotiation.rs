@@ -233,6 +233,7 @@ fn response_information_is_sent_only_on_request() {
 
 #[test]
 fn quotas_are_minimum_of_request_and_limit() {
+    // The send quota limits the unacknowledged QoS 1 and 2 messages sent to the client.
     for (requested, limit, granted) in [(None, 32, 32), (Some(10), 32, 10), (Some(99), 32, 32)] {
         let builder = v5()
             .with_connect(|connect| connect.receive_maximum = requested.and_then(NonZeroU16::new))

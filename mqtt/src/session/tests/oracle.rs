@@ -266,7 +266,7 @@ impl Outbox for Oracle {
             Packet::PubRel(ack) => {
                 let message = self.inflight.get(&ack.packet_id.get());
                 let is_success = ack.reason == ReasonCode::Success;
-                // A PUBREL reports success exactly if its message is in flight and has had its
+                // A PUBREL reports success if and only if its message is in flight and has had its
                 // PUBREC. Either code is allowed for a message that the session may have dropped.
                 let is_expected = match message {
                     Some(message) => message.may_be_dropped || message.is_received == is_success,

@@ -5,6 +5,10 @@
 //! `set_outbox_capacity(n)` lets the outbox take `n` more messages, and `test_message` takes a
 //! topic and a QoS.
 //!
+//! `v3()` and `v5()` build a client of that MQTT version whose session outlives its connection.
+//! `disconnect` sends a DISCONNECT, and the session is then *closing* until `close` reports that
+//! the connection has closed.
+//!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 

@@ -51,6 +51,7 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
         Output::Release(token, reason) => {
             format!("releases #{} ({reason})", token.packet_id.get())
         }
+        // The queue has room again, so the broker must redeliver the deferred messages.
         Output::ResumeDelivery => "resume delivery".to_owned(),
         Output::Subscribe(subscribe) => {
             let filters = subscribe.requests.iter().map(|request| request.filter);

@@ -4,7 +4,8 @@
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 //! `test_message` and `deliver_all` take topics and a QoS; the acknowledgement methods take a
-//! packet ID.
+//! packet ID. `v3()` and `v5()` build an MQTT 3.1.1 and an MQTT 5 client, whose sessions outlive
+//! the connection.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet_id::PacketId;

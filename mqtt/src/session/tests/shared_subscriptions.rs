@@ -118,6 +118,7 @@ fn discard_redispatches_inflight_qos1() {
     client.deliver(&test_message("a", 1).shared(1));
     client.close();
     let mut session = client.session.take().unwrap();
+    // Ends the session before it expires, as a connection with Clean Start does.
     let output = session.discard(client.now);
     assert_eq!(
         super::recorder::describe_output(&output).as_deref(),

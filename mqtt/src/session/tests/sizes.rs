@@ -4,6 +4,8 @@
 //! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 //! The topic is blank in the trace if only its alias was sent. `test_message` takes a topic and a
 //! QoS, and `outbox.sizes` lists the sizes of the packets sent.
+//!
+//! `v5` and `v3` return a builder for a client of that MQTT version, and `open` starts its session.
 
 use quorate_model::retained::QoS;
 

@@ -5,6 +5,9 @@
 //! is none. `will("w", 10)` builds a will on topic `w` with a delay of 10 s. In a trace, `will w`
 //! means that this will is published, `detached` that the session is waiting for a reconnect, and
 //! `ended` that the session is gone.
+//!
+//! `v5()` builds an MQTT 5 client whose session expires after 100 s, and `v3()` an MQTT 3.1.1
+//! client with Clean Session set to 0.
 
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;

@@ -1,6 +1,9 @@
 //! JSON request and response types of the admin API, with one submodule per resource.
 //!
-//! Their doc comments become the descriptions in the OpenAPI document.
+//! Among the resources, `operation` is a node's running or latest membership change, and `history`
+//! lists past ones. `problem` is the body of every error response.
+//!
+//! The types' doc comments become the descriptions in the OpenAPI document.
 
 mod client;
 mod cluster;

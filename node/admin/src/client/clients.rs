@@ -74,6 +74,7 @@ impl AdminClient {
         self.post("/api/v1/bans", request).await
     }
 
+    /// Lifts the ban on `subject`, which is `client:ID`, `user:NAME` or `address:IP`.
     pub async fn unban(&self, subject: &str) -> Result<(), ClientError> {
         self.delete(&format!("/api/v1/bans/{}", percent_encode(subject)))
             .await

@@ -47,6 +47,8 @@ struct AppState {
 ))]
 struct ApiDoc;
 
+/// Builds the router. `exposure` says whether the server listens on a Unix socket or on loopback
+/// TCP, which determines the checks that `guard` applies.
 pub(crate) fn router(service: Arc<dyn AdminService>, exposure: Exposure) -> Router {
     let (router, openapi) = OpenApiRouter::with_openapi(ApiDoc::openapi())
         .routes(routes!(cluster::status))

@@ -2,7 +2,8 @@
 //! mapping, the OpenAPI document, metrics and health probes.
 //!
 //! Behind the servers is a fake node, which records the calls that it receives and answers from its
-//! `script`. A `Problem` is the body of an error response.
+//! `script`. A `Problem` is the body of an error response. A *core* is a node that runs Raft, and a
+//! *replicant* one that serves MQTT clients.
 
 use quorate_admin::api::{Code, CreateTokenRequest, JoinRequest, Problem, Secret, TokenRole};
 use quorate_admin::{AdminClient, ClientError, Metric};
@@ -13,12 +14,14 @@ use crate::common::{TestServer, http, sample_event, sample_operation, sample_tok
 
 async fn call_endpoints(client: &AdminClient) {
     assert_eq!(client.status().await.unwrap(), status());
+    // Asks for at most 7 cluster events.
     assert_eq!(client.history(7).await.unwrap(), [sample_event()]);
     client.force_leave("core2@127.0.0.1").await.unwrap();
     client.init().await.unwrap();
     let join = JoinRequest {
         core: "core1@127.0.0.1:4370".to_owned(),
         token: Some(Secret::new("hush")),
+        // Allows the node to discard the data that it stored as a single-node cluster.
         wipe: true,
     };
     client.join(&join).await.unwrap();

@@ -27,6 +27,7 @@ async fn garbage_only_closes_its_connection() {
         &noise[..],
         b"\r\n\r\nGET\r\n\r\n",
         long_head.as_bytes(),
+        // The start of a TLS handshake.
         b"\x16\x03\x01",
     ] {
         let response = http::send_raw(&server, bytes).await;

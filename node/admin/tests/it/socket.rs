@@ -91,6 +91,7 @@ async fn shutdown_does_not_hang_on_stalled_client() {
 #[tokio::test]
 async fn tcp_server_requires_loopback() {
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
+    // `ScriptedNode` is a fake node behind the API, and `async {}` is the shutdown signal.
     let result = serve_tcp(listener, Arc::new(ScriptedNode::default()), async {}).await;
     assert!(
         matches!(result, Err(BindError::NotLoopback(_))),

@@ -4,6 +4,9 @@
 //! `TargetNode` is the broker process under attack. `assert_serves` checks that it still serves
 //! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
 //! `quick_or_full` picks its second value only with `TEST_FULL=1`.
+//!
+//! `TargetNode::start` takes extra configuration settings. `expect_close` waits for the connection
+//! to close, and returns the reason code of the last CONNACK or DISCONNECT, if there was one.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;

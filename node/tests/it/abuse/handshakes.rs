@@ -132,6 +132,7 @@ impl Fixture {
         initial_bytes: &[u8],
         limit_mb: u64,
     ) {
+        // `cap_connections` keeps the count within this test's share of the open file limit.
         let streams: Vec<TcpStream> = (0..cap_connections(stalled_connection_count()))
             .map(|_| {
                 let mut stream = connect_to(address);

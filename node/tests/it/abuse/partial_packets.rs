@@ -60,6 +60,7 @@ fn connect_declaring_256_mb_is_rejected() {
         Version::V5,
         &Packet::Connect(Connect::new(Version::V5, "c")),
     );
+    // Keep the body of a valid CONNECT, but replace its 2-byte fixed header.
     let bytes = partial_packet(0x10, &MAX_REMAINING_LENGTH, &connect[2..]);
     let streams = target.open_connections(connection_count());
     let clients = streams.into_iter().map(|stream| {
@@ -77,7 +78,8 @@ fn connect_declaring_256_mb_is_rejected() {
 }
 
 /// None of the packet is buffered. Each connected client still costs about 4 KB, for its session
-/// and for its client ID in the cluster state, the Raft log and the store.
+/// and for its client ID in the cluster state, the Raft log and the store. The extra 20 MB in the
+/// bound allows for 5,000 such clients.
 #[test]
 fn publish_declaring_256_mb_is_rejected() {
     let mut target = TargetNode::start(&[]);

@@ -1,5 +1,9 @@
 //! Tests that a client that floods the node with retained topics is limited by
 //! `mqtt.max_retained_messages`, and that rejected messages use no memory.
+//!
+//! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
+//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
+//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;

@@ -1,5 +1,9 @@
 //! Tests of clients that never read from their socket. The node must apply backpressure or limit
 //! their queues instead of buffering without bound.
+//!
+//! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
+//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
+//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -110,6 +114,7 @@ fn check_non_reading_subscribers(qos: QoS) {
         })
         .collect();
     let mut publisher = Client::connect(target.mqtt_address, Version::V3_1_1, "publisher");
+    // The larger number of messages applies if `TEST_FULL=1` is set.
     for _ in 0..quick_or_full(10_000, 30_000) / BATCH_SIZE {
         let mut bytes = Vec::new();
         for number in 1..=BATCH_SIZE {
@@ -128,6 +133,7 @@ fn check_non_reading_subscribers(qos: QoS) {
         let received: Vec<u8> = (0..=expected_acks)
             .map(|_| publisher.expect_packet().first_byte)
             .collect();
+        // 0x40 is PUBACK.
         let puback_count = received
             .iter()
             .filter(|first_byte| **first_byte == 0x40)
@@ -183,6 +189,7 @@ fn topic_alias_amplification_uses_bounded_memory() {
         let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
         client.try_send(&bytes).unwrap();
         client.send(&Packet::PingReq);
+        // 0xd0 is PINGRESP.
         assert_eq!(client.expect_packet().first_byte, 0xd0);
     }
     target.assert_serves();

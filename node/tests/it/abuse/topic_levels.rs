@@ -1,5 +1,9 @@
 //! Tests of topics and filters with as many levels as MQTT can encode: a string holds at most
 //! 65,535 bytes, and so at most 65,536 levels. The node must reject them cheaply.
+//!
+//! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
+//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
+//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;

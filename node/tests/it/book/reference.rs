@@ -65,6 +65,7 @@ fn configuration_page_is_up_to_date() {
     let mut page = CONFIGURATION_INTRODUCTION.to_owned();
     // The comment lines since the last blank line, header or key.
     let mut comment = String::new();
+    // `single` selects the example for a single node.
     for line in stdout_of(&["config", "example", "single"]).lines() {
         let line = line.trim_start_matches('#').trim();
         let header = line
@@ -165,8 +166,10 @@ fn wait_for_metrics(node: &Node, expected: &str) -> String {
 #[test]
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
+    // One node of each role: a core (Raft member) and a replicant, which serves MQTT clients.
     let cluster = TwoTierCluster::start(dir.path(), 1, 1);
-    // The message log and the broker export their metrics only once they have started.
+    // The core's message log, which is split into shards, and the replicant's broker export their
+    // metrics only once they have started.
     let core_metrics = wait_for_metrics(&cluster.cores.nodes[0], "{shard=");
     let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
 

@@ -20,7 +20,8 @@ fn member_names(node: &Node) -> Result<Vec<String>, String> {
     Ok(nodes.map(|node| node.name).collect())
 }
 
-/// Starts `count` cores that list each other as static seeds.
+/// Starts `count` cores that list each other as static seeds (the addresses that discovery tries).
+/// They form a cluster once all `count` have found each other (`bootstrap_expect`).
 fn start_cores(dir: &std::path::Path, count: usize, settings: &[&str]) -> Vec<Node> {
     let mut cores: Vec<Node> = (1..=count)
         .map(|number| Node::new(dir, &format!("core{number}")))
@@ -124,6 +125,7 @@ fn replicant_with_discovery_disabled_does_not_join() {
 #[test]
 fn autoclean_removes_members_that_stay_down() {
     let dir = tempfile::tempdir().unwrap();
+    // How long a replicant and a core, respectively, may be down before they are removed.
     let settings = ["cluster.autoclean=2s", "cluster.autoclean_cores=4s"];
     let mut cores = start_cores(dir.path(), 4, &settings);
     let mut replicant = start_replicant(dir.path(), &cores);
@@ -155,7 +157,8 @@ fn autoclean_removes_members_that_stay_down() {
     };
     let removed_core = cluster.nodes.pop().unwrap();
     cluster.wait_healthy();
-    // With only three cores left, autoclean keeps one that is down.
+    // With only three cores left, autoclean keeps one that is down. The fourth member is the
+    // replicant.
     cluster.nodes[2].kill();
     holds_for(Duration::from_secs(8), || {
         assert_eq!(member_names(&cluster.nodes[0]).unwrap().len(), 4);

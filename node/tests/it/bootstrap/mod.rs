@@ -7,6 +7,10 @@
 //! - `api_server`, `authority`, `etcd_cluster`, `name_server`: the discovery crate's test servers
 //!   and test CA.
 //!
+//! A `ConcurrentStart` is created with the name of a strategy. Its `run` starts the nodes with the
+//! given settings and waits for the cluster to form, once per *round*. With `on_one_port`, each
+//! node has its own loopback address and all use the same port.
+//!
 //! Tests that need external servers or root are ignored by default; `.ci/full discovery` runs them.
 //! To measure how long bootstrap takes:
 //!
@@ -90,6 +94,7 @@ fn replicant_joins_via_dns_aaaa_record() {
         let mut node = Node::new(dir.path(), name);
         let port = node.transport_port;
         node.settings = vec![
+            // The cookie is a shared secret that lets nodes join the cluster.
             "node.cookie=a secret of all these nodes".to_owned(),
             format!("transport.bind=[::1]:{port}"),
             format!("transport.advertise=[::1]:{port}"),

@@ -19,6 +19,7 @@ fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) ->
     core.settings = vec![
         "node.roles=core".to_owned(),
         FAST_TIMING.to_owned(),
+        // The cookie is a shared secret that admits nodes to the cluster.
         "node.cookie=a secret of all these nodes".to_owned(),
         "cluster.discovery_strategy=mcast".to_owned(),
         format!("cluster.mcast.iface={address}"),
@@ -46,7 +47,7 @@ fn cores_wait_until_expected_count_is_reached() {
         is_waiting.then_some(()).ok_or(status)
     });
     // A cluster forms once the set of discovered cores has been stable for `bootstrap_settle`. Wait
-    // longer than that, to show that two cores are not enough.
+    // longer than that, to show that two cores are not enough: both stay `Idle` (in no cluster).
     holds_for(3 * Timing::FAST.bootstrap_settle, || {
         for core in &cores[..2] {
             assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);

@@ -152,6 +152,8 @@ fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     let connect = |node| {
         let mut bridge = Client::open(cluster.address(node), Version::V3_1_1);
         bridge.connect(&Connect {
+            // Sets the top bit of the protocol level, which marks the client as another broker. Its
+            // subscriptions are then No Local and Retain As Published.
             is_bridge: true,
             clean_start: false,
             ..Connect::new(Version::V3_1_1, "edge")

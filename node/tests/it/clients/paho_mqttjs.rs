@@ -56,6 +56,7 @@ fn run_scenarios(new_command: fn() -> Command, transport: Transport) {
             .arg("--ca")
             .arg(cluster.ca_path())
             .args(names.clone());
+        // The program gets an empty standard input.
         let output = run_to_exit(command, "");
         let label = format!("over {} in {}", transport.name(), version.name());
         println!("{label}:\n{}{}", output.stdout, output.stderr);

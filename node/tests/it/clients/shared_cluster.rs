@@ -46,7 +46,8 @@ impl SharedCluster {
         issue_certificates(&dir);
         let ports = [(); 2].map(|()| Transport::ALL.map(|_| free_port()));
         let mut core = Node::new(dir.path(), "core");
-        // Replacing the settings restores the default roles, core and replicant.
+        // This drops the `node.roles=core` that `Node::new` sets, so the node has the default
+        // roles: both core and replicant.
         core.settings = listener_settings(&dir, &ports[0]);
         core.start();
         core.wait_until_member();

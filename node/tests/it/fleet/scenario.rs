@@ -58,6 +58,7 @@ impl Scenario {
     pub(super) fn start(fleet: Fleet) -> Self {
         raise_file_limit(fleet.sessions + SPARE_FILE_DESCRIPTORS);
         let base_dir = tempfile::tempdir().unwrap();
+        // Three cores and no replicants yet.
         let mut cluster = TwoTierCluster::start(base_dir.path(), 3, 0);
         for name in ["ingress", "standby", "primary"] {
             let mut replicant = cluster.new_replicant(base_dir.path(), name);
@@ -129,7 +130,7 @@ impl Scenario {
         }
     }
 
-    /// Starts publishing one message for each item of `topics`, at `rate` per second.
+    /// Starts publishing one message for each topic number in `topics`, at `rate` per second.
     pub(super) fn publish(&mut self, topics: impl Iterator<Item = usize>, rate: usize) {
         let mut plans: [VecDeque<PlannedMessage>; PUBLISHERS] = Default::default();
         let start = Instant::now();
@@ -363,6 +364,8 @@ impl Scenario {
     }
 }
 
+/// The key of a node's event count in `stability_counters`. A node that restarts or rejoins begins
+/// a new incarnation.
 fn membership_key(name: &str) -> String {
     format!("membership event count (lease expiry, new incarnation) of {name}")
 }

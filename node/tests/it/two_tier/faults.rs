@@ -6,7 +6,8 @@
 //! lease that it renews through the cores, and is marked down when the lease expires.
 //!
 //! Most scenarios run inside `under_traffic`, which checks that messages between the replicants
-//! still arrive once and in order.
+//! still arrive once and in order. `cluster.address(n)` is the MQTT address of replicant `n`, and
+//! `connect_v5` takes an address and a client ID.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -33,7 +34,7 @@ const FLOOD_MESSAGES: u16 = 160;
 /// The number of messages sent to a shared subscription that loses one of its two members.
 const SHARED_MESSAGES: u16 = 20;
 
-/// The delay between two messages of one publisher.
+/// The delay between two messages of one publisher: the shorter one only with `TEST_FULL=1`.
 fn publish_interval() -> Duration {
     quick_or_full(Duration::from_millis(200), Duration::from_millis(20))
 }
@@ -290,6 +291,7 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         let mut publish = message("held", QoS::AtLeastOnce, b"!");
         publish.packet_id = Some(to_packet_id(1));
         blocked_client.send(&Packet::Publish(publish));
+        // A PINGREQ is answered, but no PUBACK precedes the PINGRESP.
         blocked_client.expect_nothing_pending();
         let mut newcomer = Client::open(cluster.address(0), Version::V5);
         newcomer.send(&Packet::Connect(Connect::new(Version::V5, "newcomer")));
@@ -298,6 +300,7 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         subscriber.expect_message("talk", b"still");
         // Sent last, because a pending SUBSCRIBE delays the client's later publishes.
         let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        // 2 is the packet ID.
         blocked_client.send_subscribe(2, &[("later", options)]);
         blocked_client.expect_nothing_pending();
         for victim in victims {

@@ -74,6 +74,7 @@ fn traffic_survives_a_core_crash() {
     with_cluster(|cluster| {
         faults::core_crash(cluster, |cluster| cluster.cores.follower_index());
         faults::core_crash(cluster, |cluster| cluster.cores.leader_index());
+        // A replicant's upstream is the core from which it replicates the state.
         faults::core_crash(cluster, faults::upstream_of_first_replicant);
     });
 }
@@ -140,6 +141,7 @@ fn sessions_survive_quorum_loss() {
 #[test]
 fn sessions_survive_a_full_restart() {
     with_cluster(|cluster| {
+        // `None`: no disk loses power, so unsynced writes survive.
         sessions::full_cluster_crash(cluster, "everything", None);
     });
 }

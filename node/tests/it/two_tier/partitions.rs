@@ -28,6 +28,7 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
     let proxies = pair
         .each_ref()
         .map(|replicant| UdpProxy::start(replicant.node.transport_port));
+    // `transport.dial` overrides the address at which a node reaches the named node.
     for (from, to) in [(0, 1), (1, 0)] {
         let (name, proxy_address) = (pair[to].node.name.clone(), proxies[to].address);
         let dial_setting = format!("transport.dial.\"{name}\"={proxy_address}");
@@ -41,7 +42,8 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
     let asymmetric = [(true, false), (false, true)];
     for partition in [symmetric, asymmetric] {
         // Messages between all three replicants must keep arriving, once and in order. The
-        // partitioned pair are replicants 1 and 2.
+        // partitioned pair are replicants 1 and 2. `under_traffic` checks this while it runs the
+        // closure, and returns the longest delays that its clients saw.
         let max_waits = under_traffic(&mut cluster, &[0, 1, 2], |cluster| {
             for (proxy, (pass_requests, pass_responses)) in proxies.iter().zip(partition) {
                 proxy.set_passing(pass_requests, pass_responses);
@@ -87,6 +89,7 @@ pub(crate) fn replicant_redirects_only_when_fully_isolated(dir: &Path) {
     let mut cluster = TwoTierCluster::start(dir, 3, 0);
     for name in ["north", "south", "isolated"] {
         let mut replicant = cluster.new_replicant(dir, name);
+        // How long a fenced replicant keeps its clients before it may redirect them.
         let grace_setting = "cluster.isolation_grace=1s".to_owned();
         replicant.node.settings.push(grace_setting);
         cluster.add(replicant);

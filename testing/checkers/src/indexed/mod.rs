@@ -36,6 +36,7 @@ pub struct IndexedHistory {
     /// The hashes of their replicated state that nodes reported, with the revision (Raft log index)
     /// of each.
     pub views: Vec<View>,
+    /// The cluster's tables of subscription routes and clients, each as listed by one node.
     pub state_dumps: Vec<StateDump>,
     /// Time, node and cause of each unexpected node exit.
     pub crashes: Vec<(Micros, String, String)>,

@@ -10,6 +10,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         result.checked += 1;
         if let Some(reason) = error {
             let description = format!("At {}, {command} failed: {reason}.", format_seconds(*at));
+            // The slice is empty because there are no subjects (clients, topics and so on) by which
+            // a report could select related history entries.
             result.add_violation(*at..*at, &[], description);
         }
     }
@@ -23,6 +25,7 @@ mod tests {
 
     #[test]
     fn failed_command_is_a_violation() {
+        // `Script` builds a history. The second argument is the command's error, if any.
         let script = Script::new().admin_command("a join", None);
         let script = script.admin_command("a leave", Some("there is no leader"));
         let result = check(&script.to_history());

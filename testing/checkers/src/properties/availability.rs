@@ -193,6 +193,9 @@ mod tests {
     use crate::history::FaultEffect;
     use crate::script::Script;
 
+    // A `Script` builds a history step by step. The first argument of `connect`, `publish` and the
+    // like is a connection ID; `publish` then takes the message ID, topic and QoS.
+
     #[test]
     fn disconnect_without_fault_or_takeover_is_a_violation() {
         // `expected` is the number of violations. The client is connected to the node `rep1`.
@@ -214,6 +217,7 @@ mod tests {
 
     #[test]
     fn rejection_is_a_violation_unless_a_disk_is_full() {
+        // A full disk is recognised by a fault description that ends with "is full".
         for (description, expected) in [("core1 is killed", 1), ("the disk of core1 is full", 0)] {
             let script = Script::new()
                 .connect(1, "client", "rep1")

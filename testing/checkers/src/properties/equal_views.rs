@@ -14,6 +14,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         // Only a comparison between two different nodes counts as a checked case.
         result.checked += u64::from(first.node != view.node);
         if first.digest != view.digest {
+            // The time span, the terms by which reports select related events, and the text.
             result.add_violation(
                 first.at..view.at,
                 &[
@@ -44,6 +45,7 @@ mod tests {
     #[test]
     fn different_digests_at_one_revision_are_a_violation() {
         for (digest, expected) in [("a", 0), ("b", 1)] {
+            // `view` records the node, revision and digest of one report.
             let script = Script::new().view("core1", 7, "a").view("rep1", 7, digest);
             let result = check(&script.view("rep1", 8, "c").to_history());
             assert_eq!((result.checked, result.violations.len()), (1, expected));

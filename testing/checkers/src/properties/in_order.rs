@@ -35,6 +35,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             let newest = latest.entry(stream).or_insert((sent, *received_at));
             if sent.sequence < newest.0.sequence {
                 let (later, later_received_at) = *newest;
+                // The time span, the IDs by which reports select related events, and the text.
                 result.add_violation(
                     sent.sent_at..*received_at,
                     &[&sent.message.id, &later.message.id, &session.client],
@@ -70,6 +71,8 @@ mod tests {
 
     #[test]
     fn reordering_within_a_topic_is_a_violation() {
+        // The first argument of each step is the connection, here to node `rep1`. The last argument
+        // of `subscribe` and `publish` is the QoS, and `m1` to `m3` are message IDs.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")

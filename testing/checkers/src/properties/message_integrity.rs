@@ -11,6 +11,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         for (received_at, received) in &session.received {
             result.checked += 1;
             if let Some(problem) = find_problem(history, session, *received_at, received) {
+                // The arguments are the time span, the IDs involved and the description.
                 result.add_violation(
                     *received_at..*received_at,
                     &[&received.id, &session.client],
@@ -63,7 +64,9 @@ mod tests {
 
     #[test]
     fn unpublished_or_unsubscribed_message_is_a_violation() {
-        // Each step starts with a connection number; `subscribe` and `publish` end with the QoS.
+        // A `Script` builds a history. Each step starts with a connection number. `connect` then
+        // takes a client ID and a node, `subscribe` a filter and a QoS, and `publish` a message ID,
+        // a topic and a QoS.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")

@@ -74,7 +74,8 @@ mod tests {
     #[test]
     fn duplicate_is_a_violation_unless_redelivery_is_allowed() {
         // In these scripts, the first argument of each step is a connection number, and `rep1` and
-        // `rep2` are nodes. `expected` is the number of violations.
+        // `rep2` are nodes. `m1` is a message ID and `t` a topic; the number after it is the QoS.
+        // `expected` is the number of violations.
         for (qos, has_dup_flag, expected) in
             [(2, false, 1), (1, false, 1), (1, true, 0), (2, true, 1)]
         {

@@ -59,6 +59,7 @@ fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
 }
 
 fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
+    // `until` is when a subscription ended, or `None` if it is still in effect.
     let granted = connected_sessions(history).flat_map(|session| {
         let granted = session
             .subscriptions
@@ -141,6 +142,8 @@ mod tests {
 
     #[test]
     fn stale_and_missing_entries_are_violations() {
+        // A step's first argument is the connection number. The subscriptions have QoS 1, and
+        // `abort` closes a connection without DISCONNECT.
         let script = || {
             Script::new()
                 .connect(1, "online", "rep1")

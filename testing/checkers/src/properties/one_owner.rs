@@ -148,6 +148,7 @@ mod tests {
     #[test]
     fn serving_a_superseded_connection_is_a_violation() {
         // `connect` and `publish` start with a connection ID; `rep1` and `rep2` are broker nodes.
+        // `m1` is a message ID and `t` a topic; the number after it is the QoS.
         let script = || Script::new().connect(1, "client", "rep1");
         let acknowledged = script()
             .connect(2, "client", "rep2")

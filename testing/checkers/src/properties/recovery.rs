@@ -15,6 +15,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let Some(healed_at) = history.phase(Phase::Healed) else {
         return result;
     };
+    // `checked` counts the cases examined; the recovery time is the first.
     result.checked = 1;
     let converged_at = history.phase(Phase::Converged);
     let end = converged_at.unwrap_or(history.end);
@@ -25,6 +26,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             None => "The cluster had still not recovered",
         };
         let elapsed = format_seconds(end - healed_at);
+        // A violation has a time span, the clients, nodes or messages involved, and a description.
         result.add_violation(
             healed_at..end,
             &[],
@@ -95,6 +97,7 @@ mod tests {
             (40 * SECOND, Phase::Finished, 1),
             (5 * SECOND, Phase::Aborted, 0),
         ] {
+            // A `Script` builds a history by hand.
             let script = Script::new()
                 .phase(Phase::Healed)
                 .wait(elapsed)

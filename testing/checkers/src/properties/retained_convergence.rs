@@ -103,6 +103,8 @@ mod tests {
 
     #[test]
     fn disagreement_or_lost_write_is_a_violation() {
+        // Numbers are connections, `rep1` and `rep2` are nodes, `m1` and `m2` are message IDs and
+        // `r` is the topic. `read` names the message returned; `expected` counts violations.
         let script = || {
             Script::new()
                 .connect(1, "first", "rep1")
@@ -118,6 +120,7 @@ mod tests {
             let result = check(&script.to_history());
             assert_eq!(result.violations.len(), expected, "{reads:?}");
         }
+        // `m1` is never acknowledged, so it may overwrite `m2`, but only within `MAX_WRITE_DELAY`.
         for (delay, expected) in [(SECOND, 0), (MAX_WRITE_DELAY, 1)] {
             let script = Script::new()
                 .connect(1, "first", "rep1")

@@ -96,6 +96,9 @@ mod tests {
 
     #[test]
     fn stale_or_non_monotonic_read_is_a_violation() {
+        // A `Script` builds a history step by step: `connect(connection, client, node)`,
+        // `publish_retained(connection, message, topic)` and `read(connection, topic, message)`,
+        // whose last argument is the message that the read returns.
         let script = || {
             Script::new()
                 .connect(1, "writer", "rep1")

@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn lost_session_is_a_violation_even_if_its_node_crashed() {
         // `core1` is a Raft member and `rep1` the client's node. `resume` records a CONNACK with
-        // Session Present, and `connect_persistent` one without.
+        // Session Present, and `connect_persistent` one without. The numbers identify connections;
+        // `abort` closes one without a DISCONNECT.
         for faulty_node in ["core1", "rep1"] {
             let script = Script::new()
                 .resume(1, "client", "rep1")

@@ -131,6 +131,7 @@ fn is_excused_by_fault<'a>(
     let publisher = history.publisher_connection(sent);
     nodes.extend(publisher.map(|connection| connection.node.as_str()));
     let accepted_at = sent.acknowledged_at.unwrap_or(sent.sent_at);
+    // The last argument counts each fault as active for that long after it was healed.
     history.is_disrupted(&nodes, sent.sent_at..accepted_at + FAULT_GRACE, FAULT_GRACE)
 }
 
@@ -160,6 +161,8 @@ mod tests {
 
     #[test]
     fn persistent_group_must_receive_messages_despite_faults() {
+        // A `Script` builds a history. Each step names its connection by number first; the last
+        // argument of `subscribe` and `publish` is the QoS. "rep1" and "rep2" are nodes.
         let script = || {
             Script::new()
                 .connect_persistent(1, "first", "rep1")
@@ -175,6 +178,7 @@ mod tests {
         let redelivered = script().receive_duplicate(2, "m1");
         let original_and_redelivered = script().receive(1, "m1").receive_duplicate(2, "m1");
         let duplicated = script().receive(1, "m1").receive(2, "m1");
+        // Each history with its expected number of violations.
         for (script, expected) in [
             (lost, 1),
             (redelivered, 0),

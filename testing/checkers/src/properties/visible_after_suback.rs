@@ -55,6 +55,9 @@ mod tests {
     use super::*;
     use crate::script::Script;
 
+    // `Script` builds a history. The first argument of a client step is the connection's number.
+    // `connect` also takes a client ID and a node, `subscribe` a filter and a QoS, and `publish` a
+    // message ID, a topic and a QoS. `abort` closes the connection without a DISCONNECT.
     #[test]
     fn lost_qos_0_message_is_a_violation_unless_a_fault_preceded_it() {
         let script = |has_fault: bool| {

@@ -87,6 +87,7 @@ fn must_publish_will(
                 && !reconnects_elsewhere(history, connection_id, connection, closed_at);
             is_certain.then_some(false)
         }
+        // The client closed the connection without DISCONNECT.
         Some((closed_at, CloseReason::Aborted)) => {
             (!is_disrupted(connected_at..closed_at + FAULT_GRACE)).then_some(true)
         }
@@ -167,6 +168,8 @@ mod tests {
 
     #[test]
     fn missing_duplicate_or_unexpected_will_is_a_violation() {
+        // A step's first argument is the connection number. The subscription has QoS 1, `rep1` and
+        // `rep2` are nodes, and `w1` is the message ID of the will.
         let script = || {
             Script::new()
                 .connect(1, "subscriber", "rep1")

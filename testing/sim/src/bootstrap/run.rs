@@ -95,6 +95,7 @@ pub fn run(plan: &BootstrapPlan, mutant: ActiveMutant) -> BootstrapOutcome {
     let mut run = Run {
         plan,
         mutant,
+        // 301 is an arbitrary label that keeps this stream apart from others of the same seed.
         rng: Rng::derive(plan.seed, &[301]),
         now_ms: 0,
         events: BinaryHeap::new(),

@@ -224,8 +224,10 @@ mod tests {
     use crate::object_names;
 
     const SETTING: Object = Object::Setting(0);
+    /// The route of node 1 for topic filter number 0.
     const ROUTE: Object = Object::Route(0, 1);
     const CLIENT: Object = Object::Client(0);
+    /// A claim of client ID number 0 that expects no current epoch, and so no owner.
     const CLAIM: Action = Action::Claim {
         client: 0,
         expected: None,
@@ -254,6 +256,7 @@ mod tests {
     ) -> bool {
         let mut history = History::default();
         for (process, action, response) in operations.iter().copied() {
+            // Every operation starts at time 0 and ends at time 1; only revisions order them.
             let id = history.invoke(process, 0, action);
             let outcome = response.map_or(Outcome::Unknown { at: 1 }, |(revision, response)| {
                 Outcome::Acknowledged {
@@ -275,6 +278,7 @@ mod tests {
                 key: object_names::setting_key(0),
                 value: value.to_string(),
             };
+            // Only `revision` and `changes` matter to these tests.
             journal.record(&StateSummary {
                 revision: *revision,
                 chain_hash: 0,

@@ -24,6 +24,7 @@ fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), Stri
         return Ok(());
     };
     let expected = match object {
+        // Reading a client ID returns the node that owns it.
         Object::Client(client) => Response::Owner(journal.owner_at(client, revision)),
         Object::Setting(_) | Object::Retained(_) | Object::Route(..) => {
             Response::Value(journal.value_at(object, revision))
@@ -92,6 +93,7 @@ mod tests {
     use crate::history::Outcome;
     use quorate_checkers::linearizable::claims::NodeIncarnation;
 
+    /// The issuer of every operation: node 1 in its first incarnation (run).
     const PROCESS: NodeIncarnation = NodeIncarnation {
         node: 1,
         incarnation: 1,
@@ -133,11 +135,13 @@ mod tests {
         history
     }
 
+    /// A write of `value` that commits at the revision of the same number, as in `journal`.
     fn write(invoked_at: u64, value: u64) -> (u64, u64, Action, u64, Response) {
         let action = Action::Write(OBJECT, Some(value));
         (invoked_at, invoked_at + 1, action, value, Response::Done)
     }
 
+    /// A read that returns `value` at `revision`. Like a write, it takes one unit of time.
     fn read(invoked_at: u64, revision: u64, value: u64) -> (u64, u64, Action, u64, Response) {
         let response = Response::Value(Some(value));
         (

@@ -117,7 +117,7 @@ impl Cluster {
                 (true, false) => Roles::Core,
                 (false, _) => Roles::Replicant,
             };
-            // Only the benchmark charges computation to simulated time.
+            // Only the replication lag benchmark charges computation to simulated time.
             let cpu = plan.benchmark_rate.map(|_| Arc::default());
             Arc::new(Machine::new(id, roles, cpu))
         });
@@ -206,7 +206,7 @@ impl Cluster {
         Some(())
     }
 
-    /// Adds one client per broker that subscribes to all retained topics.
+    /// Adds one client per broker that subscribes to `r/#`, which covers all retained topics.
     fn add_retained_readers(&mut self) {
         self.retained_check_at = Some(self.sim.elapsed().as_micros() as u64);
         let serving = self.world.plan.serving_machines();
@@ -331,6 +331,7 @@ impl Cluster {
 
     fn cut_power(&mut self, machine: u64) {
         self.crash(machine);
+        // Of the `unsynced` write batches, `survived` still reach the disk.
         let (survived, unsynced) = self.machine(machine).storage.lose_power(&mut self.rng);
         self.world
             .observe(machine, Observation::PowerLost { survived, unsynced });

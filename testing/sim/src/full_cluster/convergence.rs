@@ -5,6 +5,9 @@
 //! stores MQTT messages for persistent sessions. Replicants copy part of the state, the *view*, and
 //! serve MQTT clients. A revision is a Raft log index, and a route maps a topic filter to a node
 //! with subscribers for it.
+//!
+//! A node's *incarnation* increases whenever it restarts or rejoins, and each route records the one
+//! that added it. `read_stale` reads a core's local copy of the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,6 +101,7 @@ pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
     let summary = core.read_stale(|state| RunSummary {
         cluster_time: state.time(),
         routes: routes(state.view()),
+        // The clients for which the state records an owner, the node that serves them.
         owned_clients: {
             let ids = (1..=client_count).map(client_id);
             let is_owned =
@@ -140,6 +144,7 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
     untrimmed.collect()
 }
 
+/// The view's routes. `machine` is 0 for a route that belongs to no member.
 fn routes(view: &ClusterView) -> BTreeSet<Route> {
     let routes = view.routes().map(|(node, filter, incarnation)| {
         let filter = filter.as_str().to_owned();
@@ -180,6 +185,7 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
 fn retained_ids(view: &ClusterView) -> BTreeMap<String, u32> {
     let all_topics = TopicFilter::new("#").unwrap_or_else(|error| panic!("{error}"));
     let mut retained = BTreeMap::new();
+    // Scan from the first topic, without a limit. Returning `true` continues the scan.
     view.for_each_retained(&all_topics, None, usize::MAX, |topic, entry| {
         let message_id = std::str::from_utf8(&entry.message.payload).ok();
         let message_id = message_id.and_then(|message_id| message_id.parse().ok());

@@ -1,6 +1,6 @@
-//! The full-cluster simulation (`--full-cluster`): cores (Raft nodes), replicants (non-Raft nodes), their
-//! brokers and MQTT clients run in one thread on a simulated network (turmoil) while faults are
-//! injected. A seed determines the whole run.
+//! The full-cluster simulation (`--full-cluster`): cores (Raft nodes), replicants (non-Raft nodes),
+//! their brokers and MQTT clients run in one thread on a simulated network (turmoil) while faults
+//! are injected. A seed determines the whole run.
 //!
 //! - `plan` generates the nodes, clients and faults from a seed; `cluster` executes the plan and
 //!   uses `convergence` to decide when the cluster has recovered.

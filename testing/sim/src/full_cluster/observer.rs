@@ -52,6 +52,7 @@ impl Observer {
 }
 
 impl ApplyObserver for Observer {
+    /// Called after each Raft entry. `applied` is `None` for blank and Raft membership entries.
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
         self.broker_observer.applied(state, applied);
         // A benchmark run measures replication lag and skips the checks.

@@ -16,6 +16,7 @@ use crate::panics;
 #[derive(Debug)]
 pub struct Oracle {
     pub history: History,
+    /// Counts the situations that the run has exercised.
     pub coverage: FullClusterCoverage,
     invariants: Vec<Box<dyn Invariant>>,
     violation: Option<Violation>,
@@ -145,6 +146,8 @@ fn format_event(event: &Event) -> Option<String> {
             format!("loses power and keeps {survived} of {unsynced} unsynced batches")
         }
         Observation::Log { text } | Observation::FaultStarted { description: text } => text.clone(),
+        // A Raft node applied the log up to the index `revision`. A member's incarnation increases
+        // whenever it restarts or rejoins.
         Observation::Applied(state) if !state.members.is_empty() => {
             let members = state.members.iter().map(|member| {
                 let status = if member.is_up { "up" } else { "down" };

@@ -1,5 +1,6 @@
-//! Generates the plan of a full-cluster simulation (`--full-cluster`) run from a seed: the nodes, the MQTT
-//! clients and their behaviour, and the faults. The same seed always gives the same plan.
+//! Generates the plan of a full-cluster simulation (`--full-cluster`) run from a seed: the nodes,
+//! the MQTT clients and their behaviour, and the faults. The same seed always gives the same plan.
+//! Each node runs on a *machine*, a simulated host that is identified by number.
 //!
 //! Cores are the Raft nodes; replicants are non-Raft nodes that serve MQTT clients. Topics under
 //! `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared subscription
@@ -35,6 +36,7 @@ pub struct FullClusterPlan {
     /// Maximum time a SUBACK waits for all nodes to learn of its subscription. Longer than any
     /// fault, so that a SUBACK always guarantees that every node routes messages to the subscriber.
     pub visibility_wait_ms: u64,
+    /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
     /// Duration of the load stage, from when all nodes serve. Faults and client behaviours end with
     /// it.

@@ -98,6 +98,7 @@ impl Process {
             settings::core(self, peers),
             platform,
             Arc::clone(&self.machine.clock) as _,
+            // Reports what the core does to the invariant checks.
             Arc::new(Observer::new(Arc::clone(self), peers.clone())),
         );
         let node = started.await.map_err(|error| error.to_string())?;
@@ -111,7 +112,9 @@ impl Process {
         while peers.is_fenced() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        // The longest time a SUBACK waits for all nodes to learn of its subscription.
         let visibility_wait = Duration::from_millis(self.world.plan.visibility_wait_ms);
+        // The broker's interface to the cluster, and the task that submits its commands to Raft.
         let (control_plane, proposer_task) = ClusterControlPlane::new(handle, visibility_wait);
         quorate_core::spawn(proposer_task);
         let config = settings::broker(self);
@@ -184,6 +187,7 @@ async fn join(node: CoreNode) {
                 core: format!("{}:{PORT}", address(1)),
                 // No token is needed, because all simulated nodes share a secret.
                 token: None,
+                // The node may discard its existing data in order to join.
                 may_wipe: true,
             };
             // The loop retries on failure.
@@ -232,6 +236,7 @@ impl Platform for SimPlatform {
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
     }
 
+    /// Opens one store per shard of the message log, which holds messages for persistent sessions.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let disks = self.0.machine.storage.open_shards(node, shards);
         Ok(ProcessDisk::wrap_all(disks, &self.0))

@@ -57,11 +57,15 @@ pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
         shards: 2,
         timing: Timing::DEFAULT,
         transport: transport(),
+        // The transport's runtime, clock and randomness, all simulated.
         environment: environment(),
+        // Receives the MQTT messages that other brokers forward to this one.
         forward_handler: Arc::new(peers.clone()),
+        // The number of connected MQTT clients is not reported.
         client_count: Arc::new(|| None),
         mutant: process.world.mutant,
         adjust_config: Box::new(move |config| CoreConfig {
+            // The Raft log size needed for a snapshot, and how many entries it leaves in the log.
             compaction: CompactionConfig {
                 min_log_bytes: snapshots.min_log_bytes,
                 tail_entries: snapshots.tail_entries,
@@ -118,6 +122,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
             bytes: 1 << 20,
         },
         shared_strategy: SharedStrategy::RoundRobin,
+        // QoS 0 messages are not stored for persistent sessions.
         keep_qos_0: false,
         // A reactor is one event loop of the broker.
         threads: process.world.plan.reactors,

@@ -1,4 +1,5 @@
-//! State shared by the driver, machines and clients of one full-cluster simulation run.
+//! State shared by the machines and MQTT clients of one full-cluster simulation run, and by the
+//! driver, the loop that advances simulated time and injects faults.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,6 +14,7 @@ use quorate_model::mutant::ActiveMutant;
 
 #[derive(Debug)]
 pub struct World {
+    /// The run's cluster size, load and schedule of faults.
     pub plan: FullClusterPlan,
     /// The bug injected into every node, if any.
     pub mutant: ActiveMutant,
@@ -36,6 +38,8 @@ impl World {
         }
     }
 
+    /// Reports an event on `machine` to the oracle. Machine 0 stands for the clients and the
+    /// driver.
     pub fn observe(&self, machine: u64, observation: Observation) {
         lock(&self.oracle).observe(machine, observation);
     }
@@ -54,6 +58,7 @@ impl World {
         self.load_finished.store(true, Ordering::Relaxed);
     }
 
+    /// Tells the oracle the simulated time, for events reported between simulation steps.
     pub fn set_time(&self, elapsed: Duration) {
         lock(&self.oracle).set_time(elapsed);
     }

@@ -1,5 +1,6 @@
 //! Invariant: all nodes that applied a revision (Raft log index) applied the same entries up to it,
-//! and after recovery the logs on their disks are byte-identical wherever they overlap.
+//! and once the simulated cluster has recovered from all faults, the logs on their disks are
+//! byte-identical wherever they overlap.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ impl Invariant for LogMatching {
             ))
         }
     }
-    /// Compares the logs on disk. Skipped without recovery, as uncommitted entries may then differ.
+    /// Compares the logs on disk. Skipped if the cluster did not recover, as uncommitted entries
+    /// may then differ.
     fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
         let mut rows: BTreeMap<&[u8], (&[u8], u64)> = BTreeMap::new();
         if record.recovery.is_none() {

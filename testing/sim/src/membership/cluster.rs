@@ -133,6 +133,7 @@ impl Cluster {
     /// Returns how long the cluster took to settle after the faults, or `None` on a timeout or an
     /// invariant violation.
     fn run(&mut self) -> Option<Duration> {
+        // The load is the first stage of the run, with the writes, admin actions and faults.
         let load_duration = Duration::from_millis(self.world.plan.load_ms);
         while self.sim.elapsed() < load_duration {
             self.apply_admin_actions();
@@ -192,6 +193,7 @@ impl Cluster {
                 AdminAction::SetGoal { machine, goal } => {
                     admin.goals.insert(machine, goal);
                 }
+                // Two machines try to join with the same single-use token.
                 AdminAction::JoinRace(machines) => {
                     admin.share_token(machines);
                     admin
@@ -204,8 +206,8 @@ impl Cluster {
                 }
                 AdminAction::RotateCa => admin.rotation = Some(RotationStep::Begin),
                 AdminAction::ChangeAddress { machine } => {
-                    // The plan takes the machine down first, but shrinking may have removed that
-                    // fault.
+                    // The plan takes the machine down first, but that fault may have been removed
+                    // while shrinking a failing plan.
                     if self.conditions.down.contains(&machine) {
                         self.machine(machine).switch_subnet();
                     }
@@ -273,6 +275,7 @@ impl Cluster {
         let previous = std::mem::replace(&mut self.conditions, next.clone());
         self.apply_network_conditions(&previous, &next);
         for machine in &self.machines {
+            // The longest that a disk sync may take.
             let max_sync_ms = next.slow_disks.get(&machine.id);
             let max_sync_ms = max_sync_ms.unwrap_or(&self.world.plan.max_sync_ms);
             machine.max_sync_ms.store(*max_sync_ms, Ordering::Relaxed);

@@ -5,6 +5,9 @@
 //! cluster, the one that machine 1 formed, as the simulated operators intended, with no operation
 //! half done. Every member runs several Raft groups: one for the cluster state, and one per shard
 //! of the *message log*, which stores MQTT messages.
+//!
+//! `read_stale` reads a core's local copy of the cluster state. A *revision* is a Raft log index,
+//! and a *digest* is a hash of the state. A *retiring* member is in the process of leaving.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -29,6 +29,7 @@ pub fn environment() -> Environment {
         runtime: Arc::new(QuicRuntime),
         time: Arc::new(SimTime),
         resolver: Arc::new(LiteralResolver),
+        // `seed` drives retry jitter, and `quic_seed` quinn's own random choices.
         seed: context.with_rng(Rng::next_u64),
         quic_seed: Some(quic_seed),
     }

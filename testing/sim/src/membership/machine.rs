@@ -81,13 +81,14 @@ impl Machine {
     }
 
     /// Starts a process and runs it until it exits. Returns at once if the machine is not on
-    /// `subnet`.
+    /// `subnet`. `world` is the state shared by the whole run, including its plan of faults.
     pub async fn run(self: Arc<Self>, subnet: u8, world: Arc<World>) -> turmoil::Result {
         if self.subnet.load(Ordering::Relaxed) != subnet {
             return Ok(());
         }
         let boot_count = self.boot_count.fetch_add(1, Ordering::Relaxed) + 1;
-        // The labels select an independent random stream for each boot of each machine.
+        // The array selects an independent random stream for each boot of each machine. Its first
+        // element sets these streams apart from the others derived from the seed.
         let rng = Rng::derive(world.plan.seed, &[1, self.id, boot_count]);
         // The random stream, pause gate and clock that all tasks of this process use.
         let context = NodeContext::new(rng, Arc::clone(&self.gate));

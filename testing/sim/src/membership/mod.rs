@@ -1,7 +1,7 @@
-//! The core membership simulation (`--membership`): complete cores (Raft nodes), with real QUIC and TLS,
-//! run on a lossy simulated network (turmoil) and on disks that lose power. Meanwhile simulated
-//! operators add, remove and move nodes and rotate the certificate authority. A seed determines the
-//! whole run.
+//! The core membership simulation (`--membership`): complete cores (Raft nodes), with real QUIC and
+//! TLS, run on a lossy simulated network (turmoil) and on disks that lose power. Meanwhile
+//! simulated operators add, remove and move nodes and rotate the certificate authority. A seed
+//! determines the whole run.
 //!
 //! - `plan` generates the admin actions, faults and crash points from a seed; `cluster` executes
 //!   the plan and uses `convergence` to decide when the cluster has recovered.
@@ -10,7 +10,7 @@
 //! - `operator`, `admin_client` and `ca_rotator` administer the nodes, coordinated by
 //!   `admin_state`.
 //! - `settings_workload` and `log_workload` generate writes; `log_checker` verifies the message
-//!   log.
+//!   log, the replicated store of messages for persistent MQTT sessions.
 //! - Each node's `observer` reports an `event` stream to the `oracle`, which counts `coverage` and
 //!   checks the `invariants`.
 

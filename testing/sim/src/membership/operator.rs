@@ -5,6 +5,8 @@
 //! The *target cluster*, which machines join and leave, is the one that machine 1 forms first. If
 //! the plan uses discovery, the nodes form it themselves and the operator only observes. The
 //! operators of all machines share their goals, join tokens and list of members in `world.admin`.
+//!
+//! Every join sets `may_wipe`, which lets the node discard its existing data.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -26,6 +26,7 @@ pub struct MembershipPlan {
     pub load_ms: u64,
     /// Maximum duration of a disk sync, outside slow-disk faults.
     pub max_sync_ms: u64,
+    /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
     pub actions: Vec<ScheduledAction>,
     pub crash_points: Vec<CrashPoint>,
@@ -55,20 +56,14 @@ pub struct ScheduledAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminAction {
     /// Makes the machine join or leave the cluster.
-    SetGoal {
-        machine: u64,
-        goal: Goal,
-    },
+    SetGoal { machine: u64, goal: Goal },
     /// Two machines try to join with the same single-use token.
     JoinRace([u64; 2]),
-    ForceLeave {
-        machine: u64,
-        next_goal: Goal,
-    },
+    /// Has another member remove the machine while it is down. The machine then pursues
+    /// `next_goal`.
+    ForceLeave { machine: u64, next_goal: Goal },
     /// Changes the machine's address while it is down.
-    ChangeAddress {
-        machine: u64,
-    },
+    ChangeAddress { machine: u64 },
     /// Rotates the cluster's certificate authority.
     RotateCa,
 }
@@ -86,9 +81,11 @@ pub enum Goal {
 /// Crashes a process when it reaches a given protocol step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CrashPoint {
+    /// The step, in a membership change, a bootstrap or a CA rotation.
     pub point: FaultPoint,
     /// How many times the step is passed before the crash triggers.
     pub skip_count: u64,
+    /// Whether the crash also discards unsynced disk writes.
     pub loses_power: bool,
     /// How long the machine stays down after the crash.
     pub down_ms: u64,

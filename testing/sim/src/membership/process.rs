@@ -102,6 +102,8 @@ impl Process {
             Err(error) => return self.report_exit(&error.to_string()),
         };
         self.machine.set_node(node.clone());
+        // `Operator` makes the node join and leave, `AdminClient` creates join tokens and removes
+        // other members, and `SettingsWorkload` writes replicated key-value pairs.
         quorate_core::spawn(Operator::new(Arc::clone(&self), node.clone()).run());
         quorate_core::spawn(AdminClient::new(Arc::clone(&self), node.clone()).run());
         quorate_core::spawn(CaRotator::new(Arc::clone(&self), node.clone()).run());
@@ -167,6 +169,7 @@ impl DiskInterceptor for Process {
 struct SimPlatform(Arc<Process>);
 
 impl Platform for SimPlatform {
+    /// Reads the node's stored identity, which includes its cluster membership and certificate.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.storage.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();

@@ -45,6 +45,7 @@ pub fn node_settings(process: &Process) -> NodeSettings {
         advertise: vec![format!("{}:{PORT}", machine.address())],
         version: String::from("sim"),
         cookie: discovery.map(|_| COOKIE.clone()),
+        // No external certificates: the cluster's own certificate authority issues them.
         pki: None,
         bootstrap_mode: match discovery {
             Some(_) => BootstrapMode::Discovery(Arc::new(FakeDiscovery::new(process))),
@@ -57,6 +58,7 @@ pub fn node_settings(process: &Process) -> NodeSettings {
             enable_mtu_discovery: false,
             ..TransportConfig::default()
         },
+        // The simulated runtime, clock and randomness for the transport.
         environment: environment(),
         // These nodes have no MQTT broker, so they forward nothing and have no client count.
         forward_handler: Arc::new(NoForwarding),
@@ -67,6 +69,7 @@ pub fn node_settings(process: &Process) -> NodeSettings {
             propose_timeout: Duration::from_secs(3),
             compaction: CompactionConfig {
                 min_log_bytes: snapshots.min_log_bytes,
+                // The number of Raft entries kept in the log after a snapshot.
                 tail_entries: snapshots.tail_entries,
                 ..config.compaction
             },

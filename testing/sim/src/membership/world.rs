@@ -36,6 +36,7 @@ pub struct World {
 }
 
 impl World {
+    /// If `log_events` is set, the oracle also keeps a timeline of the events.
     pub fn new(plan: MembershipPlan, log_events: bool) -> Self {
         Self {
             oracle: Mutex::new(Oracle::new(log_events)),
@@ -63,6 +64,7 @@ impl World {
     }
 
     /// Records that `machine` reached `point`, and returns whether its process must crash there.
+    /// A planned crash triggers only after its protocol step has been passed `skip_count` times.
     pub fn trigger_crash_point(&self, point: FaultPoint, machine: u64) -> bool {
         let mut crash_points = lock(&self.crash_points);
         let Some(index) = crash_points

@@ -43,9 +43,13 @@ fn each_bootstrap_mutant_forms_two_clusters() {
         return;
     }
     for mutant in [
+        // A core promises its support to every founder that asks.
         Mutant::PromisesToAll,
+        // A core that crashes forgets its promise.
         Mutant::PromiseNotSynced,
+        // Cores do not wait for the set of discovered cores to stop changing.
         Mutant::NoSettleDelay,
+        // Replicants (non-Raft nodes) are counted as cores.
         Mutant::ReplicantsCounted,
     ] {
         let forms_two_clusters = |seed: &u64| {

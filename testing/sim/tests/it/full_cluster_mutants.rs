@@ -25,9 +25,11 @@ const SEEDS: std::ops::RangeInclusive<u64> = 1..=40;
 /// The invariants that may detect each mutant.
 const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::AckBeforePeerAck, &["acked delivery"]),
+    // A node takes ownership of a client ID without checking who owns it now.
     (Mutant::ClaimWithoutCompare, &["single owner"]),
     (Mutant::FeedOffByOne, &["view consistency"]),
     (Mutant::NoFencing, &["single owner", "acked delivery"]),
+    // A node forgets which batches of forwarded messages it has received.
     (Mutant::ForgetBatches, &["no duplicates"]),
     (
         // This mutant sends SUBACK before other nodes have applied the subscription. It also skips
@@ -35,6 +37,7 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
         Mutant::SubackAtCommit,
         &["subscriber delivery", "acked delivery", "single owner"],
     ),
+    // Retained messages are not ordered by Raft index.
     (Mutant::RetainedByClock, &["retained convergence"]),
     // Each node picks a member of the shared subscription by itself. If a node has no member left,
     // its copy goes to another node and arrives as a duplicate.
@@ -43,18 +46,24 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::WillNever, &["will delivery"]),
     (Mutant::NoLeaseExpiry, &["failure detection"]),
     (Mutant::AckBeforeLogged, &["acked delivery"]),
+    // A session's saved position in the message log (its cursor) skips unsent messages.
     (Mutant::EarlyCheckpoint, &["acked delivery"]),
+    // A saved session omits the QoS 2 messages that the client has confirmed receiving.
     (Mutant::OmitQos2Receipts, &["no duplicates"]),
     (
+        // The node that previously served a session can still modify it.
         Mutant::StaleOwnerWrites,
         &["route consistency", "acked delivery", "no duplicates"],
     ),
+    // The message log discards (trims) messages that sessions have not yet consumed.
     (Mutant::TrimEarly, &["acked delivery"]),
     (Mutant::NeverTrim, &["log trimming"]),
     (Mutant::CursorRegression, &["monotonic cursors"]),
     (Mutant::LateSessionExpiry, &["session expiry"]),
-    // The message log mistakes a new message for a duplicate of one with the same ID.
+    // The message log picks a shard by topic instead of by publisher, and so mistakes a new message
+    // for a duplicate of one with the same ID.
     (Mutant::ShardByTopic, &["acked delivery"]),
+    // A message that a shared subscription member does not acknowledge is never redelivered.
     (Mutant::NoRedispatch, &["shared delivery"]),
 ];
 /// Splits the mutants between two tests, which run in parallel.
@@ -74,6 +83,7 @@ fn plan_for(seed: u64, mutant: Mutant) -> FullClusterPlan {
     match mutant {
         // The replicant is paused until its lease expires, and the mutant keeps serving afterwards.
         Mutant::NoFencing => {
+            // `load_ms` is how long the clients generate load.
             plan.load_ms = 11_000;
             plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
         }

@@ -1,4 +1,7 @@
 //! Integration tests of the simulator, linked as one binary.
+//!
+//! A seed determines a whole simulated run. The `*_seeds` modules expect runs to pass; the
+//! `*_mutants` modules enable deliberate bugs (*mutants*) and expect the checks to detect them.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

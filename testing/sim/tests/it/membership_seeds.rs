@@ -43,6 +43,7 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
     for (counter, count, min) in [
         ("admitted", coverage.admitted, 70),
         ("removed", coverage.removed, 30),
+        // Completed rotations of the cluster's certificate authority (CA).
         ("rotations", coverage.rotations, 8),
         ("crashes", coverage.crashes, 50),
         ("snapshots installed", coverage.snapshots_installed, 40),

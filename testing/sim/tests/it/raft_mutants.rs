@@ -31,6 +31,7 @@ fn expected_violations(mutant: Mutant) -> &'static [&'static str] {
         Mutant::StaleRead => &["linearizability"],
         Mutant::NondeterministicApply => &["state machine safety"],
         Mutant::NoDeduplication => &["at-most-once apply"],
+        // A compare-and-set of the node that owns an MQTT client ID skips the comparison.
         Mutant::ClaimWithoutCompare => &["linearizability"],
         // A core checks a snapshot's contents against its metadata.
         Mutant::SnapshotOffByOne => &["apply order", UNEXPECTED_STOP],

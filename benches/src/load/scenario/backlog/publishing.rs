@@ -18,8 +18,8 @@ use crate::load::scenario::client_group::{POLL_TIMEOUT, Watchdog};
 use crate::load::template::PublishTemplate;
 use crate::load::traffic::Counters;
 
-/// The messages to publish. Of `messages` in total, `matching` go to the topic that the resuming
-/// clients subscribe to.
+/// The messages to publish. Of `messages` in total, `matching` go to the topic of the offline
+/// sessions that the scenario later resumes.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
     /// The topic for the matching messages, then the topic for all others.
@@ -99,6 +99,8 @@ impl BacklogPublishers {
         let mut watchdog = Watchdog::start();
         (0..self.publishers.len()).try_for_each(|client| pool.open(client))?;
         while self.connected < self.publishers.len() {
+            // A turn is one iteration of the pool's event loop, which calls the `ClientHandler`
+            // methods below.
             pool.turn(self, Some(POLL_TIMEOUT))?;
             watchdog.check(self.connected, &self.counters)?;
         }

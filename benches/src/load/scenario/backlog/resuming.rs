@@ -19,6 +19,7 @@ use crate::load::traffic::{Counters, write_ack};
 #[derive(Debug)]
 pub(super) struct ResumingClients {
     target: Target,
+    /// The session expiry interval to request; MQTT 5 only.
     expiry_s: u32,
     clients: Vec<Client>,
     /// Messages received by all clients together, excluding duplicates.
@@ -36,6 +37,7 @@ struct Client {
     id: String,
     connect_start_ns: u64,
     received: u64,
+    /// Sequence numbers of the messages received so far, to detect duplicates.
     seen: SequenceSet,
     /// Arrival time of the latest message that was not a duplicate.
     last_message_ns: u64,
@@ -80,6 +82,7 @@ impl ResumingClients {
             self.clients[client].connect_start_ns = pool.now_ns();
             pool.open(client)?;
         }
+        // Fails the run if a connection fails or messages stop arriving.
         let mut watchdog = Watchdog::start();
         while self.received < expected * self.clients.len() as u64 {
             pool.turn(self, Some(POLL_TIMEOUT))?;

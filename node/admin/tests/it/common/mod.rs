@@ -19,6 +19,8 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+/// An entry of the cluster's membership history. `revision` is its Raft log index, and `by` the
+/// node that requested the change.
 pub(crate) fn sample_event() -> HistoryEvent {
     HistoryEvent {
         revision: 1,
@@ -40,6 +42,7 @@ pub(crate) fn sample_operation() -> Operation {
     }
 }
 
+/// An unused join token, which admits one core (Raft member) to the cluster.
 pub(crate) fn sample_token() -> TokenInfo {
     TokenInfo {
         id: "t1".to_owned(),

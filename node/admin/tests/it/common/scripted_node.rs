@@ -190,6 +190,8 @@ pub(crate) fn status() -> ClusterStatus {
         id: "1".to_owned(),
         roles: vec!["core".to_owned()],
         state,
+        // The last Raft index that the node has applied, and how far it trails the most advanced
+        // node.
         revision: Some(42),
         lag: Some(0),
         clients: None,
@@ -206,6 +208,7 @@ pub(crate) fn status() -> ClusterStatus {
             voters: 2,
             needed: 2,
         },
+        // A leader and a quorum are reachable, so the status is up to date.
         stale: false,
         nodes: vec![
             node("core1@127.0.0.1", NodeState::Leader),
@@ -302,6 +305,8 @@ fn sample_session(filters: &[&str]) -> PersistentSessionInfo {
         client: "meter-7".to_owned(),
         node: None,
         expires: Some("2026-12-24T18:00:00Z".to_owned()),
+        // `lag` counts all stored messages after the session's read position, and `backlog` those
+        // that match its subscriptions. `complete` means that counting did not stop early.
         lag: 12_345,
         backlog: Some(BacklogInfo {
             messages: 12,

@@ -2,6 +2,10 @@
 //
 // Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 // that a message is not delivered, they publish an `end` marker and check what precedes it.
+//
+// `broker.client(id, options)` connects a client. Its `publish` defaults to QoS 1, `subscribe`
+// returns the granted QoS, `receiveUntil(payload)` returns the payloads that arrive before that
+// one, and `kill` drops the connection without a DISCONNECT.
 
 "use strict";
 
@@ -187,6 +191,7 @@ const scenarios = {
     );
     // Once the first member is gone, the second receives every message.
     await members[0].disconnect();
+    // Reusing its client ID waits until the broker has finished with the previous connection.
     await disconnectAll(await broker.client(`${prefix}-0`));
     for (const payload of sent) {
       await publisher.publish(`${prefix}/t`, payload);

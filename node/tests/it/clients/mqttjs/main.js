@@ -16,6 +16,7 @@ const scenarios = {
 
 async function main() {
   const text = { type: "string" };
+  // `--port` is given once per broker node, and `--ca` is the CA certificate file for TLS.
   const { values, positionals } = parseArgs({
     options: { transport: text, version: text, port: { ...text, multiple: true }, ca: text },
     allowPositionals: true,

@@ -2,6 +2,10 @@
 //
 // Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 // that a message is not delivered, they publish an `end` marker and check what precedes it.
+//
+// `broker.client` connects with the given client ID. `subscribe` takes a filter and a QoS, and
+// `publish` defaults to QoS 1; both return the reason code. `receiveUntil` returns the payloads
+// that precede the given one, and `kill` drops the connection without a DISCONNECT.
 
 "use strict";
 

@@ -163,6 +163,7 @@ def shared_subscription(broker, prefix):
     assert all(received), f"a member received nothing: {received}"
     # Once the first member is gone, the second receives every message.
     members[0].disconnect()
+    # Reconnecting with its client ID waits until the broker has finished with the old connection.
     broker.client(f"{prefix}-0").disconnect()
     for payload in sent:
         publisher.publish(f"{prefix}/t", payload)

@@ -27,6 +27,7 @@ def properties(packet, **values):
 class Broker:
     """Connection settings for the cluster under test, which has one port per node."""
 
+    # `options` are the parsed command-line arguments; `--port` is given once per node.
     def __init__(self, options):
         self.ports = options.port
         self.transport = options.transport
@@ -41,9 +42,12 @@ class Broker:
 class Client:
     """A connected client: the constructor waits for a successful CONNACK."""
 
+    # `expiry_s` is the Session Expiry Interval, `will` holds the arguments of paho's `will_set`,
+    # and `props` are further CONNECT properties.
     def __init__(self, broker, client_id, clean=True, expiry_s=None, will=None, **props):
         self.broker = broker
         self.messages = queue.Queue()
+        # Acknowledgements by `mid`, which is paho's name for the packet ID.
         self._responses = {}
         self._state_changed = threading.Condition()
         self.connack = None

@@ -18,6 +18,7 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("--transport", choices=["tcp", "tls", "ws", "wss"], required=True)
     parser.add_argument("--version", choices=["3.1.1", "5.0"], required=True)
+    # Given once for each node of the cluster.
     parser.add_argument("--port", type=int, action="append", required=True)
     parser.add_argument("--ca", required=True)
     parser.add_argument("scenario", nargs="+")

@@ -10,6 +10,11 @@ from check import equal
 from client import properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
+# `broker.client` returns a connected client. Its `subscribe` and `publish` take the QoS as their
+# last positional argument and MQTT properties as capitalised keywords. They wait for the
+# acknowledgement and return its reason code; `unsubscribe` returns a list of codes. `kill` closes
+# the socket without a DISCONNECT. `clean` is Clean Start, and `expiry_s` the session expiry.
+
 NO_MATCHING_SUBSCRIBERS = 0x10
 NO_SUBSCRIPTION_EXISTED = 0x11
 
@@ -131,6 +136,7 @@ def topic_alias_to_broker(broker, prefix):
     subscriber.subscribe(f"{prefix}/#", 1)
     publisher = broker.client(f"{prefix}-publisher")
     assert publisher.connack_properties.TopicAliasMaximum >= 2
+    # Each step is a last topic level and an alias. An empty level sends the alias alone.
     steps = [("a", 1), ("", 1), ("b", 2), ("", 2), ("c", 1), ("", 1)]
     for level, alias in steps:
         topic = f"{prefix}/{level}" if level else ""

@@ -97,6 +97,7 @@ pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
     };
     let mut subscriber = connector.connect_with(&client_id, options).await;
     subscriber.subscribe(&filter, 1).await;
+    // Drop the connection without a DISCONNECT.
     subscriber.kill().await;
     // Wait for the will. A message sent before the broker notices the disconnect is in flight, and
     // would be retransmitted even after it has expired.
@@ -160,6 +161,7 @@ pub(super) async fn no_local(connector: &Connector, prefix: &str) {
     let mut other = connector.connect(&format!("{prefix}-other")).await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
     filter.nolocal = true;
+    // `None`: no subscription identifier.
     assert_eq!(client.subscribe_with(filter, None).await, 1);
     client.publish(&topic, "own").await;
     other.publish(&topic, "other's").await;

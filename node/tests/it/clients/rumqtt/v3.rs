@@ -19,6 +19,7 @@ pub(super) fn start(
     connect_options: &ConnectOptions,
     events: Sender<Event>,
 ) -> (AsyncClient, JoinHandle<()>) {
+    // The client ID selects the node, so a client always reconnects to the same one.
     let mut options = MqttOptions::new(
         client_id,
         connector.host(client_id),

@@ -38,6 +38,7 @@ impl Client {
             Behaviour::Takeover { .. } => {
                 // Leave the old connection open: the cluster must close it.
                 self.old_connections.extend(self.connection.take());
+                // Choose the simulated node for the new connection.
                 self.pick_random_machine();
                 self.next_connect_ms = now_ms;
             }

@@ -50,6 +50,7 @@ pub enum Stage {
 
 pub struct Client {
     plan: ClientPlan,
+    /// The state shared by the whole run, including its seed and the oracle.
     world: Arc<World>,
     machines: Vec<Arc<Machine>>,
     rng: Rng,
@@ -76,6 +77,7 @@ struct Connection {
 
 impl Client {
     pub fn new(plan: ClientPlan, world: Arc<World>, machines: Vec<Arc<Machine>>) -> Self {
+        // 202 is an arbitrary label that, with the ID, gives this client its own random stream.
         let mut rng = Rng::derive(world.plan.seed, &[202, u64::from(plan.id)]);
         Self {
             last_id: plan.id * IDS_PER_CLIENT,

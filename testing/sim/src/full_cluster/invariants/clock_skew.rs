@@ -2,13 +2,14 @@
 //!
 //! Clock jumps alone must never get a node marked down. Also, *cluster time*, the time in the
 //! replicated state, must not run ahead as long as only a minority of the cores (Raft nodes) jumps
-//! forwards. Otherwise, things would expire early.
+//! forwards. Otherwise, join tokens and retained messages, for example, would expire early.
 
 use crate::fault::FaultKind;
 use crate::full_cluster::history::History;
 use crate::full_cluster::invariants::{Invariant, RunSummary};
 
-/// How far cluster time may be ahead of true time. Allows for the latency of time queries.
+/// How far cluster time may be ahead of true time. Allows for the latency of the requests with
+/// which cores read each other's clocks.
 const MAX_AHEAD_MS: u64 = 1_000;
 
 #[derive(Debug)]

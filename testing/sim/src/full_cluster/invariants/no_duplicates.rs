@@ -2,8 +2,9 @@
 //! messages are duplicated only by a retransmission, which the broker must mark with DUP, or, at
 //! QoS 0, by a reconnect.
 //!
-//! For persistent sessions this holds under any fault. Other sessions may get a duplicate if the
-//! publisher left a failed node and retransmitted the message to another one.
+//! This holds under any fault for messages that a persistent session reads from the replicated
+//! message log. Other messages may be duplicated if the publisher left a failed node and
+//! retransmitted them to another one.
 
 use std::collections::BTreeSet;
 

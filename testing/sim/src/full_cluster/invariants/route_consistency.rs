@@ -3,7 +3,8 @@
 //! or rejoined. The state also records an owning node for exactly the connected clients.
 //!
 //! A *route* directs messages that match a topic filter to a machine, or into the *message log*,
-//! the replicated store from which persistent sessions read their QoS 1 and 2 messages.
+//! the replicated store from which persistent sessions read their QoS 1 and 2 messages. A route to
+//! a machine is *alive* if that node is up and the route is not such a leftover.
 
 use std::collections::BTreeSet;
 

@@ -34,7 +34,8 @@ impl Invariant for WillDelivery {
             // Whether the will must be published; `None` if either outcome is allowed.
             let is_due = match connection.closed {
                 None => Some(false),
-                // The client's next node may have taken over the will and then crashed.
+                // The client reconnected to a node that dropped it before the CONNACK. That node
+                // may have taken over the will and then crashed.
                 Some(_) if history.reconnected_to_failing_node(will) => None,
                 // During a fault, the DISCONNECT may reach the cluster only after the client has
                 // connected to another node, or never. The will then counts as due.
