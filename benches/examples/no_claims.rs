@@ -1,4 +1,4 @@
-//! A baseline broker for measuring the cost of claims, the Raft commit with which a node becomes
+//! A baseline broker for measuring the cost of a claim, the Raft commit with which a node becomes
 //! the owner of a client ID on CONNECT. It runs the real broker against a stub control plane (the
 //! broker's interface to the cluster) that accepts every command at once. It stores no retained
 //! messages and persists nothing.

@@ -50,6 +50,7 @@ pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
     // Fail on bad certificate or user files now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
     set_private_umask();
+    // Stop glibc from raising its mmap and trim thresholds, so that freed memory is returned.
     process::pin_malloc_thresholds();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
@@ -283,6 +284,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         shards: MESSAGE_LOG_SHARDS,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
+        // The transport's async runtime, DNS resolver and random seed.
         environment: Environment::system(random_seed(&platform)),
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
@@ -330,6 +332,7 @@ fn replicant_settings(
         pki: components.pki,
         timing: config.cluster.timing.values(),
         transport: transport_config(config),
+        // The transport's async runtime, DNS resolver and random seed.
         environment: Environment::system(random_seed(&platform)),
         hash_seed: random_seed(&platform),
         observer: Arc::new(BrokerObserver::new(peers.clone())),

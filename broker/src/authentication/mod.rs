@@ -3,7 +3,7 @@
 //! ```text
 //! CONNECT --decide--> accept or reject
 //!            |------> password --> PasswordQueue --> password worker thread --> user
-//!            `------> method ----> Step --> Challenge, AUTH, advance --> Step ...
+//!            `------> enhanced method --> exchange of AUTH packets --> user
 //! ```
 //!
 //! The [`Authenticator`] only decides which check a client needs; the reactors (event-loop threads)
@@ -16,6 +16,8 @@
 //! - `password`, `password_queue`, `password_worker`: checking CONNECT passwords off the reactors.
 //! - `user_file`, `user_line`, `users`: parsing, generating and reloading the user file.
 //! - `credentials`, `digest`: salted keys and the hash functions that derive them.
+//! - `error`: errors in loading the user file, in parsing (`LineError`) or generating
+//!   (`UserLineError`) one of its lines, and in a user name or password (`TextError`).
 
 mod authenticator;
 mod bounded;

@@ -1,4 +1,4 @@
-//! The monotonic and wall clock shared by all reactors (broker threads).
+//! The monotonic and wall clocks shared by all reactors (broker threads).
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -31,8 +31,8 @@ pub enum ClientError {
     Subprotocol,
 }
 
-/// Builds an upgrade request for MQTT. `path` is percent-encoded by this function. `key` must be
-/// random and new for each connection.
+/// Builds an upgrade request for MQTT. `path` is percent-encoded by this function. `key` is sent
+/// as `Sec-WebSocket-Key`, and must be random and new for each connection.
 pub fn request(host: &str, path: &str, key: [u8; 16]) -> Result<Vec<u8>, ClientError> {
     if host.is_empty() || !host.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(ClientError::Host);
@@ -55,8 +55,10 @@ pub fn request(host: &str, path: &str, key: [u8; 16]) -> Result<Vec<u8>, ClientE
     Ok(request.into_bytes())
 }
 
-/// Validates the response, given all bytes received so far. Returns `None` until it is complete,
-/// and then its length. Frames follow it.
+/// Validates the response to the request built with `key`, given all bytes received so far.
+///
+/// Returns `None` until the response is complete, and then its length. Any further bytes of `input`
+/// are WebSocket frames.
 pub fn check_response(input: &[u8], key: [u8; 16]) -> Result<Option<usize>, ClientError> {
     let Some(head) = Head::parse(input)? else {
         return Ok(None);

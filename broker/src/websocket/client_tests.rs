@@ -2,7 +2,9 @@
 
 use super::*;
 
+/// The `Sec-WebSocket-Key` of the example in RFC 6455, before base64 encoding.
 const KEY: [u8; 16] = *b"the sample nonce";
+/// The lines of a valid response to a request with `KEY`.
 const RESPONSE: [&str; 5] = [
     "HTTP/1.1 101 Switching Protocols",
     "upgrade: WebSocket",
@@ -41,6 +43,8 @@ fn request_rejects_invalid_host_or_path() {
 #[test]
 fn accepts_rfc_6455_example_response() {
     let head = response(&RESPONSE);
+    // An empty binary frame follows. `check_response` returns the length of the HTTP response
+    // alone, or `None` while that is incomplete.
     let input = [head.as_slice(), b"\x82\x00"].concat();
     assert_eq!(check_response(&input, KEY), Ok(Some(head.len())));
     for end in 0..head.len() {

@@ -8,11 +8,13 @@ use super::mask::Mask;
 use super::reader::{Event, Reader};
 use super::{client, writer};
 
+/// The client's `Sec-WebSocket-Key`, before base64 encoding.
 const NONCE: [u8; 16] = [7; 16];
 const MASK_KEY: [u8; 4] = [1, 2, 3, 4];
 
 #[test]
 fn client_and_server_interoperate() {
+    // The arguments are the host and the path. The space exercises percent-encoding.
     let mut to_server = client::request("broker", "/m qtt", NONCE).unwrap();
     push_masked_frame(&mut to_server, Opcode::Binary, b"CONNECT");
     push_masked_frame(&mut to_server, Opcode::Ping, b"?");

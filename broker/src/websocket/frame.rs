@@ -3,12 +3,17 @@
 //! ```text
 //! fin rsv rsv rsv opcode(4) | masked length(7) | length: 0, 2 or 8 bytes | key: 0 or 4 bytes
 //! ```
+//!
+//! The numbers in brackets are widths in bits. `rsv` is a reserved bit, and `masked` is a bit that
+//! says whether the masking key is present.
 
 use thiserror::Error;
 
 use super::close_code::CloseCode;
 
+/// Two fixed bytes, an 8-byte length and the masking key.
 pub const MAX_HEADER_BYTES: usize = 14;
+/// The largest payload of a control frame (close, ping or pong).
 pub const MAX_CONTROL_BYTES: usize = 125;
 
 const FIN_BIT: u8 = 0x80;
@@ -16,6 +21,7 @@ const RESERVED_BITS: u8 = 0x70;
 const OPCODE_BITS: u8 = 0x0f;
 const MASK_BIT: u8 = 0x80;
 const LENGTH_BITS: u8 = 0x7f;
+// Values of the 7-bit length field (`short_length`) which mean that the real length follows.
 const LENGTH_IN_2_BYTES: u8 = 126;
 const LENGTH_IN_8_BYTES: u8 = 127;
 

@@ -134,6 +134,8 @@ fn invalid_headers_are_rejected_as_early_as_possible() {
 #[test]
 fn errors_map_to_close_codes() {
     let too_big = FrameError::MessageTooBig { bytes: 2, limit: 1 };
+    // In RFC 6455, 1002 is a protocol error, 1003 unsupported data, 1007 invalid data (here a close
+    // reason that is not UTF-8) and 1009 a message that is too big. 1005 must never be sent.
     let cases = [
         (FrameError::Text, 1003),
         (too_big, 1009),

@@ -6,6 +6,8 @@
 //!                   v                v                                          v
 //!                NeedMore         Refused: 4xx, close                    Accepted: 101
 //! ```
+//!
+//! `Head` is the parsed request line and header fields of the HTTP request.
 
 use data_encoding::BASE64;
 use thiserror::Error;
@@ -15,13 +17,15 @@ use super::http_head::{Head, HeadError, is_token};
 use super::request_target::matches_path;
 use super::subprotocol::Subprotocol;
 
+/// Length of `Sec-WebSocket-Key` after base64 decoding.
 const KEY_BYTES: usize = 16;
+/// The only supported `Sec-WebSocket-Version`.
 const VERSION: &str = "13";
 
 /// The result of parsing the bytes received so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Handshake {
-    /// The request is incomplete. Its size is limited here; the caller must apply a timeout.
+    /// The request is incomplete. `accept` limits its size, but the caller must apply a timeout.
     NeedMore,
     /// Send `response`. Frames start after the first `consumed` bytes of the input.
     Accepted {
@@ -174,6 +178,7 @@ fn check_no_body(head: Head<'_>) -> Result<(), HandshakeError> {
     Ok(())
 }
 
+/// Returns the first subprotocol, in the broker's order of preference, that the client offers.
 fn choose_protocol(head: Head<'_>) -> Option<Subprotocol> {
     Subprotocol::ALL.into_iter().find(|protocol| {
         head.elements("Sec-WebSocket-Protocol")

@@ -1,4 +1,6 @@
 //! Tests of the server side of the WebSocket opening handshake.
+//!
+//! `accept` takes the bytes received so far and the path that the listener serves.
 
 use proptest::prelude::*;
 
@@ -170,6 +172,7 @@ fn refuses_missing_or_invalid_upgrade_fields() {
     let key = "Sec-WebSocket-Key";
     let version = "Sec-WebSocket-Version";
     let protocol = "Sec-WebSocket-Protocol";
+    // The field to replace, its new line (empty to omit it), the error and the HTTP status.
     let cases = [
         ("Host", "", missing("Host"), "400"),
         ("Upgrade", "", E::NoUpgrade, "426"),

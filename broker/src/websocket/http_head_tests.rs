@@ -1,4 +1,7 @@
 //! Tests of the HTTP head parser used by the WebSocket handshake.
+//!
+//! A head is the start line and header fields of a request or response, up to and including the
+//! blank line. `Head::parse` returns `Ok(None)` while it needs more input.
 
 use proptest::prelude::*;
 
@@ -11,6 +14,7 @@ fn parse_head(input: &[u8]) -> Head<'_> {
     Head::parse(input).unwrap().unwrap()
 }
 
+/// Builds a head of exactly `len` bytes, with the start line `S` and one padded field.
 fn head_with_len(len: usize) -> Vec<u8> {
     let overhead = b"S\r\nA: \r\n\r\n".len();
     format!("S\r\nA: {}\r\n\r\n", "x".repeat(len - overhead)).into_bytes()
@@ -65,7 +69,7 @@ fn size_limit_is_exact() {
     assert_eq!(Head::parse(&too_long), Err(HeadError::TooLong));
 }
 
-/// None of these inputs is a complete head.
+/// The parser fails without waiting for the end of the head, which none of these inputs reaches.
 #[test]
 fn rejects_invalid_bytes_immediately() {
     let control = |offset, byte| HeadError::ControlCharacter { offset, byte };

@@ -5,8 +5,10 @@ use super::close_code::CloseCode;
 use super::frame::{FrameError, Header, MAX_CONTROL_BYTES, MAX_HEADER_BYTES, Opcode, Role};
 use super::mask::Mask;
 
-/// Buffers only a partial header (at most 14 bytes) and a control frame's payload (at most 125
-/// bytes), never data payload.
+/// Parses the frames that one end of a connection receives.
+///
+/// Buffers only a partial header (at most 14 bytes) and the payload of a control frame (ping, pong
+/// or close; at most 125 bytes), never the payload of a data frame.
 #[derive(Debug)]
 pub struct Reader {
     role: Role,
@@ -23,8 +25,8 @@ pub struct Reader {
 /// The result of one read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// The next payload bytes, never empty. They are the last of the consumed bytes, so the caller
-    /// can also locate them in its own buffer.
+    /// The next payload bytes, never empty. They end where the input consumed by this read ends, so
+    /// the caller can also locate them in its own buffer.
     Data(&'a [u8]),
     /// Must be answered with a pong that has the same payload.
     Ping(&'a [u8]),

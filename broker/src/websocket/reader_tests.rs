@@ -63,6 +63,8 @@ fn read_chunk(reader: &mut Reader, mut input: &mut [u8], events: &mut Vec<OwnedE
     }
 }
 
+/// Reads `stream` in chunks of the given sizes, then whatever remains. `role` is the end of the
+/// connection that reads.
 fn read_in_chunks(role: Role, stream: &[u8], chunk_sizes: &[usize]) -> Vec<OwnedEvent> {
     let mut stream = stream.to_vec();
     let mut reader = Reader::new(role, MAX_MESSAGE_BYTES);
@@ -150,6 +152,7 @@ fn data_is_unmasked_in_place_at_end_of_consumed_input() {
         (true, Opcode::Binary, b"next"),
     ]);
     let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
+    // The first frame has a 6-byte header, including the masking key, and 6 bytes of payload.
     let (consumed, event) = reader.read(&mut input).unwrap();
     assert_eq!((consumed, event), (12, Event::Data(b"packet")));
     assert_eq!(&input[6..12], b"packet");
@@ -270,6 +273,7 @@ fn message_size_saturates_without_a_limit() {
 
 #[test]
 fn close_payload_is_parsed_and_validated() {
+    // A close payload is empty, or a two-byte code (`03 e8` is 1000) and an optional UTF-8 reason.
     let cases: [(&[u8], OwnedEvent); 9] = [
         (b"", OwnedEvent::Close(None)),
         (b"\x03\xe8", OwnedEvent::Close(Some(1000))),
@@ -323,6 +327,7 @@ fn errors_are_final() {
 #[test]
 fn error_is_reported_as_early_as_possible() {
     let mut reader = Reader::new(Role::Server, MAX_MESSAGE_BYTES);
+    // A final binary frame, whose second byte lacks the mask bit that clients must set.
     assert_eq!(reader.read(&mut [0x82]), Ok((1, Event::NeedMore)));
     assert_eq!(reader.read(&mut [0x00]), Err(FrameError::Unmasked));
 }

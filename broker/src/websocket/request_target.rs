@@ -84,6 +84,7 @@ mod tests {
 
     #[test]
     fn matches_decoded_path_ignoring_query_and_host() {
+        // The request target, the configured path and the result (`None` if malformed).
         let cases = [
             ("/mqtt", "/mqtt", Some(true)),
             ("/mqtt?token=a?b", "/mqtt", Some(true)),

@@ -67,6 +67,8 @@ mod tests {
 
     #[test]
     fn headers_use_minimal_length_encoding() {
+        // 0x82 is FIN with the binary opcode. A second byte of 126 or 127 means that a 16-bit or
+        // 64-bit length follows.
         let cases: [(usize, &[u8]); 6] = [
             (0, &[0x82, 0]),
             (125, &[0x82, 125]),

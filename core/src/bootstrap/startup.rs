@@ -82,7 +82,9 @@ pub(crate) fn single_node_membership(
     state: &MembershipState,
 ) -> Result<Membership, NodeError> {
     let (node, cluster) = match state {
-        // The node had already committed itself to a founder and a cluster ID.
+        // An unfinished bootstrap (`Candidacy` is its persistent state) had already chosen the IDs
+        // of the cluster and of its founder, the first member. Callers have checked that the
+        // founder is this node.
         MembershipState::Bootstrapping(Candidacy {
             promise: Some(promise),
             ..

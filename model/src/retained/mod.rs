@@ -45,7 +45,7 @@ pub struct Retained {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct RetainedQuota {
     pub messages: u32,
-    /// Measured by `row_size`. The cluster-wide `MAX_RETAINED_BYTES` applies in addition.
+    /// Measured by `row_size`. The cluster-wide `MAX_RETAINED_BYTES` also applies.
     pub bytes: u64,
 }
 

@@ -62,8 +62,9 @@ pub enum Command {
         name: ClusterName,
         founders: Vec<Member>,
     },
-    /// Admits a node, which stays down until it sends `MemberUp`. Repeating this for a member with
-    /// the same key updates its addresses and version without checking the credential again.
+    /// Admits a node, which stays down until it sends `MemberUp`. If the candidate is already a
+    /// member and has the same public key, this updates its addresses and version without checking
+    /// the credential again.
     AddMember {
         #[rkyv(with = AsBox)]
         candidate: Candidate,
@@ -250,8 +251,9 @@ pub enum Command {
     LeaveSession {
         client: ClientId,
         epoch: Epoch,
-        /// `None` if the origin never accepted the connection and also gives up ownership. The
-        /// expiry interval from the claim then applies.
+        /// The session expiry interval. With `Some`, the origin remains the client's owner. `None`
+        /// means that it never accepted the connection: its ownership is then released, and the
+        /// interval from the claim applies.
         expiry_s: Option<u32>,
     },
     /// Deletes a bounded number of sessions whose expiry time has passed.

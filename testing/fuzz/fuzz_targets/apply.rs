@@ -10,6 +10,7 @@ use quorate_model::protocol::frame::{self, Format};
 use quorate_model::protocol::wire;
 use quorate_model::state::ClusterState;
 
+/// The tag and format version in the header of an encoded batch.
 const BATCH_FORMAT: Format = Format::new(*b"QBAT", 1);
 
 fuzz_target!(|bodies: Vec<Vec<u8>>| {
@@ -26,12 +27,13 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
             right.skip(revision);
             continue;
         };
+        // The encoded `entry` is needed only for the chain hash, a hash of all entries applied.
         let applied = left.apply(revision, &batch, &entry);
         assert_eq!(applied, right.apply(revision, &batch, &entry));
         assert_eq!(applied.outcomes.len(), batch.requests.len());
         left.validate();
     }
-    // The digest is a hash of the state, and the chain hash one of all entries applied.
+    // The digest is a hash of the state.
     assert_eq!(left.digest(), right.digest());
     assert_eq!(left.chain_hash(), right.chain_hash());
 });

@@ -8,6 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use quorate_model::protocol::frame::{self, Format};
 use quorate_model::state::ClusterState;
 
+/// The tag and format version in the header of a snapshot chunk.
 const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 
 fuzz_target!(|bodies: Vec<Vec<u8>>| {

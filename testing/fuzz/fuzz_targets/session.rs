@@ -90,6 +90,9 @@ impl<'a> Driver<'a> {
     /// Negotiates a CONNECT whose fields come from the next four bytes, and resets the outbox for
     /// the new connection.
     fn next_connect_params(&mut self) -> ConnectParams {
+        // `flags` selects the version, keep-alive, will and authentication method. `quota` sets the
+        // Receive Maximum and the will delay. `aliases` sets the Topic Alias Maximum and the
+        // Maximum Packet Size.
         let [flags, quota, aliases, expiry_s] = [(); 4].map(|()| self.next_byte());
         let version = [Version::V3_1, Version::V3_1_1, Version::V5][usize::from(flags) % 3];
         let mut connect = Connect::new(version, "c");
@@ -212,12 +215,15 @@ impl<'a> Driver<'a> {
         let topic = TOPICS[usize::from(flags >> 2 & 3)];
         let subscription_id = NonZeroU32::new(u32::from(flags >> 4 & 3));
         self.handle(Input::Delivery(Delivery {
+            // The message has no MQTT properties.
             message: &MessageRef::new(meta, topic, &[], &payload),
             qos,
             retain: flags & 64 != 0,
             subscription_ids: subscription_id.as_slice(),
+            // The shared subscription group that the message matched, if any.
             group: (flags & 128 != 0).then_some(GroupNumber(NonZeroU64::MIN)),
-            // These two are only set for a message read from the cluster's message store.
+            // Only a message read from the cluster's replicated message log has a position in it,
+            // or a lease (a guard that has the message redelivered if dropped unacknowledged).
             log_position: None,
             lease: None,
             is_redelivery: false,

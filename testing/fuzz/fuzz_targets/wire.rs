@@ -22,6 +22,7 @@ fuzz_target!(|bytes: &[u8]| {
         .chain(input_variants(COMPRESSED_FORMAT, bytes))
     {
         let decoded = wire::decode_batch(&input);
+        // `check_batch` is a cheaper way to tell whether decoding would succeed.
         assert_eq!(wire::check_batch(&input).is_ok(), decoded.is_ok());
         if let Ok(batch) = decoded {
             let encoded = wire::encode_batch(&batch);

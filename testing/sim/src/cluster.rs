@@ -75,6 +75,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
             .iter()
             .filter(|operation| operation.acknowledged().is_some())
             .count(),
+        // The journal records the committed values at each revision (Raft log index).
         entries: oracle.journal.last_revision().unwrap_or(0),
         simulated: cluster.sim.elapsed(),
         recovery,
@@ -207,6 +208,7 @@ impl Cluster {
                 for node in nodes {
                     self.crash(*node);
                     let machine = self.node(*node);
+                    // `survived` of the disk's `unsynced` write batches are preserved.
                     let (survived, unsynced) = machine.disk.lose_power(&mut self.rng);
                     self.observe(*node, Observation::PowerLost { survived, unsynced });
                 }
@@ -289,6 +291,7 @@ impl Cluster {
         if self.sim.is_host_running(address(node)) {
             self.observe(node, Observation::Crashed);
         }
+        // Drop the driver's handle to the Raft node of the process that is being killed.
         machine.clear_core();
         self.sim.crash(address(node));
         machine.gate.reset();

@@ -43,6 +43,7 @@ pub enum Observation {
         survived: usize,
         unsynced: usize,
     },
+    /// The simulator stopped running the process's tasks, until `Resumed`.
     Paused,
     Resumed,
     /// The disk returned an error to the process.

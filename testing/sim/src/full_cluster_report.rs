@@ -118,12 +118,14 @@ fn print_outcome(seed: u64, outcome: &FullClusterOutcome) {
     );
     println!(
         "full-cluster seed {seed}: trace {:016x}, {} events, {} messages, {:.1} s, {settle_text}",
+        // A hash of all events, which shows whether two runs were identical.
         outcome.trace_hash,
         outcome.event_count,
         outcome.coverage.published,
         outcome.simulated.as_secs_f64(),
     );
     if let Some(violation) = &outcome.violation {
+        // `at` is the simulated time in microseconds.
         let seconds = violation.at as f64 / 1e6;
         println!(
             "  {} at {seconds:.3} s: {}",

@@ -7,7 +7,7 @@
 //! | Scenario | Flag | What runs |
 //! | --- | --- | --- |
 //! | Raft | none | Bare Raft cores with a read/write workload, over a minimal datagram transport. |
-//! | membership | `--membership` | Complete cores that join, leave and move, over real QUIC. |
+//! | membership | `--membership` | Complete cores that join, leave and change address, over QUIC. |
 //! | full cluster | `--full-cluster` | Cores and replicants with their brokers, and MQTT clients. |
 //! | bootstrap | tests only | The state machine by which new cores agree to form one cluster. |
 //!

@@ -2,7 +2,9 @@
 //! cluster per seed, and prints a shrunk plan (fault schedule) and a timeline for each failure.
 //!
 //! Cores are the Raft nodes; replicants follow their state and serve MQTT clients. A *mutant* is a
-//! deliberate bug, enabled to verify that the simulator detects it.
+//! deliberate bug, enabled to verify that the simulator detects it. The *feed* is the stream of
+//! state changes from a core to a replicant, and a *route* records that a node has subscribers for
+//! a topic filter.
 
 #![allow(clippy::print_stdout)] // reports go to stdout
 

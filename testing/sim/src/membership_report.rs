@@ -1,5 +1,5 @@
 //! Command-line driver for the membership simulation (`--membership`), in which Raft nodes join,
-//! leave and move.
+//! leave and change address.
 //!
 //! Each seed generates a *plan*: the faults and load of one run. The driver runs a range of seeds,
 //! shrinks each failing plan to a minimal one and prints the totals.
@@ -24,6 +24,7 @@ struct Totals {
     simulated: Duration,
     /// The longest time that any run took to recover after its faults ended.
     max_settle_time: Duration,
+    /// Counts of what happened in the runs, such as crashes and acknowledged writes.
     coverage: MembershipCoverage,
 }
 
@@ -33,6 +34,7 @@ pub(crate) fn run(arguments: &Arguments, mutant: ActiveMutant) -> ExitCode {
     let plan_for_seed = |seed| MembershipPlan {
         mutant,
         ..match arguments.bootstrap {
+            // All nodes start together, and must discover each other and form one cluster.
             true => MembershipPlan::bootstrap(seed),
             false => MembershipPlan::new(seed),
         }
@@ -88,6 +90,7 @@ fn print_outcome(seed: u64, outcome: &MembershipOutcome) {
     );
     println!(
         "membership seed {seed}: trace {:016x}, {} events, {} writes, {:.1} s, {settle_text}",
+        // A hash of all events, which shows whether two runs were identical.
         outcome.trace_hash,
         outcome.event_count,
         outcome.coverage.writes,

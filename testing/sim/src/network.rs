@@ -271,7 +271,8 @@ mod tests {
         faults.duplicate_permille.store(300, Ordering::Relaxed);
         let mut sim = turmoil::Builder::new().rng_seed(1).build();
         let result = Arc::new(Mutex::new(None));
-        // The second argument is the gate that pauses a node; it stays open here.
+        // The context holds what a node's tasks share: its RNG and a switch that pauses them,
+        // which stays off here.
         let context = |node| NodeContext::new(Rng::new(node), Arc::default());
         let (server_faults, server) = (faults.clone(), context(1));
         sim.host(address(1), move || {

@@ -36,7 +36,8 @@ use quorate_checkers::linearizable::claims::NodeIncarnation;
 use quorate_checkers::rng::Rng;
 use quorate_model::mutant::ActiveMutant;
 
-/// State shared by the driver and all nodes of one run.
+/// State shared by all nodes of one run and by the driver, the loop that advances simulated time
+/// and injects faults.
 #[derive(Debug)]
 pub struct World {
     pub plan: Plan,
@@ -87,7 +88,7 @@ pub struct Node {
     pub disk: Arc<SimDisk>,
     pub clock: Arc<SimClock>,
     pub gate: Arc<PauseGate>,
-    /// The current maximum sync latency, in milliseconds.
+    /// The current maximum disk sync latency, in milliseconds.
     pub sync_ms: AtomicU64,
     world: Arc<World>,
     incarnation: AtomicU64,
@@ -244,6 +245,7 @@ impl Node {
         config.propose_timeout = Duration::from_secs(3);
         config.read_timeout = Duration::from_secs(3);
         config.membership_timeout = Duration::from_secs(5);
+        // The minimum log size before a snapshot, and the number of entries kept after one.
         config.compaction = CompactionConfig {
             min_log_bytes: self.world.plan.snapshots.min_log_bytes,
             tail_entries: self.world.plan.snapshots.tail_entries,
@@ -293,6 +295,8 @@ impl Node {
             let number = self.id * clients + number;
             Client::new(self.world.clone(), core.clone(), process, number, rng)
         };
+        // This extra client marks the new incarnation as up in the cluster state, and later tests
+        // for recovery.
         let mut probe = new_client(0);
         probe.register_incarnation().await;
         for number in 0..clients {
@@ -348,6 +352,7 @@ impl Node {
                 self.observe(Observation::MembersChanged { before, after });
             }
             let result = result.map_or_else(|error| error.to_string(), |()| "done".to_owned());
+            // Membership changes are reported like injected faults, whether or not they succeed.
             self.observe(Observation::Fault {
                 description: format!("{change:?}: {result}"),
             });
@@ -367,6 +372,7 @@ fn founding_member(node: u64) -> Member {
         id: NodeId::new(node),
         name: NodeName::new(name).unwrap_or_else(|error| panic!("{error}")),
         roles: Roles::Core,
+        // A placeholder for the node's public key.
         key: [0; 32],
         addresses: Vec::new(),
         version: "sim".to_owned(),

@@ -16,8 +16,9 @@
 //! - `founders`, `spares`: the number of initial voters, and of further nodes outside the group.
 //! - `load_ms`: the time at which the load and the faults end.
 //! - `think_ms`: the maximum delay between two operations of a client.
-//! - `read_percent`, `claim_percent`: the share of operations that read a value, and of those that
-//!   claim, release or read the ownership of an MQTT client ID.
+//! - `read_percent`: the share of all operations that read a value.
+//! - `claim_percent`: the share of all operations that claim, release or read the ownership of an
+//!   MQTT client ID, that is, the record of which node serves that client.
 //! - `value_bytes`: padding added to written values, so that logs and snapshots grow.
 //! - `sync_ms`: the maximum sync latency of a healthy disk.
 //! - `min_log_bytes`, `tail_entries`: the log size required for a snapshot, and the number of

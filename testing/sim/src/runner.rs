@@ -36,7 +36,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     })
 }
 
-/// Runs one plan of the membership scenario, in which Raft nodes join, leave and move.
+/// Runs one plan of the membership scenario, in which Raft nodes join, leave and change address.
 pub fn run_membership(plan: &MembershipPlan, record_timeline: bool) -> MembershipOutcome {
     let run = || membership::cluster::run(plan, record_timeline);
     catching_panics(run).unwrap_or_else(|violation| MembershipOutcome {

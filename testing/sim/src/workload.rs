@@ -117,6 +117,7 @@ impl Client {
             };
         }
         if self.rng.percent(10) {
+            // Writing `None` deletes the object.
             return Action::Write(object, None);
         }
         // A node can write only its own routes, and a route's value is the incarnation that added
@@ -141,6 +142,7 @@ impl Client {
                 client,
                 epoch: known_epoch.unwrap_or_default(),
             },
+            // The claim succeeds only if the client ID's current epoch equals `expected`.
             _ => Action::Claim {
                 client,
                 expected: known_epoch,
@@ -221,6 +223,8 @@ impl Client {
                 Response::ClaimLost(current.map(|epoch| epoch.revision().get()))
             }
             // The only other rejection of this workload's commands is for a superseded incarnation.
+            // `HandoverPending` means that another node was asked to hand over the client's
+            // session.
             Reply::Rejected(_) | Reply::HandoverPending => return Err(FailureEffect::Unknown),
         };
         Ok((committed.revision, response))

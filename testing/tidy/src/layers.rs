@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! model <- raft-store <- core <- sim      model <- mqtt <- broker
-//! model <- transport <- core, broker, replicant      node -> all
+//! model <- transport <- core, broker, replicant      node -> all but sim
 //! ```
 //!
 //! The crates `broker` (MQTT), `core` (Raft member) and `replicant` (replica outside Raft) never

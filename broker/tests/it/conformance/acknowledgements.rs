@@ -3,6 +3,9 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
 //! or fail commits to the cluster state.
+//!
+//! The raw `publish` encoder takes the version, flags (QoS in bits 1 and 2, RETAIN in bit 0),
+//! topic, packet ID, encoded properties and payload.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -25,7 +28,7 @@ const PUBACK_PUBREC_CODES: [u8; 9] = [0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 
 /// Reason codes that the standard allows in PUBREL and PUBCOMP.
 const PUBREL_PUBCOMP_CODES: [u8; 2] = [0x00, 0x92];
 
-/// Sends an ack for an unknown packet ID with every possible reason code. Codes outside
+/// Sends an ack for the unknown packet ID 9 with every possible reason code. Codes outside
 /// `valid_codes` must close the connection.
 fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
     let broker = TestBroker::start();
@@ -72,6 +75,7 @@ fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
         received.body.get(2).copied().unwrap_or(0)
     };
     let plain_publish = |flags, topic| publish(Version::V5, flags, topic, Some(9), &[], b"x");
+    // Property 0x01, the Payload Format Indicator, declares that the payload is UTF-8.
     let invalid_utf8 = publish(
         Version::V5,
         flags,

@@ -7,6 +7,10 @@
 //!
 //! A CONNACK's first byte is 0x20, and its body starts with Session Present and the reason code.
 //! The last argument of `persistent_connect` is Clean Start.
+//!
+//! The raw `subscribe` encoder takes the version, packet ID, properties, and pairs of a filter and
+//! its options byte. `publish` takes the version, flags (`0b0010` is QoS 1 and `0b0100` is QoS 2),
+//! topic, packet ID, properties and payload.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -111,6 +115,7 @@ fn only_one_connack_is_sent() {
     let mut connect = RawConnect::new(Version::V5, "client");
     connect.protocol_level = 6;
     refused.send_bytes(&connect.encode().repeat(2));
+    // 1 is the MQTT 3 return code for an unacceptable protocol version.
     assert_eq!(refused.expect_any_refusal(), Some(1));
 }
 
@@ -172,6 +177,7 @@ fn start_broker_without_retain() -> TestBroker {
     })
 }
 
+/// MQTT 3 has no return code for Retain Not Supported.
 fn v3_refusal_without_return_code_sends_no_connack() {
     let broker = start_broker_without_retain();
     for version in [Version::V3_1, Version::V3_1_1] {
@@ -210,6 +216,7 @@ fn maximum_qos_is_advertised_and_enforced() {
         for (id, requested_qos) in [(1, 0), (2, 1), (3, 2)] {
             watcher.send_bytes(&subscribe(Version::V5, id, &[], &[(b"t", requested_qos)]));
             let granted = requested_qos.min(max_qos as u8);
+            // After its packet ID, the SUBACK has a property length of 0 and the granted QoS.
             assert_eq!(watcher.receive().body[2..], [0, granted]);
         }
         for requested_qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -292,6 +299,7 @@ fn connack_omits_properties_to_fit() {
 
 fn client_is_refused_if_connack_cannot_fit() {
     let broker = TestBroker::start();
+    // Property 0x27 is the client's Maximum Packet Size.
     for size in [1_u32, 2, 4, 5, 10] {
         let property = join(&[&[0x27], &size.to_be_bytes()]);
         let connect = RawConnect::new(Version::V5, "client").property(&property);

@@ -3,6 +3,11 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! Packets are often encoded by hand, and `join` concatenates the bytes. The raw `publish` takes
+//! the version, the flags (bit 0 is RETAIN and bits 1 and 2 are the QoS), topic, packet ID,
+//! properties and payload. A CONNECT starts with 0x10. A CONNACK starts with 0x20, and its body
+//! with the Session Present flag and the result code.
 
 use std::collections::BTreeSet;
 
@@ -105,6 +110,8 @@ fn wrong_protocol_name_is_refused() {
 
 fn unknown_protocol_level_is_refused() {
     let broker = TestBroker::start();
+    // `version` sets the protocol name and the packet layout. Level 3 is valid only with the MQTT
+    // 3.1 name, and level 4 only with `MQTT`.
     for (version, level) in [
         (Version::V3_1_1, 0),
         (Version::V3_1_1, 3),
@@ -276,6 +283,7 @@ fn malformed_connect_is_refused() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let valid = RawConnect::new(version, "id");
+        // Byte 1 is the Remaining Length, which is adjusted to match each altered body.
         let mut truncated = valid.encode();
         truncated.truncate(truncated.len() - 1);
         truncated[1] -= 1;
@@ -294,15 +302,19 @@ fn malformed_connect_is_refused() {
         }
     }
     for property in [
-        // A duplicate property, then invalid values, then properties not allowed here.
+        // Session Expiry Interval twice.
         &[0x11, 0, 0, 0, 1, 0x11, 0, 0, 0, 1][..],
+        // Receive Maximum and Maximum Packet Size of zero.
         &[0x21, 0, 0],
         &[0x27, 0, 0, 0, 0],
+        // Request Problem Information and Request Response Information other than 0 or 1.
         &[0x17, 2],
         &[0x19, 2],
+        // Not allowed in a CONNECT: Maximum QoS, Topic Alias and Message Expiry Interval.
         &[0x24, 1],
         &[0x23, 0, 1],
         &[0x02, 0, 0, 0, 1],
+        // Authentication Data without a method, then an unknown property.
         &[0x16, 0, 1, 7],
         &[0x7f, 0],
     ] {
@@ -333,6 +345,7 @@ fn overlong_client_id_is_refused() {
 
 fn bad_credentials_are_refused() {
     let users = UserFile::new("conformance-not-known", &[("user", "secret")]);
+    // `false` disallows anonymous clients.
     let broker = TestBroker::with_authentication(users.auth_config(false));
     for version in VERSIONS {
         let with_credentials = |name: &str, password: &str| {
@@ -497,7 +510,7 @@ fn v3_empty_client_id_requires_clean_session() {
     let mut client = broker.open_socket(Version::V3_1_1);
     client.send_bytes(&connect.encode());
     assert_eq!(client.expect_any_refusal(), Some(2));
-    // MQTT 3.1 does not allow empty client IDs at all.
+    // MQTT 3.1 does not allow empty client IDs, even with Clean Session (`0b10`).
     for flags in [0, 0b10] {
         let connect = RawConnect::new(Version::V3_1, "").flags(flags);
         let mut client = broker.open_socket(Version::V3_1);

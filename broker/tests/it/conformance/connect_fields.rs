@@ -39,6 +39,8 @@ fn raw_connect(version: Version, flags: u8) -> RawConnect {
     RawConnect::new(version, "client").flags(flags)
 }
 
+/// Builds a CONNECT whose payload holds a will (topic "will", message "bye"), even if `flags` lacks
+/// the Will flag.
 fn connect_with_will(version: Version, flags: u8) -> RawConnect {
     let connect = raw_connect(version, flags).will_properties(&[]);
     connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]))
@@ -73,6 +75,7 @@ fn will_flag_requires_will_fields() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         expect_malformed(&broker, &raw_connect(version, WILL));
+        // Empty will properties (in MQTT 5), but no will topic or message.
         let no_fields = raw_connect(version, WILL).will_properties(&[]);
         if version.is_v5() {
             expect_malformed(&broker, &no_fields);

@@ -3,6 +3,11 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! `packet` encodes a raw packet from its first byte and body. `publish` encodes a raw PUBLISH from
+//! the version, flags, topic, packet ID, properties and payload. `subscribe` encodes a raw
+//! SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options byte,
+//! whose lowest two bits are the QoS. `string_property` takes a property identifier and its value.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -83,6 +88,7 @@ fn expect_only_first_accepted(broker: &TestBroker, version: Version, connects: &
         let mut client = broker.open_socket(version);
         client.send_bytes(connect);
         match index {
+            // The CONNACK's flags and reason code.
             0 => assert_eq!(
                 client.receive().body[..2],
                 [0, 0],
@@ -189,6 +195,7 @@ fn byte_order_mark_is_preserved() {
         let mut publisher = broker.client(version, "\u{feff}plain");
         publisher.publish(&message(BOM_TOPIC, QoS::AtLeastOnce, b"marked"));
         let received = bom_subscriber.expect_and_ack(BOM_TOPIC, b"marked");
+        // The byte order mark in UTF-8, after the two-byte length of the topic.
         assert_eq!(received.body[2..5], [0xef, 0xbb, 0xbf]);
         plain_subscriber.expect_nothing_pending();
         publisher.publish(&message("a/b", QoS::AtLeastOnce, b"plain"));
@@ -234,6 +241,7 @@ fn broker_encodes_variable_integers_minimally() {
         publisher.send_bytes(&publish(Version::V5, 0, "t", None, &[], &payload));
         expect_shortest_length(
             &mut subscriber,
+            // The topic `t`, a Property Length of 3, that property and the payload.
             &join(&[&[0, 1, b't', 3], &subscription_id_128, &payload]),
         );
     }
@@ -258,7 +266,8 @@ fn user_property_is_a_string_pair() {
     let received = subscriber.expect_message("t", b"x");
     let pairs = received.as_publish().properties.user_properties;
     assert_eq!(pairs.iter().collect::<Vec<_>>(), [("", ""), ("é", "✓")]);
-    // A key without a value, then a value whose length runs past the properties.
+    // User Properties (0x26): a key without a value, then a value whose length runs past the
+    // properties.
     for property_bytes in [&[0x26, 0, 1, b'k'][..], &[0x26, 0, 1, b'k', 0, 9, b'v']] {
         let bytes = publish(Version::V5, 0, "t", None, property_bytes, b"");
         expect_disconnected(&broker, Version::V5, &bytes, ReasonCode::MalformedPacket);

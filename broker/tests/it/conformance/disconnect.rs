@@ -2,6 +2,11 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! In raw packets, a first byte of 0xe0 is DISCONNECT. `publish` encodes a raw PUBLISH from the
+//! version, flags, topic, packet ID, properties and payload. The flags `0b0010` mean QoS 1.
+//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
+//! filter and its options byte, whose lowest two bits are the QoS.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Disconnect, Packet};
@@ -94,6 +99,7 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
             publish(0, "t", &[0x01, 0, 0x01, 0]),
             ReasonCode::ProtocolError,
         ),
+        // An empty topic without a Topic Alias, then a wildcard as the topic.
         (publish(0, "", &[]), ReasonCode::ProtocolError),
         (publish(0, "#", &[]), ReasonCode::TopicNameInvalid),
         // Topic Alias 0, then one above the maximum.
@@ -115,8 +121,10 @@ fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
             RawConnect::new(v5, "id").encode(),
             ReasonCode::ProtocolError,
         ),
-        // Unsupported Protocol Version is a CONNACK code and is not valid in a DISCONNECT.
+        // A second CONNECT with an unknown level is a protocol error too, because Unsupported
+        // Protocol Version is a CONNACK code and is not valid in a DISCONNECT.
         (unknown_level.encode(), ReasonCode::ProtocolError),
+        // The header of a PUBLISH with the largest possible Remaining Length.
         (
             vec![0x30, 0xff, 0xff, 0xff, 0x7f],
             ReasonCode::PacketTooLarge,

@@ -47,7 +47,9 @@ fn client_without_auth_method_gets_no_auth() {
         client.expect_nothing_pending();
     }
     // The same holds when the broker checks passwords and refuses anonymous clients.
+    // A temporary file of user names and passwords; the first argument starts its file name.
     let users = UserFile::new("conformance-no-method", &[("user", "secret")]);
+    // `false` is `allow_anonymous`.
     let broker_with_auth = TestBroker::with_authentication(users.auth_config(false));
     for (password, reason) in [
         ("secret", ReasonCode::Success),

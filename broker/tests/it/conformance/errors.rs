@@ -4,6 +4,11 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
 //! or fail commits to the cluster state.
+//!
+//! `packet` encodes a raw packet from its first byte and body. `publish` encodes a raw PUBLISH from
+//! the version, flags, topic, packet ID, properties and payload. `subscribe` encodes a raw
+//! SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options byte,
+//! whose lowest two bits are the QoS. The last argument of `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -79,6 +84,8 @@ fn malformed_packet_closes_connection() {
 fn server_only_packet_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // Only MQTT 5 has a Property Length, and a reason code in UNSUBACK. Each is one zero byte
+        // here.
         let property_bytes: &[u8] = if version.is_v5() { &[0] } else { &[] };
         let reason_codes: &[u8] = property_bytes;
         // CONNACK, SUBACK, UNSUBACK and PINGRESP.
@@ -112,6 +119,7 @@ fn oversized_packet_closes_connection() {
             .map(std::num::NonZeroU32::get);
         assert_eq!(advertised_size, version.is_v5().then_some(100));
         client.subscribe_to("t", QoS::AtMostOnce);
+        // Fixed header (2), topic (3) and, in MQTT 5, Property Length (1).
         let header_len = if version.is_v5() { 6 } else { 5 };
         let payload = vec![7; 100 - header_len];
         client.send_bytes(&publish(version, 0, "t", None, &[], &payload));
@@ -153,6 +161,7 @@ fn transient_error_closes_v3_connection() {
             // The retry succeeds once the cluster is reachable.
             let mut client = broker.connect(&connect);
             client.send_bytes(&publish(version, flags | 0b1000, "t", Some(1), &[], b"x"));
+            // The PUBACK or PUBREC for packet ID 1.
             assert_eq!(client.receive().body, [0, 1]);
             // The first attempt was delivered. At QoS 1 the retry is delivered too; at QoS 2 it is
             // discarded as a duplicate.

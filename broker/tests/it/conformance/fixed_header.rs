@@ -7,6 +7,11 @@
 //! The high four bits of a packet's first byte are its type: 2 CONNACK, 3 PUBLISH, 4 PUBACK, 5
 //! PUBREC, 6 PUBREL, 7 PUBCOMP, 8 SUBSCRIBE, 9 SUBACK, a UNSUBSCRIBE, b UNSUBACK, c PINGREQ, e
 //! DISCONNECT and f AUTH. The low four bits are its flags.
+//!
+//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
+//! payload. The flags `0b0010` mean QoS 1 and `0b0100` QoS 2. `subscribe` encodes a raw SUBSCRIBE
+//! from the version, packet ID, properties, and pairs of a filter and its options byte, whose
+//! lowest two bits are the QoS.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -38,7 +43,8 @@ conformance! {
 const MALFORMED: ReasonCode = ReasonCode::MalformedPacket;
 
 /// Sends `valid_packet` with every invalid combination of header flags, each on a new connection.
-/// MQTT 3.1 allows the DUP flag on some packet types.
+/// If `v3_1_allows_dup`, the DUP flag is not counted as invalid in MQTT 3.1, which sets it when it
+/// resends this type of packet.
 fn expect_wrong_flags_refused(valid_packet: &[u8], v3_1_allows_dup: bool, versions: &[Version]) {
     let broker = TestBroker::start();
     for version in versions {
@@ -129,6 +135,7 @@ fn wrong_disconnect_flags_close_connection_and_publish_will() {
         // The Will and Clean Start flags.
         let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
         let connect = connect.will_properties(&[]);
+        // The will topic and payload, each with its length.
         let connect = connect.payload_field(&join(&[&[0, 4], b"will", &[0, 3], b"bye"]));
         let mut client = broker.open_socket(version);
         client.send_bytes(&connect.encode());
@@ -140,6 +147,7 @@ fn wrong_disconnect_flags_close_connection_and_publish_will() {
 }
 
 fn wrong_auth_flags_close_connection() {
+    // Re-authenticate (0x19), with 4 bytes of properties: an Authentication Method (0x15).
     let with_method = packet(0xf0, &[0x19, 4, 0x15, 0, 1, b'm']);
     for valid_packet in [vec![0xf0, 0], with_method] {
         expect_wrong_flags_refused(&valid_packet, false, &[Version::V5]);
@@ -172,12 +180,15 @@ fn broker_sets_no_reserved_flags() {
         other.send_bytes(&publish(version, 0b0010, "none", Some(3), &[], b"x"));
         assert_eq!(other.receive().first_byte, 0x40);
         if version.is_v5() {
+            // Provoke a DISCONNECT with a PINGREQ that has a reserved flag set.
             other.send_bytes(&[0xc1, 0]);
             assert_eq!(other.receive().first_byte, 0xe0);
         }
     }
 }
 
+/// The Property Length follows the packet ID in a SUBACK or UNSUBACK, the topic in a QoS 0 PUBLISH,
+/// and the reason code in a CONNACK.
 fn empty_properties_are_sent_as_zero_length() {
     let broker = TestBroker::start();
     let version = Version::V5;
@@ -196,6 +207,7 @@ fn empty_properties_are_sent_as_zero_length() {
     // An authentication method that the broker does not support.
     connect.properties = vec![0x15, 0, 1, b'?'];
     refused.send_bytes(&connect.encode());
+    // 0x8c is Bad authentication method.
     assert_eq!(refused.receive().body, [0, 0x8c, 0]);
 }
 

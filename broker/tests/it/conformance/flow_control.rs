@@ -5,6 +5,9 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
 //! tests use to delay commits to the cluster state.
+//!
+//! The raw `publish` takes the version, the flags (bit 0 is RETAIN and bits 1 and 2 are the QoS),
+//! topic, packet ID, properties and payload.
 
 use std::num::NonZeroU16;
 
@@ -37,6 +40,7 @@ conformance! {
 
 /// Connects a subscriber with the given Receive Maximum and publishes 40 numbered messages to it.
 fn subscriber_with_backlog(broker: &TestBroker, receive_maximum: u16, qos: QoS) -> Client {
+    // `true` sets Clean Start, which discards the session of any earlier call.
     let mut connect = persistent_connect(Version::V5, "client", true);
     connect.receive_maximum = NonZeroU16::new(receive_maximum);
     let mut client = broker.connect(&connect);
@@ -111,6 +115,7 @@ fn error_ack_frees_slot() {
         for sequence in 0..20 {
             let id = receive_packet_id(&mut client, sequence);
             client.expect_nothing_pending();
+            // 0x80 is Unspecified error.
             client.send_bytes(&ack_with_reason(first_byte, id, 0x80));
         }
     }
@@ -130,6 +135,7 @@ fn other_packets_flow_while_window_is_full() {
     client.publish(&message("nobody", QoS::AtLeastOnce, b"x"));
     client.publish(&message("nobody", QoS::ExactlyOnce, b"x"));
     let mut publisher = broker.client(Version::V5, "publisher");
+    // The subscription to "other" downgrades this message to QoS 0.
     publisher.publish(&message("other", QoS::ExactlyOnce, b"qos 0"));
     client.expect_message("other", b"qos 0");
     client.send_bytes(&acknowledgement(PUBREC, id));
@@ -271,6 +277,7 @@ fn client_without_quota_may_send_other_packets() {
     client.send_bytes(&qos2_publish(1));
     assert_eq!(client.receive().first_byte, PUBREC);
     client.expect_nothing_pending();
+    // Subscribe at QoS 0 with packet ID 2. 0x90 is a SUBACK and 0xb0 an UNSUBACK.
     client.send_bytes(&subscribe(Version::V5, 2, &[], &[(b"own", 0)]));
     assert_eq!(client.receive().first_byte, 0x90);
     for _ in 0..3 {
@@ -288,6 +295,7 @@ fn qos0_uses_no_quota() {
     let broker = TestBroker::start();
     let mut client = subscriber_with_backlog(&broker, 1, QoS::AtMostOnce);
     for sequence in 0..40 {
+        // 0x30 is a QoS 0 PUBLISH.
         assert_eq!(client.expect_message("t", &[sequence]).first_byte, 0x30);
     }
     client.expect_nothing_pending();

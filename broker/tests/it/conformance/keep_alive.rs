@@ -135,6 +135,8 @@ fn any_client_packet_extends_keep_alive() {
                 let connack = client.connect(&connect_with_keep_alive(version, &id));
                 assert_eq!(server_keep_alive(&connack), None);
                 for bytes in [
+                    // A QoS 0 PUBLISH without a packet ID or properties, then two acks for an
+                    // unknown packet ID.
                     publish(version, 0, "nobody", None, &[], b"x"),
                     acknowledgement(PUBACK, 77),
                     acknowledgement(PUBREL, 77),
@@ -149,7 +151,7 @@ fn any_client_packet_extends_keep_alive() {
             });
         }
         scope.spawn(|| {
-            // A keep-alive of 0 disables the timeout.
+            // `broker.client` connects with a keep-alive of 0, which disables the timeout.
             let mut client = broker.client(Version::V5, "no keep-alive");
             sleep(2 * send_interval);
             client.expect_nothing_pending();

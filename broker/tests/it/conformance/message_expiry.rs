@@ -120,6 +120,9 @@ fn in_flight_qos2_message_does_not_expire() {
     let mut client = broker.connect(&connect);
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
+    // Both messages expire while the client is away: the first after the broker has sent its
+    // PUBREL, the second still unacknowledged. `SHORT_TIMEOUT_S` is `SHORT_TIMEOUT` in seconds, and
+    // leaves enough time to get that far.
     for payload in [b"released", b"inflight"] {
         publisher.publish(&expiring_message(
             "t",

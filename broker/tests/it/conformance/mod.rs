@@ -6,7 +6,8 @@
 //!
 //! - `registry` defines that macro, which maps tests to statements.
 //! - `raw_packets` builds valid and malformed packets without the codec under test.
-//! - `document` checks that every statement has a test and generates the conformance page.
+//! - `document` checks that every statement has a test and generates the conformance page,
+//!   `docs/reference/conformance.md`.
 
 #[macro_use]
 mod registry;

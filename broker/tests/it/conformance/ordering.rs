@@ -84,6 +84,7 @@ fn order_is_preserved_per_qos() {
     }
 }
 
+/// The window is the client's Receive Maximum, which limits the messages in flight to it.
 fn order_is_preserved_with_small_window() {
     let broker = TestBroker::start();
     for window in [1, 2, 5] {
@@ -193,6 +194,7 @@ fn pubrels_follow_pubrec_order() {
                 received.as_publish().packet_id.unwrap().get()
             })
             .collect();
+        // Shuffle the IDs, so that the PUBRECs are not in publish order.
         ids.rotate_left(3);
         ids.swap(2, 8);
         let pubrecs: Vec<u8> = ids
@@ -213,6 +215,7 @@ fn pubrels_follow_pubrec_order() {
 fn acks_follow_publish_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
+        // The PUBLISH flags for QoS 1 and QoS 2, each with the acknowledgement that it gets.
         for (flags, ack_first_byte) in [(0b0010, 0x40), (0b0100, 0x50)] {
             let mut publisher = broker.client(version, "publisher");
             let ids = [7, 3, 900, 1, 65_535, 2];

@@ -43,6 +43,7 @@ fn qos0_publish_has_no_packet_id() {
         // At QoS 0 the bytes after the topic are payload, not a packet ID.
         client.send_bytes(&publish(version, 0, "t", None, &[], &[0, 5]));
         let received = client.receive();
+        // The length-prefixed topic, a property length of 0 in MQTT 5, then the payload.
         let expected: &[u8] = match version.is_v5() {
             true => &[0, 1, b't', 0, 0, 5],
             false => &[0, 1, b't', 0, 5],
@@ -239,6 +240,7 @@ fn receive_response_id(client: &mut crate::support::Client, first_byte: u8) -> u
     u16::from_be_bytes([received.body[0], received.body[1]])
 }
 
+/// `message` gives every QoS 1 and 2 PUBLISH the packet ID 1.
 fn packet_id_is_reusable_after_ack() {
     let broker = TestBroker::start();
     for version in VERSIONS {

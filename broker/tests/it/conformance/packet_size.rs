@@ -9,6 +9,11 @@
 //! Other reason codes used here are No matching subscribers (0x10), No subscription existed (0x11)
 //! and Packet Identifier not found (0x92). In the flags of a raw PUBLISH, `0b0010` is QoS 1,
 //! `0b0100` is QoS 2 and the lowest bit is RETAIN.
+//!
+//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
+//! payload. `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs
+//! of a filter and its options byte, whose lowest two bits are the QoS. The last argument of
+//! `persistent_connect` is Clean Start.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -49,7 +54,8 @@ fn connect_with_max_size(size: u32) -> Connect<'static> {
     connect
 }
 
-/// Returns the size of a full CONNACK, which these tests use as a small Maximum Packet Size.
+/// Returns the size of the CONNACK that the broker sends when it has ample space. These tests use
+/// it as a small Maximum Packet Size with which a client can still connect.
 fn connack_size(broker: &TestBroker) -> u32 {
     let connack = broker
         .open_socket(Version::V5)
@@ -93,6 +99,7 @@ fn oversized_message_is_not_sent() {
     }
 }
 
+/// A discarded message does not count towards the client's Receive Maximum (the send quota).
 fn oversized_message_uses_no_quota() {
     let broker = TestBroker::start();
     let mut connect = connect_with_max_size(connack_size(&broker));
@@ -160,7 +167,8 @@ fn properties_count_towards_packet_size() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut client = broker.connect(&connect_with_max_size(100));
-    // The Subscription Identifier, user properties and message expiry all add to the size.
+    // The Subscription Identifier (0x0b), user properties and Message Expiry Interval (0x02) all
+    // add to the size. 0x90 is SUBACK.
     client.send_bytes(&subscribe(Version::V5, 1, &[0x0b, 1], &[(b"t", 0)]));
     assert_eq!(client.receive().first_byte, 0x90);
     let expiry = [0x02, 0, 0, 1, 0];
@@ -251,7 +259,7 @@ fn suback_fits_client_limit() {
     let broker = TestBroker::start();
     let (mut client, limit) = connect_with_small_limit(&broker);
     broker.control_plane.set_unavailable(true);
-    // Use as many filters as the SUBACK has space for reason codes; its other fields take 5 bytes.
+    // Fill the SUBACK exactly: it takes 5 bytes, plus a one-byte reason code for each filter.
     let filters: Vec<String> = (5..limit).map(|number| format!("t/{number}")).collect();
     let filters: Vec<_> = filters
         .iter()
@@ -266,6 +274,7 @@ fn suback_fits_client_limit() {
 fn unsuback_fits_client_limit() {
     let broker = TestBroker::start();
     let (mut client, limit) = connect_with_small_limit(&broker);
+    // Fill the UNSUBACK (0xb0) exactly: it takes 5 bytes, plus one for each filter.
     let filters: Vec<String> = (5..limit).map(|number| format!("t/{number}")).collect();
     let filters: Vec<_> = filters.iter().map(|filter| filter.as_bytes()).collect();
     client.send_bytes(&unsubscribe(Version::V5, 1, &filters));
@@ -299,7 +308,7 @@ fn oversized_suback_or_unsuback_closes_connection() {
 fn disconnect_omits_reason_string_to_fit() {
     let broker = TestBroker::start();
     let provoke_disconnect = |mut client: Client| {
-        // A second CONNECT is a protocol error. Its client ID would not fit in the response.
+        // A second CONNECT is a protocol error, which the DISCONNECT explains in a reason string.
         client.send(&Packet::Connect(Connect::new(
             Version::V5,
             &"x".repeat(100),

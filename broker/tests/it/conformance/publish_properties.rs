@@ -34,11 +34,13 @@ fn check_all_delivery_paths(
     check: impl Fn(&ReceivedPacket),
 ) {
     let broker = TestBroker::start();
+    // `false` clears Clean Start, so each connection resumes the session.
     let connect = persistent_connect(Version::V5, "offline", false);
     let mut offline = broker.connect(&connect);
     offline.subscribe_to("t", QoS::AtLeastOnce);
     offline.disconnect();
     let mut receivers = ["t", "t", "#", "$share/g/+"].map(|filter| {
+        // An empty client ID makes the broker assign a distinct one.
         let mut receiver = broker.client(Version::V5, "");
         receiver.subscribe_to(filter, QoS::AtLeastOnce);
         receiver
@@ -161,6 +163,7 @@ fn will_properties_are_forwarded() {
         connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]));
     let mut client = broker.open_socket(Version::V5);
     client.send_bytes(&connect.encode());
+    // A CONNACK.
     assert_eq!(client.receive().first_byte, 0x20);
     client.close_without_disconnect();
     let received = watcher.expect_message("will", b"bye");

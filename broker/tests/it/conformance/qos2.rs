@@ -8,6 +8,9 @@
 //! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
 //! payload. The flags `0b0100` mean QoS 2, and `0b1100` adds DUP. The last argument of
 //! `persistent_connect` is Clean Start.
+//!
+//! The body of an acknowledgement is its two-byte packet ID and an optional reason code, so `[0,
+//! 9]` reports success for packet ID 9. `broker.client` always connects with a clean start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;

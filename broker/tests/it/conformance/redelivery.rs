@@ -3,6 +3,8 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The last argument of `persistent_connect` is Clean Start.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -56,7 +58,8 @@ fn resent_publish_keeps_packet_id_and_sets_dup() {
         let ids = publish_and_receive(&broker, &mut client, &messages);
         client.send_bytes(&acknowledgement(PUBREC, ids[1]));
         assert_eq!(client.receive().first_byte, PUBREL);
-        // End the connection in each way: network close, DISCONNECT and dropping the socket.
+        // Whether the connection ends with a network close (here), a DISCONNECT or a dropped socket
+        // (below), the next one gets the same packets.
         client.close_without_disconnect();
         for round in 0..3 {
             let mut client = broker.connect(&connect);

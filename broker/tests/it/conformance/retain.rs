@@ -108,8 +108,8 @@ fn new_subscription_gets_latest_retained_per_topic() {
     }
 }
 
-/// Uses more retained messages than fit in the in-flight window or in one read of the cluster
-/// state.
+/// Uses more retained messages than the broker keeps in flight to one client, or fetches in one
+/// read from the replicated state that stores them.
 fn many_retained_messages_are_each_sent_once() {
     const TOPIC_COUNT: usize = 200;
     let broker = TestBroker::start();
@@ -219,7 +219,8 @@ fn retain_flag_is_set_for_new_subscription() {
     publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // The low bit of the first byte is RETAIN. Subscribing again counts as a new subscription.
+        // 0x31 and 0x33 are a PUBLISH with RETAIN at QoS 0 and 1; the message's own QoS caps the
+        // third delivery. Subscribing again counts as a new subscription.
         for (qos, first_byte) in EVERY_QOS.into_iter().zip([0x31, 0x33, 0x33]) {
             client.subscribe_to("t", qos);
             let received = client.expect_and_ack("t", b"retained");
@@ -241,6 +242,7 @@ fn retain_flag_is_cleared_for_live_delivery() {
                 publish.retain = retain;
                 publisher.publish(&publish);
                 let received = client.expect_and_ack(&topic, b"x");
+                // A PUBLISH (0x30) with the QoS in bits 1 and 2, and RETAIN (bit 0) clear.
                 assert_eq!(received.first_byte, 0x30 | (qos as u8) << 1);
             }
         }

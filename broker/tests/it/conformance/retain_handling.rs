@@ -3,6 +3,8 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The last argument of `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
@@ -36,7 +38,8 @@ fn options(retain_handling: RetainHandling) -> SubscriptionOptions {
     }
 }
 
-/// Subscribes to `a/+` and expects either both matching retained messages or none.
+/// Subscribes to `a/+` and expects both matching retained messages if `expects_retained`, and none
+/// otherwise.
 fn subscribe_and_check_retained(
     client: &mut Client,
     handling: RetainHandling,

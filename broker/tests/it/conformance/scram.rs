@@ -2,6 +2,9 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! A SCRAM exchange (RFC 5802) has four messages: client-first, server-first (the challenge),
+//! client-final (the proof of the password) and server-final.
 
 use std::num::NonZeroU32;
 
@@ -25,10 +28,11 @@ conformance! {
     oversized_reauth_challenge_closes_connection: v5 ["3.1.2-24"];
 }
 
+/// The client's nonce, which the broker repeats in its challenge.
 const NONCE: &str = "fyko+d2lbbFgONRv9qkx";
 
-/// Starts a broker that knows the user `alice` and refuses anonymous clients. The user file must be
-/// kept for as long as the broker runs.
+/// Starts a broker that knows the user `alice` (password `pencil`) and refuses anonymous clients.
+/// The user file must be kept for as long as the broker runs.
 fn start_broker_with_auth(test_name: &str) -> (TestBroker, UserFile) {
     let users = UserFile::new(&format!("conformance-{test_name}"), &[("alice", "pencil")]);
     (
@@ -81,7 +85,7 @@ fn min_challenge_size(broker: &TestBroker, scram: &ScramClient<'_>) -> u32 {
     let (_client, server_first) = start_exchange(broker, scram, Some(10_000));
     // Reason code, property length, then method and data with 3 bytes of overhead each.
     let body_len = 1 + 1 + 3 + METHOD.len() + 3 + challenge_data(&server_first).len();
-    // Add the fixed header, whose Remaining Length needs a second byte above 127.
+    // Add the fixed header, whose Remaining Length needs a second byte if it exceeds 127.
     (2 + body_len + usize::from(body_len > 127)) as u32
 }
 
@@ -102,6 +106,7 @@ fn connect_authenticated(broker: &TestBroker) -> Client {
         &client_final,
     ));
     let received = client.receive();
+    // A CONNACK with the reason code Success.
     assert_eq!((received.first_byte, received.body[1]), (0x20, 0));
     client
 }
@@ -158,6 +163,7 @@ fn bad_auth_data_is_refused_at_any_step() {
         ..Connect::new(Version::V5, "client")
     }));
     assert!(client.expect_any_refusal().unwrap() >= 0x80);
+    // The first step is valid, but the password is wrong (capital P).
     let mut scram = ScramClient::new("alice", "Pencil", NONCE);
     let (mut client, server_first) = start_exchange(&broker, &scram, None);
     let client_final = scram.client_final(&challenge_data(&server_first));
@@ -203,6 +209,7 @@ fn every_auth_step_names_the_method() {
         METHOD,
         &client_final,
     ));
+    // Continue authentication, then Success.
     for (received, code) in [(server_first, 0x18), (client.receive(), 0x00)] {
         let Packet::Auth(step) = received.packet() else {
             panic!("expected an AUTH, got {received:?}");
@@ -229,6 +236,7 @@ fn every_auth_step_names_the_method() {
     client.expect_disconnect(ReasonCode::ProtocolError);
 }
 
+/// The client re-authenticates with the wrong password (capital P).
 fn failed_reauthentication_closes_connection() {
     let (broker, _users) = start_broker_with_auth("reauth");
     let mut client = connect_authenticated(&broker);
@@ -282,6 +290,7 @@ fn oversized_reauth_challenge_closes_connection() {
         METHOD,
         &client_final,
     ));
+    // 0x20 is CONNACK.
     assert_eq!(client.receive().first_byte, 0x20);
     let longer_nonce = format!("{NONCE}{NONCE}");
     let scram = ScramClient::new("alice", "pencil", &longer_nonce);

@@ -3,6 +3,9 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The last argument of `persistent_connect` is Clean Start. `broker.client` always connects with a
+//! clean start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;

@@ -5,6 +5,10 @@
 //! 5.0, `v3` is MQTT 3.1.1). The broker must register each new filter with the cluster before
 //! granting it. Here `control_plane` stands in for the cluster, so that tests can make it
 //! unreachable.
+//!
+//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
+//! filter and its requested QoS. `unsubscribe` takes the version, packet ID and filters. A SUBACK
+//! code is the granted QoS, or 0x80 for a failure.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;

@@ -6,8 +6,11 @@
 //! tests use to delay or fail commits to the cluster state.
 //!
 //! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
-//! filter and its options byte. In that byte, bits 0 and 1 are the QoS and bit 2 is No Local. A
-//! packet that starts with 0x90 is a SUBACK.
+//! filter and its options byte. In that byte, bits 0 and 1 are the QoS, bit 2 is No Local, bit
+//! 3 is Retain As Published, and bits 4 and 5 are Retain Handling. A packet that starts with 0x90
+//! is a SUBACK. Its body is the packet ID, the MQTT 5 Property Length, and for each filter the
+//! granted QoS or a failure code such as 0x80. The last argument of `persistent_connect` is Clean
+//! Start.
 
 use std::thread;
 
@@ -284,7 +287,7 @@ fn suback_waits_for_commit() {
         subscribe_without_suback(&mut first, 1);
         subscribe_without_suback(&mut first, 2);
         subscribe_without_suback(&mut second, 1);
-        // Commit one proposal for each SUBSCRIBE.
+        // Each SUBSCRIBE proposes its own change to the cluster state. Commit them one by one.
         for _ in 0..3 {
             broker.control_plane.wait_for_pending_proposals(1);
             broker.control_plane.commit_next();

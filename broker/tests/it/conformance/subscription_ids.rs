@@ -21,6 +21,7 @@ conformance! {
     retained_messages_carry_subscription_id: v5 ["3.3.4-3"];
 }
 
+/// Encodes a Subscription Identifier property (0x0b).
 fn subscription_id_property(subscription_id: u32) -> Vec<u8> {
     join(&[&[0x0b], &variable_integer(subscription_id as usize)])
 }

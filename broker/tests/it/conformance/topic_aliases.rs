@@ -49,6 +49,7 @@ fn publish_with_alias(flags: u8, topic: &str, alias: u16, payload: &[u8]) -> Vec
 }
 
 fn connect_and_read_alias_maximum(client: &mut Client) -> u16 {
+    // `false` clears Clean Start, so a later connection resumes the session.
     let connack = client.connect(&persistent_connect(Version::V5, "client", false));
     match connack.packet() {
         Packet::ConnAck(connack) => connack.capabilities.topic_alias_maximum,
@@ -111,8 +112,8 @@ fn alias_zero_closes_connection() {
 
 fn unmapped_alias_closes_connection() {
     let broker = TestBroker::start();
-    // An alias that was never set, one that differs from the alias set, and neither topic nor
-    // alias.
+    // Using alias 1 without setting it, using alias 2 after setting only alias 1, and sending
+    // neither a topic nor an alias.
     for bytes in [
         publish_with_alias(0, "", 1, b"x"),
         [
@@ -222,8 +223,8 @@ fn outbound_aliases_respect_client_maximum() {
     }
 }
 
-/// An unacknowledged message keeps the session state alive across reconnects; the aliases must
-/// still be reset.
+/// Each reconnect resumes the session and resends its unacknowledged message, which must not rely
+/// on an alias from an earlier connection.
 fn outbound_aliases_are_per_connection() {
     let broker = TestBroker::start();
     let mut resolver = AliasResolver::connect(&broker, 16);
@@ -250,6 +251,7 @@ fn client_without_alias_support_gets_no_aliases() {
         let mut client = broker.open_socket(Version::V5);
         let connect = RawConnect::new(Version::V5, "client").property(property);
         client.send_bytes(&connect.encode());
+        // A CONNACK.
         assert_eq!(client.receive().first_byte, 0x20);
         client.subscribe_to("t/+", QoS::AtMostOnce);
         for topic in publish_to_topics_twice(&broker) {

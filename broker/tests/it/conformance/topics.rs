@@ -3,6 +3,10 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The raw `publish` encoder takes the version, flags (`0b0010` is QoS 1), topic, packet ID,
+//! encoded properties and payload. `subscribe` and `unsubscribe` take the packet ID after the
+//! version, and `subscribe` pairs each filter with its options byte.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;

@@ -3,6 +3,11 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
+//! payload. The flags `0b0010` mean QoS 1. `subscribe` encodes a raw SUBSCRIBE from the version,
+//! packet ID, properties, and pairs of a filter and its options byte, whose lowest two bits are the
+//! QoS.
 
 use std::thread::{sleep, spawn};
 use std::time::Duration;

@@ -3,6 +3,10 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! The last argument of `persistent_connect` is Clean Start. The raw `subscribe` and `unsubscribe`
+//! encoders take the packet ID after the version. `subscribe` then takes the properties, and pairs
+//! of a filter and its options byte.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
@@ -183,6 +187,7 @@ fn every_unsubscribe_gets_unsuback() {
         // An existing subscription, one already removed, and one that never existed.
         for (filter, id) in [(&b"t"[..], 5_u16), (b"t", 6), (b"never/#", 0xffff)] {
             client.send_bytes(&unsubscribe(version, id, &[filter]));
+            // Expect an UNSUBACK (0xb0) with the same packet ID.
             let unsuback = client.receive();
             assert_eq!(
                 (unsuback.first_byte, &unsuback.body[..2]),

@@ -4,6 +4,11 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
+//! payload. The flags `0b0010` mean QoS 1. `subscribe` encodes a raw SUBSCRIBE from the version,
+//! packet ID, properties, and pairs of a filter and its options byte, whose lowest two bits are the
+//! QoS.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -66,6 +71,7 @@ fn open_websocket(broker: &TestBroker) -> TcpStream {
 /// Encodes a client-to-server frame with a masked payload.
 fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
     let masking_key = [0x51, 0x0c, 0xa7, 0x99];
+    // 0x80 is the mask bit, and a length of 126 means that the real one follows in two bytes.
     let length = match payload.len() {
         short_len @ 0..126 => vec![0x80 | short_len as u8],
         long_len => join(&[
@@ -147,6 +153,7 @@ fn packets_use_binary_frames() {
         stream
             .write_all(&client_frame(FINAL | BINARY, &packets))
             .unwrap();
+        // The client receives its own message; `receive_bytes` asserts that the frames are binary.
         receive_bytes(&mut stream, 1_000);
     }
 }

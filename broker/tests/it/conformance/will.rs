@@ -71,7 +71,7 @@ fn will_is_published_on_network_failure() {
             client.close_without_disconnect();
             let received = watcher.expect_and_ack("will", b"bye");
             assert_eq!(received.as_publish().qos, qos);
-            // The connection fails in the middle of a packet.
+            // The connection fails one byte into the 100-byte body of a PUBLISH.
             let mut client = broker.connect(&connect);
             client.send_bytes(&[0x30, 100, 0]);
             client.close_without_disconnect();
@@ -160,6 +160,7 @@ fn reconnect_racing_disconnect_discards_will() {
         // The control plane is the test's stand-in for Raft. Holding its lock blocks the broker
         // when it proposes the subscription below.
         let (proposals, stall_guard) = (control_plane.proposal_count(), control_plane.lock_state());
+        // 1 is the packet ID.
         other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
         // The broker's only thread now blocks on the stalled control plane and reads no sockets.
         control_plane.wait_for_proposals(proposals + 1);
@@ -220,6 +221,7 @@ fn no_will_is_published_without_will_flag() {
         let connect = RawConnect::new(version, "no-will");
         let mut client = broker.open_socket(version);
         client.send_bytes(&connect.encode());
+        // 0x20 is CONNACK.
         assert_eq!(client.receive().first_byte, 0x20);
         // A PINGREQ with a reserved flag set makes the broker close the connection.
         client.send_bytes(&[0xc1, 0]);
@@ -257,6 +259,8 @@ fn will_is_retained_only_if_requested() {
     }
 }
 
+/// A CONNECT without Clean Start. The two numbers are the Will Delay Interval and the Session
+/// Expiry Interval.
 fn connect_with_delayed_will(id: &str, delay_s: u32, session_expiry_s: u32) -> Connect<'_> {
     let mut connect = connect_with_will(Version::V5, id);
     connect.clean_start = false;
@@ -315,6 +319,8 @@ fn delayed_will_is_published_when_session_ends() {
     assert_eq!(connack.body[0], 0);
 }
 
+/// The will delay is `SHORT_TIMEOUT` (`SHORT_TIMEOUT_S` in seconds): long enough to reconnect
+/// first, and short enough to wait for.
 fn reconnect_within_delay_cancels_will() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);

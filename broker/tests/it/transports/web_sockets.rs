@@ -133,7 +133,7 @@ fn broker_sends_close_frame_after_disconnect() {
     let mut web_socket = open_connected(&broker);
     web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
     web_socket.expect_close(CloseCode::NORMAL);
-    // The same if the client sends its own close frame right after the DISCONNECT.
+    // The same happens if the client sends its own close frame right after the DISCONNECT.
     let mut web_socket = open_connected(&broker);
     web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
     web_socket.send(true, Opcode::Close, &[0x03, 0xe8]);

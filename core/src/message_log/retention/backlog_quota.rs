@@ -230,7 +230,8 @@ impl Backlog {
     /// epoch is accepted if the cursors are where the last drop left them.
     fn is_valid_for(&self, session: &OfflineSession) -> bool {
         let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
-        // `need.next` holds the session's committed cursors, one per shard.
+        // `need` is the part of the log that the session still needs; `need.next` holds its
+        // committed cursors, one per shard.
         let same_length = self.shards.len() == session.need.next.len();
         let cursors_unchanged = || {
             session
@@ -262,6 +263,7 @@ impl Backlog {
                 .collect();
         }
         self.epoch = session.epoch;
+        // Each topic filter is paired with the revision at which the session subscribed to it.
         let mut filters = FilterSet::from_revisions(&session.need.filters);
         for ((shard, counts), cursor) in shards.iter().zip(&mut self.shards).zip(&session.need.next)
         {

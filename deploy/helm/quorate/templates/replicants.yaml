@@ -1,5 +1,7 @@
 # The replicant nodes: a Deployment that serves MQTT clients and can be scaled with the load.
-# Replicants discover the cores through DNS and need no persistent storage or Kubernetes API access.
+# Replicants discover the cores (the Raft members) through DNS, and join by proving that they know
+# the cookie, a shared secret. They need no persistent storage or Kubernetes API access. A node's
+# name has the form NAME@HOST; the pod name is used for both parts.
 apiVersion: v1
 kind: Service
 metadata:

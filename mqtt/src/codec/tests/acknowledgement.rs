@@ -2,6 +2,9 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! The body is a two-byte packet ID, which MQTT 5 may follow with a reason code and then
+//! properties. Property `1f` is the Reason String, and `26` is a User Property.
 
 use super::{
     V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, decode_one, id, parse_hex,

@@ -54,6 +54,7 @@ fn user_properties() -> BoxedStrategy<UserProperties<'static>> {
         .boxed()
 }
 
+/// Generates the Reason String and User Properties that may accompany an MQTT 5 reason code.
 fn diagnostics(version: Version) -> BoxedStrategy<Diagnostics<'static>> {
     if !version.is_v5() {
         return Just(Diagnostics::default()).boxed();
@@ -164,6 +165,7 @@ fn connect(version: Version) -> BoxedStrategy<Connect<'static>> {
         .boxed()
 }
 
+/// Generates the MQTT 5 CONNACK properties other than those in `diagnostics`.
 fn server_capabilities() -> BoxedStrategy<ServerCapabilities<'static>> {
     let receive_limits = (
         option::of(any::<NonZeroU16>()),
@@ -200,7 +202,8 @@ fn server_capabilities() -> BoxedStrategy<ServerCapabilities<'static>> {
         .boxed()
 }
 
-/// Generates one of the given reason codes.
+/// Generates one of the given reason codes. Callers pass some or all of the codes that the standard
+/// allows in their packet type.
 fn reason_code(codes: &[u8]) -> BoxedStrategy<ReasonCode> {
     let codes = codes
         .iter()
@@ -221,6 +224,7 @@ fn connack(version: Version) -> BoxedStrategy<ConnAck<'static>> {
             server_capabilities(),
             &[0, 0x80, 0x87, 0x8c, 0x90, 0x95, 0x9f],
         ),
+        // The MQTT 5 equivalents of the MQTT 3 return codes 0 to 5.
         false => (
             Just(ServerCapabilities::default()).boxed(),
             &[0, 0x84, 0x85, 0x88, 0x86, 0x87],

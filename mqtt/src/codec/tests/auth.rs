@@ -2,6 +2,10 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! An AUTH is `f0 (reason-code (properties))`. The reason codes are `00` Success, `18` Continue
+//! authentication and `19` Re-authenticate. The properties are `15` Authentication Method, `16`
+//! Authentication Data, `1f` Reason String and `26` User Property.
 
 use super::{assert_rejected, assert_round_trip};
 use crate::codec::{DecodeError, Malformed, UserProperties};
@@ -30,6 +34,7 @@ fn success_may_have_empty_body() {
 #[test]
 fn only_allowed_reason_codes_decode() {
     for code in 0..=255 {
+        // `534352414d` is `SCRAM` in ASCII.
         let notation = format!("f0 0a {code:02x} 08 15 0005 534352414d");
         match code {
             0x00 | 0x18 | 0x19 => {

@@ -37,6 +37,7 @@ fn v3_return_codes_round_trip() {
 
 #[test]
 fn v5_accepts_only_connack_reason_codes() {
+    // The Connect Reason Codes of MQTT 5 (3.2.2.2): these, and the two ranges below.
     let other_codes = [0x00_u8, 0x8c, 0x90, 0x95, 0x97, 0x9f];
     let is_allowed =
         |code| other_codes.contains(&code) || matches!(code, 0x80..=0x8a | 0x99..=0x9d);
@@ -125,6 +126,7 @@ fn v5_all_properties_round_trip() {
             user_properties: UserProperties::build([("k", "v")], &mut property_buf),
         },
     };
+    // Each property is an identifier and a value, in the order of the fields above.
     let properties = "11 00000000 21 0002 24 01 25 00 27 00000003 12 [id] 22 0004 \
         28 00 29 00 2a 00 13 0005 1a [i] 1c [s] 15 [m] 16 0001 06 1f [why] 26 [k] [v]";
     let notation = format!("20 (01 00 ({properties}))");
@@ -134,8 +136,11 @@ fn v5_all_properties_round_trip() {
 #[test]
 fn explicit_default_properties_equal_omitted_ones() {
     let success = Packet::ConnAck(ConnAck::new(ReasonCode::Success));
+    // Retain (25), wildcards (28), subscription identifiers (29) and shared subscriptions (2a) are
+    // available, and Topic Alias Maximum (22) is 0.
     let notation = "20 (00 00 (25 01 22 0000 28 01 29 01 2a 01))";
     assert_decodes_to(V5, notation, &success);
+    // Maximum QoS (24) defaults to 2, so a value of 0 must be written.
     let mut at_most_once = ConnAck::new(ReasonCode::Success);
     at_most_once.capabilities.maximum_qos = QoS::AtMostOnce;
     assert_round_trip(V5, "20 (00 00 (24 00))", &Packet::ConnAck(at_most_once));

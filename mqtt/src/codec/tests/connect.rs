@@ -3,6 +3,11 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! A CONNECT is `10`, the Remaining Length, protocol name, protocol level, connect flags,
+//! keep-alive, MQTT 5 properties and client ID, then any will, user name and password. From the
+//! highest bit down, the flags are User Name, Password, Will Retain, Will QoS (two bits), Will
+//! Flag, Clean Start and a reserved bit. Each property is its identifier followed by its value.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -128,6 +133,7 @@ fn v5_all_fields_round_trip() {
 
 #[test]
 fn explicit_default_properties_equal_omitted_ones() {
+    // Topic Alias Maximum, Request Response Information and Request Problem Information.
     let properties = "22 0000 19 00 17 01";
     let notation = format!("10 ([MQTT] 05 02 003c ({properties}) [c1])");
     assert_decodes_to(V5, &notation, &Packet::Connect(minimal_connect(V5)));
@@ -135,6 +141,7 @@ fn explicit_default_properties_equal_omitted_ones() {
         will: Some(will("w", b"")),
         ..minimal_connect(V5)
     };
+    // 0x18 is the Will Delay Interval.
     let notation = "10 ([MQTT] 05 06 003c () [c1] (18 00000000) [w] [])";
     assert_decodes_to(V5, notation, &Packet::Connect(with_will));
 }
@@ -251,6 +258,7 @@ fn connect_decodes_by_its_own_protocol_level() {
     }
 }
 
+/// A bridge (another broker that connects as a client) sets the top bit of the protocol level.
 #[test]
 fn bridge_levels_round_trip() {
     for (version, name_and_level) in [(V3_1, "[MQIsdp] 83"), (V3_1_1, "[MQTT] 84")] {

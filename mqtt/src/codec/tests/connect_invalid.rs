@@ -2,6 +2,15 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! A CONNECT is `10 ([protocol name] level flags keep-alive payload)`, with properties before the
+//! payload in MQTT 5. In the payload, `[c]` is the client ID, `[w]` the will topic (followed by the
+//! will message), `[u]` the user name and `[p]` the password. The flags are `80` User Name, `40`
+//! Password, `20` Will Retain, `18` Will QoS, `04` Will, `02` Clean Start and `01` reserved.
+//!
+//! The properties used are `03` Content Type, `08` Response Topic, `11` Session Expiry Interval,
+//! `15` Authentication Method, `16` Authentication Data, `18` Will Delay Interval and `26` User
+//! Property.
 
 use super::{assert_rejected, decode_one, parse_hex};
 use crate::codec::frame::Frame;
@@ -69,6 +78,7 @@ fn rejects_invalid_connect_flags() {
         assert_rejected(V3_1_1, &format!("10 ([MQTT] 04 {flags} 0000 [c])"), error);
         assert_rejected(V5, &format!("10 ([MQTT] 05 {flags} 0000 () [c])"), error);
     }
+    // MQTT 3 does not allow a password without a user name.
     for name_and_level in ["[MQIsdp] 03", "[MQTT] 04"] {
         let notation = format!("10 ({name_and_level} 42 0000 [c] [p])");
         assert_rejected(V3_1_1, &notation, Malformed::ConnectFlags);

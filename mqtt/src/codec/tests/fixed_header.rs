@@ -2,6 +2,9 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! The high four bits of the first byte are the type, from 1 (CONNECT) to f (AUTH), and the low
+//! four are the flags.
 
 use super::{ALL_VERSIONS, assert_rejected, decode_one};
 use crate::codec::frame::Frame;
@@ -68,6 +71,7 @@ fn invalid_first_byte_reports_specific_error() {
         assert_rejected(version, "36 05 [a] 0001", Malformed::QoS);
         assert_rejected(version, "38 03 [a]", Malformed::DuplicateQoS0);
     }
+    // Protocol levels 3 and 4 are MQTT 3.1 and 3.1.1, which have no AUTH packet (0xf0).
     for level in [3, 4] {
         let version = ALL_VERSIONS[usize::from(level) - 3];
         let error = DecodeError::AuthInVersion3 { level };

@@ -33,6 +33,7 @@ fn splits_off_one_packet_at_a_time() {
 
 #[test]
 fn partial_packet_reports_total_size_once_known() {
+    // The input and the packet's total size: first byte, 1 to 4 length bytes and body.
     let cases = [
         ("", None),
         ("30", None),

@@ -16,6 +16,7 @@ use crate::packet::{Auth, ConnAck, Connect, Diagnostics, Disconnect, LastWill, P
 use crate::reason::ReasonCode;
 use crate::version::Version::{V3_1_1, V5};
 
+/// `mqttbytes` calls MQTT 3.1.1 `v4`, after its protocol level. 1000 is the maximum packet size.
 fn mqttbytes_decode_v3(notation: &str) -> Result<v4::Packet, mqttbytes::Error> {
     v4::read(&mut BytesMut::from(&parse_hex(notation)[..]), 1000)
 }
@@ -24,6 +25,7 @@ fn mqttbytes_decode_v5(notation: &str) -> Result<v5::Packet, mqttbytes::Error> {
     v5::read(&mut BytesMut::from(&parse_hex(notation)[..]), 1000)
 }
 
+/// Decodes a CONNECT of any version: the packet's own protocol level overrides `V5`.
 fn expect_connect<'a>(bytes: &'a [u8]) -> Connect<'a> {
     match decode_one(V5, bytes) {
         Ok(Packet::Connect(connect)) => connect,
@@ -45,6 +47,7 @@ fn disconnect_may_have_only_a_reason_code() {
     assert_eq!(mqttbytes_decode_v5("e0 01 04"), Err(insufficient_bytes));
     let with_will = Disconnect::new(ReasonCode::DisconnectWithWill);
     assert_round_trip(V5, "e0 01 04", &Packet::Disconnect(with_will));
+    // Our framing ends the DISCONNECT after three bytes, leaving the PINGREQ that follows.
     let stream = parse_hex("e0 01 04 c0 00");
     let result = split(&stream, 1000);
     assert!(
@@ -79,6 +82,7 @@ fn v5_connack_always_has_property_length() {
 
 #[test]
 fn publish_may_have_several_subscription_ids() {
+    // Three Subscription Identifiers (0b), after which `mqttbytes` returns the wrong payload.
     let notation = "30 ([a] (0b 01 0b 02 0b 03) 'p')";
     match mqttbytes_decode_v5(notation) {
         Ok(v5::Packet::Publish(publish)) => assert_ne!(publish.payload, "p"),
@@ -106,6 +110,7 @@ fn unsubscribe_decodes_without_printing() {
 
 #[test]
 fn will_properties_are_v5_only_and_length_bounded() {
+    // `mqttbytes` fails on this MQTT 3.1.1 CONNECT, whose will correctly has no properties.
     let v3_connect = "10 ([MQTT] 04 06 003c [c] [w] [m])";
     assert!(mqttbytes_decode_v5(v3_connect).is_err());
     let bytes = parse_hex(v3_connect);
@@ -211,6 +216,7 @@ fn qos0_must_not_set_dup() {
 
 #[test]
 fn duplicate_property_is_rejected() {
+    // Payload Format Indicator (01) appears twice.
     let notation = "30 ([a] (01 00 01 01))";
     assert!(mqttbytes_decode_v5(notation).is_ok());
     assert_rejected(V5, notation, DecodeError::DuplicateProperty { id: 1 });

@@ -1,5 +1,7 @@
 //! Differential test against the `mqttbytes` crate: for every MQTT 3.1.1 packet that it can
 //! represent, both codecs must produce and accept the same bytes.
+//!
+//! `mqttbytes` calls MQTT 3.1.1 `v4`, after its protocol level, and a packet ID `pkid`.
 
 use bytes::BytesMut;
 use mqttbytes::{Protocol, QoS, v4};

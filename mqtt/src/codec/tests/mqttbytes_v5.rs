@@ -201,6 +201,7 @@ proptest! {
             return Ok(());
         };
         let our_bytes = encode_to_vec(V5, &packet);
+        // The last argument is the maximum packet size.
         let reference_decoded = v5::read(&mut BytesMut::from(&our_bytes[..]), our_bytes.len());
         prop_assert_eq!(reference_decoded.as_ref(), Ok(&reference));
         let reference_bytes = encode_with_mqttbytes(&reference);

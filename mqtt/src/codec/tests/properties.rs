@@ -30,22 +30,39 @@ const PACKET_TEMPLATES: [(&str, &str); 15] = [
 
 /// For each property: its identifier, a valid value in hex notation, and the packets that allow it.
 const PROPERTIES: [(u8, &str, &[&str]); 27] = [
+    // Payload Format Indicator
     (0x01, "01", &["PUBLISH", "WILL"]),
+    // Message Expiry Interval
     (0x02, "00000001", &["PUBLISH", "WILL"]),
+    // Content Type
     (0x03, "[t]", &["PUBLISH", "WILL"]),
+    // Response Topic
     (0x08, "[r]", &["PUBLISH", "WILL"]),
+    // Correlation Data
     (0x09, "0001 ff", &["PUBLISH", "WILL"]),
+    // Subscription Identifier
     (0x0b, "01", &["PUBLISH", "SUBSCRIBE"]),
+    // Session Expiry Interval
     (0x11, "00000001", &["CONNECT", "CONNACK", "DISCONNECT"]),
+    // Assigned Client Identifier
     (0x12, "[i]", &["CONNACK"]),
+    // Server Keep Alive
     (0x13, "0001", &["CONNACK"]),
+    // Authentication Method
     (0x15, "[m]", &["CONNECT", "CONNACK", "AUTH"]),
+    // Authentication Data
     (0x16, "0001 ff", &["CONNECT", "CONNACK", "AUTH"]),
+    // Request Problem Information
     (0x17, "01", &["CONNECT"]),
+    // Will Delay Interval
     (0x18, "00000001", &["WILL"]),
+    // Request Response Information
     (0x19, "01", &["CONNECT"]),
+    // Response Information
     (0x1a, "[i]", &["CONNACK"]),
+    // Server Reference
     (0x1c, "[s]", &["CONNACK", "DISCONNECT"]),
+    // Reason String
     (
         0x1f,
         "[why]",
@@ -61,11 +78,17 @@ const PROPERTIES: [(u8, &str, &[&str]); 27] = [
             "AUTH",
         ],
     ),
+    // Receive Maximum
     (0x21, "0001", &["CONNECT", "CONNACK"]),
+    // Topic Alias Maximum
     (0x22, "0001", &["CONNECT", "CONNACK"]),
+    // Topic Alias
     (0x23, "0001", &["PUBLISH"]),
+    // Maximum QoS
     (0x24, "01", &["CONNACK"]),
+    // Retain Available
     (0x25, "01", &["CONNACK"]),
+    // User Property
     (
         0x26,
         "[k] [v]",
@@ -86,9 +109,13 @@ const PROPERTIES: [(u8, &str, &[&str]); 27] = [
             "AUTH",
         ],
     ),
+    // Maximum Packet Size
     (0x27, "00000001", &["CONNECT", "CONNACK"]),
+    // Wildcard Subscription Available
     (0x28, "01", &["CONNACK"]),
+    // Subscription Identifier Available
     (0x29, "01", &["CONNACK"]),
+    // Shared Subscription Available
     (0x2a, "01", &["CONNACK"]),
 ];
 
@@ -140,6 +167,7 @@ fn only_user_property_and_subscription_id_may_repeat() {
             // A repeat is a duplicate even with the same value and another property in between.
             let property = format!("{id:02x} {value}");
             let notation = fill_template(&template, &format!("{property} 26 [k] [v] {property}"));
+            // 0x26 is User Property and 0x0b is Subscription Identifier.
             if id == 0x26 || (id, name) == (0x0b, "PUBLISH") {
                 assert!(decode_one(V5, &parse_hex(&notation)).is_ok(), "{notation}");
             } else {
@@ -222,6 +250,7 @@ fn out_of_range_property_values_are_rejected() {
     let invalid_booleans = boolean_ids
         .iter()
         .flat_map(|id| [(*id, "02", 2), (*id, "ff", 255)]);
+    // Subscription Identifier, Receive Maximum and Maximum Packet Size must not be zero.
     let invalid_zeros = [(0x0b, "00", 0), (0x21, "0000", 0), (0x27, "00000000", 0)];
     for (id, value_hex, value) in invalid_booleans.chain(invalid_zeros) {
         for (name, template) in templates_for(id) {

@@ -1,7 +1,10 @@
 //! Codec tests for PUBLISH: flags, packet ID, topic validation and MQTT 5 properties.
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer. Properties
+//! start with their identifier: 01 Payload Format Indicator, 02 Message Expiry Interval, 03 Content
+//! Type, 08 Response Topic, 09 Correlation Data, 0b Subscription Identifier, 23 Topic Alias and 26
+//! User Property.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -109,9 +112,6 @@ fn v5_all_properties_round_trip() {
         ..qos0_publish("a", b"p")
     };
     assert!(!publish.properties.is_empty());
-    // Property identifiers: 23 Topic Alias, 02 Message Expiry Interval, 0b Subscription Identifier,
-    // 01 Payload Format Indicator, 03 Content Type, 08 Response Topic, 09 Correlation Data, 26 User
-    // Property.
     let properties = "23 ffff 02 ffffffff 0b 01 0b ffffff7f 0b 8001 01 00 03 [] \
         08 [r/1] 09 0000 26 [k] [v] 26 [k] [v]";
     let notation = format!("34 ([a] ffff ({properties}) 'p')");
@@ -163,6 +163,7 @@ fn topic_must_be_a_valid_topic_name() {
         ("0003 'a' 00 'b'", Malformed::Nul.into()),
         ("0012 00 'a long name, first'", Malformed::Nul.into()),
         ("0012 'a long name, last' 00", Malformed::Nul.into()),
+        // An overlong encoding, then a surrogate.
         ("0002 c0ae", Malformed::Utf8.into()),
         ("0003 edbfbf", Malformed::Utf8.into()),
     ];
@@ -229,6 +230,8 @@ fn rejects_truncated_body_and_invalid_property_length() {
             assert_rejected(version, &format!("30 ({body})"), Malformed::Truncated);
         }
     }
+    // The property length is missing, beyond the end, unfinished, non-minimal, then five bytes
+    // long.
     assert_rejected(V5, "30 ([a])", Malformed::Truncated);
     assert_rejected(V5, "30 ([a] 01)", Malformed::Truncated);
     assert_rejected(V5, "30 ([a] 80)", Malformed::Truncated);

@@ -15,6 +15,7 @@ use crate::version::Version;
 #[track_caller]
 fn assert_head_matches_encoder(version: Version, publish: Publish<'_>) {
     let ids: Vec<NonZeroU32> = publish.subscription_ids.iter().collect();
+    // `write_properties` omits the Message Expiry Interval, which the head takes separately.
     let mut properties = Vec::new();
     write_properties(&publish.properties, &mut properties);
     let head = PublishHead {
@@ -110,6 +111,7 @@ fn head_matches_encoder_for_all_field_combinations() {
 fn head_matches_encoder_at_remaining_length_boundaries() {
     let payload = vec![7; 2_097_160];
     for version in ALL_VERSIONS {
+        // The Remaining Length field grows by one byte at each of these values.
         for boundary in [128, 16_384, 2_097_152] {
             for payload_bytes in boundary - 8..boundary + 2 {
                 assert_head_matches_encoder(
@@ -138,6 +140,7 @@ fn exceeding_max_remaining_length_panics() {
         expiry_s: None,
         subscription_ids: &[],
         properties: &[],
+        // With the topic and its two-byte length, this is one above the maximum of 268,435,455.
         payload_bytes: 268_435_453,
     };
     head.write(&mut Vec::new());

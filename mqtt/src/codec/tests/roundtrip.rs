@@ -9,7 +9,8 @@ use crate::codec::frame::{Frame, Split, split};
 use crate::codec::{decode, decode_connect, encode_within};
 use crate::version::Version;
 
-/// If `frame` decodes, asserts that the packet re-encodes and decodes to the same value.
+/// If `frame` (a packet's first byte and undecoded body) decodes, asserts that the packet
+/// re-encodes and decodes to the same value.
 fn check_frame(version: Version, frame: Frame<'_>) {
     let Ok(packet) = decode(version, frame) else {
         return;
@@ -22,6 +23,7 @@ fn check_frame(version: Version, frame: Frame<'_>) {
 
 /// Checks each frame of `stream`, stopping at the first incomplete or invalid fixed header.
 fn check_stream(version: Version, mut stream: &[u8]) {
+    // `split` takes a maximum frame size, and `bytes` is the size of the frame that it found.
     while let Ok(Split::Complete { frame, bytes }) = split(stream, stream.len()) {
         check_frame(version, frame);
         let _ = decode_connect(frame);
@@ -101,6 +103,8 @@ proptest! {
         if encode_within(version, &packet, limit, &mut out).is_ok() {
             prop_assert!(out.len() <= limit);
             let decoded = decode_one(version, &out);
+            // Only the packet type is compared, because `encode_within` may drop the user
+            // properties and the reason string to fit the limit.
             prop_assert_eq!(decoded.as_ref().map(|decoded| decoded.name()), Ok(packet.name()));
         } else {
             prop_assert!(out.is_empty());

@@ -2,6 +2,10 @@
 //!
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//!
+//! The body is a two-byte packet ID, the properties (MQTT 5 only) and one reason code per filter,
+//! except that an MQTT 3 UNSUBACK has no codes. Property `1f` is the Reason String, and `26` is a
+//! User Property.
 
 use super::{
     ALL_VERSIONS, V3_VERSIONS, assert_rejected, assert_round_trip, encode_to_vec, id, parse_hex,

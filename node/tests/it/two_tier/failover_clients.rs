@@ -1,4 +1,4 @@
-//! Test publishers and subscribers with persistent sessions. When their node fails or stops
+//! Helper publishers and subscribers with persistent sessions. When their node fails or stops
 //! responding, they reconnect to the next node and resume the session as MQTT 5.0 specifies.
 
 use std::collections::{BTreeSet, VecDeque};

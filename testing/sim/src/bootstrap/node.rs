@@ -3,7 +3,8 @@
 //! state of its running process.
 //!
 //! The cores *probe* each other in rounds, asking for each other's state. Each gives a durable
-//! *promise* to support one *founder*, which forms the cluster once it has enough promises.
+//! *promise* to support one *founder*, which forms the cluster once it has `expected_cores`
+//! promises, including its own.
 
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
@@ -16,6 +17,7 @@ use quorate_model::timing::Timing;
 pub(super) struct Node {
     /// Zero-based index of the node in the simulation.
     pub(super) id: u64,
+    /// Whether the node is a core or a replicant (non-Raft node).
     roles: Roles,
     /// The configured number of cores that form the cluster.
     expected_cores: u16,
@@ -32,6 +34,7 @@ pub(super) struct Disk {
     /// The founder and cluster that this node has promised to support. It holds at most one
     /// promise.
     pub(super) promise: Option<BootstrapPromise>,
+    /// The cluster that this node has formed or joined.
     pub(super) cluster: Option<ClusterId>,
 }
 

@@ -104,6 +104,7 @@ mod tests {
     fn journal() -> Journal {
         let mut journal = Journal::default();
         for revision in 1..=2 {
+            // The state after applying one entry. Only `revision` and `changes` matter here.
             journal.record(&StateSummary {
                 revision,
                 chain_hash: 0,

@@ -256,6 +256,8 @@ impl Cluster {
         self.world.set_time(self.sim.elapsed());
         let step_result = self.sim.step();
         for machine in &self.machines {
+            // In the benchmark, a machine is paused (its gate is closed) until simulated time has
+            // caught up with the CPU time that it used.
             if let Some(cpu) = &machine.cpu {
                 cpu.advance(TICK, &machine.gate);
             }
@@ -285,6 +287,7 @@ impl Cluster {
         now_ms.is_multiple_of(CHECK_INTERVAL.as_millis())
     }
 
+    /// Reports each running node's current state to the oracle.
     fn sample_nodes(&self) {
         for machine in &self.machines {
             let handle = machine.node();
@@ -373,6 +376,7 @@ impl Cluster {
         let machine = self.machine(id);
         machine.clear_node();
         self.sim.crash(address(id));
+        // Reopen the gate without waking the tasks that were just killed.
         machine.gate.reset();
         if self.conditions.paused.contains(&id) {
             machine.gate.close();
@@ -381,6 +385,7 @@ impl Cluster {
 
     fn start(&mut self, id: u64) {
         if !self.sim.is_host_running(address(id)) {
+            // `bounce` is turmoil's term for restarting a host.
             self.sim.bounce(address(id));
         }
     }

@@ -72,6 +72,7 @@ pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {
                 });
                 incarnations.collect()
             });
+            // The `(machine, incarnation)` pairs that have at least one route.
             Some(Observation::RouteOwners {
                 incarnations: owners.value,
             })
@@ -117,6 +118,8 @@ pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
     }
 }
 
+/// Returns a running core: its handle to the Raft group (`Core`), which exists only while it is a
+/// cluster member, and the node itself (`CoreNode`).
 fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     let handles = machines.iter().filter_map(|machine| machine.node());
     let mut cores = handles.filter_map(|handle| match handle {
@@ -132,6 +135,7 @@ pub(super) fn untrimmed_shards(machines: &[Arc<Machine>]) -> Vec<String> {
         return Vec::new();
     };
     let sessions = core.read_stale(|state| state.sessions_snapshot()).value;
+    // Each shard's usage is the range of offsets that it stores, and their size in bytes.
     let shards = node.message_log_usage().into_iter().zip(0..);
     let untrimmed = shards.filter_map(|((stored, _), shard)| {
         // The lowest offset in this shard that any session still needs.
@@ -157,8 +161,8 @@ fn routes(view: &ClusterView) -> BTreeSet<Route> {
                 is_alive: true,
             };
         }
-        // Subscriptions that a node serves from the message log are routed to its pseudo ID
-        // `reader()`.
+        // A node that reads the message log for its persistent sessions is a log reader. The route
+        // table lists the filters of those sessions under a second ID of that node, `reader()`.
         let log_reader = view.members().find(|member| member.id.reader() == node);
         let target = match log_reader {
             Some(_) => RouteTarget::LogReaders,
@@ -196,6 +200,7 @@ fn retained_ids(view: &ClusterView) -> BTreeMap<String, u32> {
 }
 
 fn check_broker(machine: &Machine) -> Result<(), String> {
+    // A core that also has the replicant role runs a broker too.
     if !machine.roles.is_replicant() {
         return Ok(());
     }

@@ -4,7 +4,8 @@
 //! depend on unseeded randomness.
 //!
 //! Cores are the Raft nodes; replicants copy part of their state, the *view*. A revision is a Raft
-//! log index. A node's *incarnation* increases whenever it restarts or rejoins.
+//! log index. A node's *incarnation* increases whenever it restarts, or rejoins after its lease
+//! from the leader has expired.
 
 use std::collections::BTreeSet;
 use std::hash::{Hash, Hasher};

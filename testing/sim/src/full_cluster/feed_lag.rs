@@ -23,7 +23,8 @@ use crate::runtime::lock;
 use crate::simulation::TICK;
 use quorate_model::mutant::ActiveMutant;
 
-/// Time for replicants that started before all cores had joined to move to their preferred core.
+/// Time for replicants that started before all cores had joined to switch to their preferred core:
+/// the one that rendezvous hashing assigns to them, which spreads the load evenly.
 const REBALANCE_WAIT: Duration = Duration::from_secs(45);
 /// How long the load runs before the measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -56,7 +57,9 @@ impl FeedLag {
     }
 }
 
-/// Runs the benchmark. The error describes why the cluster failed or did not converge.
+/// Runs the benchmark with `mutant` (an injected bug, if any) enabled. Each change adds one route,
+/// which records that a node has subscribers for a topic filter. The error describes why the
+/// cluster failed or did not converge.
 pub fn measure(
     replicants: u64,
     changes_per_second: u64,
@@ -209,6 +212,7 @@ fn is_leader(machine: &Machine) -> bool {
     }
 }
 
+/// The last revision in the node's local copy of the state, or 0 if it is not running.
 fn applied_revision(machine: &Machine) -> u64 {
     match machine.node() {
         Some(ClusterHandle::Core(node)) => {

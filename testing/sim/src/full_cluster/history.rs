@@ -2,7 +2,8 @@
 //! and message, and records node failures. The invariant checks query it.
 //!
 //! Each simulated *machine* runs one node. The *message log* is the replicated store from which
-//! persistent sessions read their QoS 1 and 2 messages.
+//! persistent sessions read their QoS 1 and 2 messages. The Raft leader *marks a node down* in the
+//! cluster state when it has not heard from the node in time.
 
 use std::collections::BTreeMap;
 
@@ -128,7 +129,7 @@ impl History {
         self.failures.keys().copied().collect()
     }
 
-    /// Whether the machine's node has neither crashed nor been marked down since `since`.
+    /// Whether the machine's node has not failed, as recorded in `failures`, since `since`.
     pub fn is_up_since(&self, machine: u64, since: Micros) -> bool {
         let failures = self.failures.get(&machine);
         failures.is_none_or(|failures| failures.iter().all(|at| *at < since))

@@ -25,6 +25,7 @@ pub struct Observer {
 }
 
 impl Observer {
+    /// `peers` is the broker's handle to its links to other nodes.
     pub fn new(process: Arc<Process>, peers: Peers) -> Self {
         Self {
             process,
@@ -70,6 +71,7 @@ impl ApplyObserver for Observer {
         self.report(state, members.collect());
     }
 
+    /// Resolves once the production observer has acted on every entry applied before this call.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
         self.broker_observer.wait_until_processed()
     }

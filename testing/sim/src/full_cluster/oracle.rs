@@ -163,6 +163,8 @@ fn format_event(event: &Event) -> Option<String> {
                 members.join(", ")
             )
         }
+        // The last two are periodic samples: of a non-Raft node's copy of the state, and of which
+        // nodes have subscribers.
         Observation::Applied(_)
         | Observation::ReplicantView { .. }
         | Observation::RouteOwners { .. } => {

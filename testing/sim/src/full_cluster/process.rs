@@ -73,7 +73,8 @@ impl Process {
             return self.report_exit(&handle.failed().await);
         }
         // The broker is *fenced* (acknowledges nothing) unless the node holds a lease from the
-        // leader. `run_fencing` keeps that up to date; `false` fences an isolated node too.
+        // leader. `run_fencing` keeps that up to date. Its `false` turns off `serve_when_isolated`,
+        // with which a node that has served once would never be fenced again.
         peers.set_lease(ServingLease::Expired);
         quorate_core::spawn(run_fencing(handle.clone(), peers.clone(), false));
         // Generates load in the replication lag benchmark; returns at once in other runs.
@@ -216,6 +217,7 @@ impl DiskInterceptor for Process {
 struct SimPlatform(Arc<Process>);
 
 impl Platform for SimPlatform {
+    /// Reads the node's stored cluster membership and credentials; `None` on the first start.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
         let bytes = self.0.machine.storage.load_identity();
         let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
@@ -231,6 +233,7 @@ impl Platform for SimPlatform {
         Ok(())
     }
 
+    /// Opens the Raft store. Stores are keyed by node ID, which changes with each join.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let disk = self.0.machine.storage.open_store(node);
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
@@ -255,6 +258,7 @@ impl Platform for SimPlatform {
         self.0.bind(PORT)
     }
 
+    /// Binds a temporary socket, on any free port, from which to ask to join a cluster.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         self.0.bind(0)
     }

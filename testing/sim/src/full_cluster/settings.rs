@@ -32,8 +32,8 @@ use quorate_checkers::rng::Rng;
 
 const CLUSTER_NAME: &str = "mesh";
 
-/// Key derived from the shared secret that admits nodes to the cluster. Cached because key
-/// derivation is deliberately slow.
+/// Key derived from the *cookie*, the shared secret that admits nodes to the cluster. Cached
+/// because key derivation is deliberately slow.
 static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
 
 pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
@@ -89,12 +89,14 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
         advertise: vec![format!("{}:{PORT}", address(machine.id))],
         version: String::from("sim"),
         cookie: Some(COOKIE.clone()),
+        // The cookie admits the node, so it needs no join token.
         token: None,
         pki: None,
         timing: Timing::DEFAULT,
         transport: transport(),
         environment: environment(),
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        // Tells the broker about changes to the cluster state.
         observer: Arc::new(BrokerObserver::new(peers.clone())),
         forward_handler: Arc::new(peers.clone()),
         client_count: Arc::new(|| None),
@@ -115,6 +117,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
         }],
         authentication: AuthenticationConfig::default(),
         limits: Limits::default(),
+        // The total memory for the partially received packets of all clients.
         max_partial_packet_bytes: 1 << 20,
         max_sessions: 1_000,
         retained_quota: RetainedQuota {
@@ -128,6 +131,7 @@ pub fn broker(process: &Process) -> BrokerConfig {
         threads: process.world.plan.reactors,
         server_reference: None,
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        // How long clients get to receive their remaining packets when the broker stops.
         drain_timeout: Duration::from_secs(1),
         mutant: process.world.mutant,
     }

@@ -27,6 +27,7 @@ pub struct World {
 }
 
 impl World {
+    /// If `log_events` is set, the oracle also keeps a log of the events.
     pub fn new(plan: FullClusterPlan, mutant: ActiveMutant, log_events: bool) -> Self {
         Self {
             oracle: Mutex::new(Oracle::new(log_events)),

@@ -91,6 +91,7 @@ impl UnmatchedWrites {
 /// The replies to the requests that first took effect in this entry. Replies to retries carry an
 /// earlier revision.
 fn new_replies(summary: &StateSummary) -> Vec<Replies> {
+    // There is one `Result` per request in the entry; `flatten` skips the rejected requests.
     let accepted = summary.outcomes.iter().flatten();
     let original = accepted.filter(|replies| replies.revision.get() == summary.revision);
     original.cloned().collect()

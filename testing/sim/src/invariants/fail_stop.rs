@@ -1,5 +1,6 @@
-//! Invariant: after a disk error, a process issues no further writes or syncs and stops within a
-//! bounded time.
+//! An invariant of the Raft simulation: after a disk error, a node's process issues no further
+//! writes or syncs and stops within a bounded time. The limit does not apply while the simulator
+//! has the process paused, as if by SIGSTOP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -28,6 +28,7 @@ impl Invariant for Linearizability {
             let verdict = wgl::check(&Register, &spans, MAX_SEARCH_STEPS);
             to_result(verdict).map_err(|detail| format!("{object:?}: {detail}"))?;
         }
+        // `model` specifies how claims of one client ID behave, as `Register` does for objects.
         for (client, (model, spans)) in record.history.claims() {
             let verdict = wgl::check(&model, &spans, MAX_SEARCH_STEPS);
             to_result(verdict).map_err(|detail| format!("client {client}: {detail}"))?;

@@ -19,6 +19,7 @@ impl Invariant for LogMatching {
     }
 
     fn observe(&mut self, event: &Event) -> Result<(), String> {
+        // `summary` describes a node's state after it applied an entry or restored a snapshot.
         let (Observation::Applied(summary) | Observation::Restored(summary)) = &event.observation
         else {
             return Ok(());
@@ -39,6 +40,7 @@ impl Invariant for LogMatching {
     /// Compares the logs on disk. Skipped if the cluster did not recover, as uncommitted entries
     /// may then differ.
     fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
+        // The log is stored as key-value rows. By key: the value, and the first node seen with it.
         let mut rows: BTreeMap<&[u8], (&[u8], u64)> = BTreeMap::new();
         if record.recovery.is_none() {
             return Ok(());

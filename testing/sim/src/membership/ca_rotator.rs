@@ -1,7 +1,7 @@
 //! Drives a certificate authority (CA) rotation in the simulation of cluster membership changes.
 //! Each simulated node runs this task and polls the state of the simulated operator
-//! (`world.admin`), which gives the next step to one of them. That node starts the rotation, then
-//! retries finishing it until the old CA can be retired.
+//! (`world.admin`), which gives the next step to the lowest-numbered member. That node starts the
+//! rotation, then retries finishing it until the old CA can be retired.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -190,6 +190,7 @@ impl Cluster {
             self.log(format!("{:?}", scheduled.action));
             let mut admin = lock(&world.admin);
             match scheduled.action {
+                // A goal says whether the machine's simulated operator should make it a member.
                 AdminAction::SetGoal { machine, goal } => {
                     admin.goals.insert(machine, goal);
                 }
@@ -204,6 +205,7 @@ impl Cluster {
                     admin.pending_removals.push(self.machine(machine).name());
                     admin.goals.insert(machine, next_goal);
                 }
+                // Starts replacing the cluster's certificate authority.
                 AdminAction::RotateCa => admin.rotation = Some(RotationStep::Begin),
                 AdminAction::ChangeAddress { machine } => {
                     // The plan takes the machine down first, but that fault may have been removed
@@ -238,6 +240,7 @@ impl Cluster {
 
     fn cut_power(&mut self, machine: u64) {
         self.crash(machine);
+        // Of the `unsynced` batches of disk writes, a random number survive.
         let (survived, unsynced) = self.machine(machine).storage.lose_power(&mut self.rng);
         self.world
             .observe(machine, Observation::PowerLost { survived, unsynced });
@@ -304,6 +307,7 @@ impl Cluster {
         );
     }
 
+    /// Kills the machine's process. A pause that is in effect also applies to its next process.
     fn crash(&mut self, id: u64) {
         let machine = self.machine(id);
         if self.sim.is_host_running(machine.address()) {

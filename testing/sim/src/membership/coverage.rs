@@ -1,5 +1,5 @@
 //! Coverage counters of the membership simulation (`--membership`), in which Raft nodes join, leave
-//! and move. They reveal runs that pass only because they exercise nothing.
+//! and change address. They reveal runs that pass only because they exercise nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

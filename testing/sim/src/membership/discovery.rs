@@ -30,8 +30,10 @@ impl FakeDiscovery {
 }
 
 impl BootstrapDiscovery for FakeDiscovery {
-    /// Returns the addresses discovered so far, each in the first of the subnets between which
-    /// machines can move. The channel is never updated.
+    /// Returns the addresses discovered so far, or `None` if the plan does not use discovery. The
+    /// channel is never updated: the node calls this again to see later discoveries.
+    ///
+    /// Each address is in the first subnet, where every machine starts.
     fn addresses(&self) -> watch::Receiver<Option<Vec<String>>> {
         let now_ms = turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
         let discovery = self.world.plan.discovery.as_ref();
@@ -47,6 +49,7 @@ impl BootstrapDiscovery for FakeDiscovery {
         watch::channel(addresses).1
     }
 
+    /// The number of cores needed to form the cluster.
     fn expected_cores(&self) -> Option<u16> {
         self.world
             .plan

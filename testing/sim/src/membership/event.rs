@@ -1,5 +1,5 @@
 //! Events that the nodes of the membership simulation report for invariant checking. In that
-//! simulation, Raft nodes join, leave and move while faults are injected.
+//! simulation, Raft nodes join, leave and change address while faults are injected.
 //!
 //! Events are hashed to verify that a seed always produces the same run, so their `Hash` must not
 //! depend on unseeded randomness such as cryptographic keys and state digests.
@@ -30,11 +30,11 @@ pub enum Observation {
     Crashed,
     /// The machine lost power; `survived` of its `unsynced` write batches were preserved.
     PowerLost { survived: usize, unsynced: usize },
-    /// A progress message from the simulation driver or a simulated operator.
+    /// A progress message from the simulation driver or a simulated cluster administrator.
     Log { text: String },
     /// The node passed a fault point: a protocol step at which a crash can be injected.
     FaultPointReached { point: String },
-    /// The node's own report of its phase and membership changed.
+    /// The node's own report of its phase (such as `Joining` or `Member`) and membership changed.
     NodeStatus {
         phase: String,
         cluster: Option<ClusterId>,
@@ -62,7 +62,7 @@ pub struct AppliedState {
     pub members: Vec<MemberRecord>,
     /// The IDs of all nodes that were ever removed.
     pub tombstones: Vec<NodeId>,
-    /// The events that this entry appended to the cluster's membership log.
+    /// The membership events, such as joins and departures, that this entry recorded in the state.
     pub membership_events: Vec<EventKind>,
 }
 
@@ -92,8 +92,8 @@ impl MemberRecord {
     }
 }
 
-/// Omits the digest and the contents of the membership events, which include random keys and token
-/// IDs that do not derive from the seed.
+/// Omits the digest and the contents of the membership events, which include random keys and IDs of
+/// join tokens that do not derive from the seed.
 impl Hash for AppliedState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.cluster.hash(hasher);

@@ -45,8 +45,8 @@ impl LogChecker {
         self.retransmissions.push(message);
     }
 
-    /// Takes a message to retransmit. Its epoch, which increases whenever a node takes over the
-    /// client, is advanced as if the client had moved to another node.
+    /// Takes a message to retransmit. Its epoch, the revision (Raft log index) at which a node took
+    /// over the client, is advanced as if the client had reconnected to another node.
     pub fn take_retransmission(&mut self) -> Option<TestMessage> {
         let mut message = self.retransmissions.pop()?;
         message.id.epoch = Epoch::new(message.id.epoch.revision().next());
@@ -68,7 +68,8 @@ impl LogChecker {
         for message in batch.messages() {
             batch_topics.insert(message.offset, message.topic.to_owned());
         }
-        // The log may have been trimmed further since the read started.
+        // The batch ends before `batch.next`, where the next read would start. The log may have
+        // been trimmed further since this read started.
         let from = from.max(self.trim_offset).min(batch.next);
         for (offset, topic) in self.topic_by_offset.range(from..batch.next) {
             if batch_topics.get(offset) != Some(topic) {

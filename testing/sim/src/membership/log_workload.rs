@@ -59,12 +59,13 @@ impl LogWorkload {
         let world = Arc::clone(&self.process.world);
         let (count, should_retransmit) =
             NodeContext::current().with_rng(|rng| (rng.between(1, 5), rng.percent(30)));
-        // Simulate a client that moved here and retransmits a message that the log may already
-        // hold.
+        // Simulate a client that reconnected to this node and retransmits a message that the log
+        // may already hold.
         let retransmitted = should_retransmit
             .then(|| lock(&world.log_checker).take_retransmission())
             .flatten();
         // The publisher of this message never sees the acknowledgement, even if the write succeeds.
+        // The topic prefix tells the checker not to check its order.
         let unacked = self.next_message(RETRANSMIT_PREFIX);
         let regular: Vec<TestMessage> = (0..count).map(|_| self.next_message("")).collect();
         let mut messages = MessageWriter::default();
@@ -119,6 +120,7 @@ impl LogWorkload {
         let mut next = Offset::default();
         loop {
             let from = next.max(lock(&world.log_checker).trim_offset());
+            // An unfiltered read returns the messages of all topics.
             let result = match process.is_live_member() {
                 true => self.node.read_log_unfiltered(SHARD, from).await.ok(),
                 false => None,
@@ -139,6 +141,7 @@ impl LogWorkload {
             if should_trim && !batch.is_empty() && world.is_load_running() {
                 let trim = Command::Trim {
                     before: next,
+                    // A trim can also drop the deduplication state of nodes and sessions.
                     removed_nodes: Vec::new(),
                     ended_sessions: Vec::new(),
                 };

@@ -32,7 +32,7 @@ pub struct Machine {
     pub max_sync_ms: AtomicU64,
     subnet: AtomicU8,
     boot_count: AtomicU64,
-    /// The node's identity file and stores.
+    /// What the node keeps on disk: its identity file and the store of each Raft group.
     pub storage: MachineStorage,
     node: Mutex<Option<CoreNode>>,
 }

@@ -1,7 +1,7 @@
 //! The core membership simulation (`--membership`): complete cores (Raft nodes), with real QUIC and
 //! TLS, run on a lossy simulated network (turmoil) and on disks that lose power. Meanwhile
-//! simulated operators add, remove and move nodes and rotate the certificate authority. A seed
-//! determines the whole run.
+//! simulated operators add and remove nodes, change their addresses and rotate the certificate
+//! authority. A seed determines the whole run.
 //!
 //! - `plan` generates the admin actions, faults and crash points from a seed; `cluster` executes
 //!   the plan and uses `convergence` to decide when the cluster has recovered.

@@ -31,6 +31,7 @@ impl Observer {
         };
         // The Raft index of the last applied entry.
         let revision = state.revision();
+        // The state keeps a history of cluster events, such as joins. Select this entry's.
         let new_events = state
             .events()
             .filter(|(event_revision, _)| *event_revision == revision);

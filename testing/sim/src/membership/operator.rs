@@ -87,6 +87,7 @@ impl Operator {
                 .world
                 .fail("bootstrap forms one cluster", detail);
         }
+        // The earlier stages are founding a cluster and waiting to become a voter.
         let full_membership =
             membership.filter(|membership| membership.stage == MemberStage::Member);
         if machine_id == 1 && admin.target_cluster.is_none() {
@@ -152,6 +153,7 @@ impl Operator {
         }
         let core = NodeContext::current().with_rng(|rng| rng.pick(&members).clone());
         self.log(format!("also tries to join through {core}"));
+        // These options are merged into the pending join, so no new token is needed.
         let options = JoinOptions {
             core,
             token: None,

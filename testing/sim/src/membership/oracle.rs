@@ -141,7 +141,9 @@ fn format_event(event: &Event) -> Option<String> {
             format!("loses power and keeps {survived} of {unsynced} unsynced batches")
         }
         Observation::Log { text } => text.clone(),
+        // A fault point is a protocol step at which a crash can be injected.
         Observation::FaultPointReached { point } => format!("reaches {point}"),
+        // The phase is the node's membership state, such as joining or leaving.
         Observation::NodeStatus {
             phase,
             cluster,

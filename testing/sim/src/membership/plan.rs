@@ -143,6 +143,7 @@ impl MembershipPlan {
         let mut rng = Rng::derive(seed, &[103]);
         let expected_cores = *rng.pick(&[2_u16, 3, 3]);
         let min_machines = u64::from(expected_cores);
+        // With fewer than twice the expected number of cores, no fault can produce two clusters.
         let machines = rng.between(min_machines, 2 * min_machines - 1);
         let load_ms = rng.between(12_000, 20_000);
         let mut planner = Planner {
@@ -158,8 +159,8 @@ impl MembershipPlan {
         crash_points.extend(planner.plan_crash_points(&FaultPoint::MEMBERSHIP));
         planner.faults.sort_by_key(|fault| fault.from_ms);
         let mut rng = planner.rng;
-        // Partial discovery makes several machines each believe that they rank lowest, and so
-        // should found the cluster.
+        // Partial discovery makes several machines each believe that they have the lowest name, and
+        // so should found the cluster.
         let initially_known_percent = *rng.pick(&[50, 70, 70]);
         let discovery_time = |rng: &mut Rng| match rng.percent(initially_known_percent) {
             true => 0,

@@ -103,7 +103,8 @@ impl Process {
         };
         self.machine.set_node(node.clone());
         // `Operator` makes the node join and leave, `AdminClient` creates join tokens and removes
-        // other members, and `SettingsWorkload` writes replicated key-value pairs.
+        // other members, `CaRotator` replaces the cluster's certificate authority, and
+        // `SettingsWorkload` writes replicated key-value pairs.
         quorate_core::spawn(Operator::new(Arc::clone(&self), node.clone()).run());
         quorate_core::spawn(AdminClient::new(Arc::clone(&self), node.clone()).run());
         quorate_core::spawn(CaRotator::new(Arc::clone(&self), node.clone()).run());
@@ -184,6 +185,7 @@ impl Platform for SimPlatform {
         Ok(())
     }
 
+    /// Opens the Raft store. Stores are keyed by node ID, which changes with each join.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let disk = self.0.machine.storage.open_store(node);
         Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
@@ -212,6 +214,7 @@ impl Platform for SimPlatform {
         SimSocket::bind(PORT, move || process.datagram_copies())
     }
 
+    /// Binds a temporary socket, on any free port, from which to ask to join a cluster.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let process = Arc::clone(&self.0);
         SimSocket::bind(0, move || process.datagram_copies())

@@ -24,8 +24,8 @@ use quorate_checkers::rng::Rng;
 /// Cluster name in runs that bootstrap through discovery.
 const BOOTSTRAP_CLUSTER_NAME: &str = "together";
 
-/// Key derived from the cluster's shared secret. Cached because key derivation is deliberately
-/// slow.
+/// Key derived from the cluster's shared secret (here "simulated"), which admits nodes without a
+/// join token. Cached because key derivation is deliberately slow.
 static COOKIE: LazyLock<CookieKey> =
     LazyLock::new(|| CookieKey::derive("simulated", BOOTSTRAP_CLUSTER_NAME));
 
@@ -68,13 +68,16 @@ pub fn node_settings(process: &Process) -> NodeSettings {
         adjust_config: Box::new(move |config| CoreConfig {
             propose_timeout: Duration::from_secs(3),
             compaction: CompactionConfig {
+                // The size that the Raft log must reach before a snapshot is built.
                 min_log_bytes: snapshots.min_log_bytes,
                 // The number of Raft entries kept in the log after a snapshot.
                 tail_entries: snapshots.tail_entries,
                 ..config.compaction
             },
-            // This simulation has no sessions; its workload trims the message log itself.
+            // No size limit for the message log: this simulation has no sessions, and its workload
+            // trims that log itself.
             max_log_bytes: None,
+            // Seeds the state's hash index, from the node's deterministic random stream.
             hash_seed: NodeContext::current().with_rng(Rng::next_u64),
             ..config
         }),

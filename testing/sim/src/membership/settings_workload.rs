@@ -1,6 +1,6 @@
-//! Write workload of the membership simulation, in which Raft nodes join, leave and move. Each
-//! member proposes cluster settings (replicated key-value pairs) with unique keys and records the
-//! acknowledged ones, so that lost writes can be detected.
+//! Write workload of the membership simulation, in which Raft nodes join, leave and change address.
+//! Each member proposes cluster settings (replicated key-value pairs) with unique keys and records
+//! the acknowledged ones, so that lost writes can be detected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +65,8 @@ impl SettingsWorkload {
             && committed.reply == Reply::Done
         {
             let revision = committed.revision.get();
+            // `admin` is the simulated operators' shared state. At the end of the run, the keys
+            // listed there are looked up on every member.
             lock(&self.process.world.admin).acked_keys.push(key.clone());
             self.process.observe(Observation::WriteAcked {
                 cluster,

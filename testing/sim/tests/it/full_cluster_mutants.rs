@@ -24,10 +24,13 @@ const SEEDS: std::ops::RangeInclusive<u64> = 1..=40;
 
 /// The invariants that may detect each mutant.
 const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
+    // A publish is acknowledged before the other nodes have received the message.
     (Mutant::AckBeforePeerAck, &["acked delivery"]),
     // A node takes ownership of a client ID without checking who owns it now.
     (Mutant::ClaimWithoutCompare, &["single owner"]),
+    // A replicant occasionally misses a change, so its view (its copy of the state) is wrong.
     (Mutant::FeedOffByOne, &["view consistency"]),
+    // A node keeps serving clients after its lease has expired.
     (Mutant::NoFencing, &["single owner", "acked delivery"]),
     // A node forgets which batches of forwarded messages it has received.
     (Mutant::ForgetBatches, &["no duplicates"]),

@@ -41,13 +41,13 @@ fn seeds_hold_invariants_and_are_deterministic() {
     }
 }
 
-/// Seeds that failed in the past, in order:
+/// Seeds that failed in the past. A node *rejoins* after the cluster has marked it down. In order:
 /// 1. Replicants waited for responses on connections to cores that had since rejoined.
 /// 2. A core about to rejoin had no copy of the routing table, and concluded that a message had
 ///    no subscribers.
 /// 3. A client resumed a session whose creation it had never seen acknowledged.
 /// 4. Because of an earlier request, a node was assigned a message for a shared subscription
-///    although its last member had left.
+///    although the last subscriber had left.
 /// 5. A core that the cluster had marked down kept polling for changes in a busy loop.
 /// 6. The run ended after sessions last saved their progress, but before the messages that they
 ///    had consumed were deleted.

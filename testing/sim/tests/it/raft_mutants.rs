@@ -23,17 +23,20 @@ const UNEXPECTED_STOP: &str = "nodes stop only on disk failure";
 /// The invariants that may detect `mutant`. Liveness is excluded, as a stalled run proves little.
 fn expected_violations(mutant: Mutant) -> &'static [&'static str] {
     match mutant {
-        // openraft asserts that a follower's log never shrinks.
+        // A write is acknowledged before it is synced. openraft asserts that a follower's log never
+        // shrinks.
         Mutant::AckBeforeSync => &["log matching", "durability", NO_PANICS],
-        // The store rejects a vote that is older than its log, and openraft asserts the same for a
-        // leader.
+        // A vote is never written to disk. The store rejects a vote that is older than its log, and
+        // openraft asserts the same for a leader.
         Mutant::ForgetVote => &["election safety", NO_PANICS, UNEXPECTED_STOP],
         Mutant::StaleRead => &["linearizability"],
         Mutant::NondeterministicApply => &["state machine safety"],
+        // A retried request is applied again.
         Mutant::NoDeduplication => &["at-most-once apply"],
         // A compare-and-set of the node that owns an MQTT client ID skips the comparison.
         Mutant::ClaimWithoutCompare => &["linearizability"],
-        // A core checks a snapshot's contents against its metadata.
+        // A snapshot claims one more entry than it covers. A core may notice, as it checks a
+        // snapshot's contents against its metadata.
         Mutant::SnapshotOffByOne => &["apply order", UNEXPECTED_STOP],
         // The remaining mutants are covered by other scenarios.
         _ => &[],
@@ -112,6 +115,8 @@ fn detects_snapshot_off_by_one() {
 #[test]
 #[ignore = "takes minutes: run by .ci/full"]
 fn detects_promises_to_multiple_founders() {
+    // `bootstrap` plans a run in which all nodes start together, must discover each other and form
+    // one cluster.
     let plan = |seed| MembershipPlan {
         mutant: ActiveMutant::new(Mutant::PromisesToAll),
         ..MembershipPlan::bootstrap(seed)

@@ -34,7 +34,8 @@ const CONNECT_TIMEOUT_MS: u64 = 12_000;
 /// Size of the ID range from which each client numbers its connections, sessions and messages.
 const IDS_PER_CLIENT: u32 = 1_000_000;
 
-/// Packet ID of the probe sent on replaced connections. Normal traffic never reaches it.
+/// Packet ID of the *probe*, a PUBLISH that tests whether a broker still serves a connection that
+/// the client has replaced. Normal traffic never reaches this ID.
 const PROBE_PACKET_ID: u16 = 60_001;
 
 /// The stage of the run, which determines what clients do.
@@ -226,6 +227,8 @@ impl Client {
         self.plan.machine = *self.rng.pick(&machines);
     }
 
+    /// Closes the current connection and schedules the next. `CloseReason::ByBroker` holds the
+    /// broker's reason code, if it sent one.
     fn disconnect(&mut self, now_ms: u64, reason: CloseReason) {
         let Some(mut connection) = self.connection.take() else {
             return;
@@ -266,8 +269,9 @@ impl Client {
                             packet_type,
                         });
                     }
-                    // Only stored messages of a persistent session count. Others may keep arriving
-                    // until the old node learns of the takeover.
+                    // Only the QoS 1 and 2 messages of a persistent session, which the cluster
+                    // stores, count. Others may keep arriving until the old node learns that the
+                    // client has connected again.
                     Packet::Publish(publish)
                         if self.plan.is_persistent && publish.qos != QoS::AtMostOnce =>
                     {
@@ -441,6 +445,7 @@ impl Client {
         let Some(connection) = &mut self.connection else {
             return;
         };
+        // The session acknowledges the message, and returns `false` for a QoS 2 retransmission.
         if !self.session.on_publish(&mut connection.socket, publish) {
             return;
         }

@@ -55,8 +55,8 @@ pub(super) fn check(
 /// - The subscriber's node never failed, and either the client stayed connected or the QoS is 1 or
 ///   2.
 /// - The client stayed connected and the message was acknowledged and is deliverable at QoS 1 or 2.
-///   This holds even if the node was marked down, because a node that may have missed messages must
-///   disconnect its clients.
+///   This holds even if the Raft leader declared the node down, because a node that may have missed
+///   messages must disconnect its clients.
 fn is_delivery_guaranteed(
     history: &History,
     session: &Session,

@@ -5,10 +5,10 @@
 //!
 //! - Delivery: `acked_delivery`, `subscriber_delivery` (both built on `expected_delivery`),
 //!   `no_duplicates`, `ordering`, `shared_delivery`, `will_delivery`, `retained_convergence`.
-//! - Sessions and the message log: `single_owner`, `session_expiry`, `monotonic_cursors`,
-//!   `log_trimming`.
-//! - Cluster state: `view_consistency`, `route_consistency`, `failure_detection`, `clock_skew`,
-//!   `convergence`.
+//! - Sessions and the message log: `single_owner` (one served connection per client ID),
+//!   `session_expiry`, `monotonic_cursors` (read positions never move back), `log_trimming`.
+//! - Cluster state: `view_consistency` (all nodes' copies agree), `route_consistency`,
+//!   `failure_detection`, `clock_skew`, `convergence` (recovery after the faults).
 
 mod acked_delivery;
 mod clock_skew;
@@ -81,7 +81,7 @@ pub struct RunSummary {
     /// The time in the replicated cluster state at the end of the run.
     pub cluster_time: Timestamp,
     pub routes: BTreeSet<Route>,
-    /// The client IDs that have an owner in the cluster state.
+    /// The client IDs for which the cluster state records an owner, the node that serves them.
     pub owned_clients: BTreeSet<String>,
     /// The ID of the retained message of each topic.
     pub retained: BTreeMap<String, u32>,
@@ -107,7 +107,8 @@ pub struct Route {
     /// The owning machine, or 0 for the message log.
     pub machine: u64,
     pub filter: String,
-    /// Whether the owning node is up and has not restarted or rejoined since it added the route.
+    /// Whether the owning node is up and, for a `Clients` route, has not restarted or rejoined
+    /// since it added the route. Always `true` for a `Log` route.
     pub is_alive: bool,
 }
 

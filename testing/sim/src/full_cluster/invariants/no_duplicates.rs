@@ -3,8 +3,8 @@
 //! QoS 0, by a reconnect.
 //!
 //! This holds under any fault for messages that a persistent session reads from the replicated
-//! message log. Other messages may be duplicated if the publisher left a failed node and
-//! retransmitted them to another one.
+//! message log. Any other delivery may be duplicated, even at QoS 2, if the publisher left a failed
+//! node and retransmitted the message to another one.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Full-cluster simulation invariant: at the end of a run, the cluster state holds exactly the
 //! routes that the active subscriptions need, none of them left over from before a node restarted
-//! or rejoined. The state also records an owning node for exactly the connected clients.
+//! or rejoined. Also, exactly the connected clients are *owned*: the state records which node
+//! serves them.
 //!
 //! A *route* directs messages that match a topic filter to a machine, or into the *message log*,
 //! the replicated store from which persistent sessions read their QoS 1 and 2 messages. A route to
@@ -38,7 +39,8 @@ impl Invariant for RouteConsistency {
                 let filter = subscription.filter.as_str().to_owned();
                 let (target, machine) = (RouteTarget::Clients, session.machine);
                 // A persistent session that reads from the message log needs one route to its
-                // machine and one into the log, which has no machine (0).
+                // machine, with the target `LogReaders` instead of the usual `Clients`, and one
+                // into the log, which has no machine (0).
                 let log_targets = [(RouteTarget::LogReaders, machine), (RouteTarget::Log, 0)];
                 let targets = match session.is_persistent && subscription.uses_log() {
                     true => &log_targets[..],

@@ -1,5 +1,5 @@
 //! Full-cluster simulation invariant: a client that reconnects before its session expires resumes
-//! it, under any fault. A client that reconnects clearly later, with no fault in between, does not.
+//! it, under any fault. A client that reconnects well after expiry, with no fault in between, does not.
 //! Neither is checked if there were enough clock jumps to affect half of the Raft nodes.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
 //! Full-cluster simulation invariant: only one connection at a time is served for a client ID. Once
 //! a client has connected, no node accepts its publishes or delivers its stored messages on an
 //! older connection, and all older connections are eventually closed.
+//!
+//! A *stored message* is a QoS 1 or 2 message for a persistent session.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,7 @@
 //! Raft) join and leave a cluster under faults. There is one invariant per submodule.
 //!
 //! - Membership: `single_cluster`, `unique_identity`, `single_use_tokens`, `permanent_removal`,
-//!   `membership_log`.
+//!   `membership_log` (the recorded admissions and removals add up to the current members).
 //! - Replication: `state_consistency`, `durability`.
 //! - Liveness: `convergence`.
 
