@@ -186,16 +186,11 @@ fn topic_alias_amplification_uses_bounded_memory() {
         };
         client.send(&Packet::Publish(define_alias));
         // An empty PUBLISH that carries only topic alias 1.
-        let mut batch = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(1_000);
-        // All batches are sent at once. Each ends with a PINGREQ, so that the read timeout limits
-        // the time without progress, not the time for all of them.
-        batch.extend([0xc0, 0]);
-        let batches = quick_or_full(4, 20);
-        client.try_send(&batch.repeat(batches)).unwrap();
-        for _ in 0..batches {
-            // 0xd0 is PINGRESP.
-            assert_eq!(client.expect_packet().first_byte, 0xd0);
-        }
+        let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
+        client.try_send(&bytes).unwrap();
+        client.send(&Packet::PingReq);
+        // 0xd0 is PINGRESP.
+        assert_eq!(client.expect_packet().first_byte, 0xd0);
     }
     target.assert_serves();
     subscribers.clear();
