@@ -25,7 +25,7 @@ pub(super) fn spawn(
 
 fn run(queue: &PasswordQueue, users: &Users, now: impl Fn() -> MonotonicTime) {
     while let Some(job) = queue.pop() {
-        // The client's connection attempt has timed out, so nobody waits for the result.
+        // The client's connection attempt has timed out, so the result would be discarded.
         if job.deadline <= now() {
             continue;
         }

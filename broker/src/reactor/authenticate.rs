@@ -113,7 +113,7 @@ impl Reactor {
     pub(super) fn on_auth_exchange_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
         match decode(Version::V5, frame) {
             Ok(Packet::Auth(auth)) => self.on_auth_response(key, &auth),
-            // The client has given up: close the connection without sending anything more.
+            // The client aborted authentication. Close the connection without a response.
             Ok(Packet::Disconnect(_)) => self.abort_connection(key),
             Ok(packet) => {
                 let packet = packet.name();

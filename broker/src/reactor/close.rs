@@ -261,8 +261,8 @@ impl Reactor {
         for filter in filters {
             self.remove_from_router(session, filter);
         }
-        // Stop reading stored messages for the session, and stop waiting for those that it
-        // published to its own subscriptions (echoes).
+        // Cancel the session's reads from the message log, and its wait for echoes (messages that
+        // the session published to its own subscriptions).
         self.log.cancel_catch_up(session);
         self.log.echoes.remove(session);
         let mut entry = self.sessions.remove(session);

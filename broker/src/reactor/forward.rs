@@ -487,8 +487,8 @@ impl Reactor {
         }
     }
 
-    /// Resumes all paused publishers after the load of a peer or the log has changed. Those that
-    /// publish to a destination that is still congested are paused again.
+    /// Resumes all paused publishers when congestion of a peer or of the message log changes. A
+    /// publisher is paused again if its destination is still congested.
     pub(super) fn on_congestion_changed(&mut self) {
         self.forwarding.congested.clear();
         let paused = std::mem::take(&mut self.forwarding.paused);

@@ -190,7 +190,7 @@ impl Reactor {
         } else if self.shared.is_mutant(Mutant::WillTwice) {
             self.publish(&MessageRef::from_shared(message), None, None);
         }
-        // A will has no publishing session, and nobody waits for an acknowledgement.
+        // A will has no publishing session, so no acknowledgement is sent.
         self.publish(&MessageRef::from_shared(message), None, None);
     }
 }

@@ -137,8 +137,8 @@ pub(crate) async fn leaderless(control: &ControlService) -> Vec<usize> {
     leaderless.map(|(number, _)| number).collect()
 }
 
-/// Asks all live cores which shards they lead, and ignores those that do not respond within
-/// `REPORT_TIMEOUT`. The result is indexed by shard number.
+/// Queries each live core for the shards that it leads. A core that does not respond within
+/// `REPORT_TIMEOUT` is skipped. The result is indexed by shard number.
 async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
     let (layout, others) = control
         .core

@@ -47,7 +47,7 @@ impl FullDisk {
         members.any(|member| member.is_up())
     }
 
-    /// All nodes with a raised alarm, including those that are down or were removed.
+    /// The nodes that have raised the disk-full alarm, even if they are now down or removed.
     pub fn raised_by(view: &ClusterView) -> impl Iterator<Item = NodeId> {
         let hex_ids = view.setting_suffixes(SETTING_PREFIX);
         hex_ids.filter_map(|hex_id| u64::from_str_radix(hex_id, 16).map(NodeId::new).ok())

@@ -92,7 +92,7 @@ impl Serve for TrackedHandler {
                 CloseCode::Refused,
                 "too many requests on a join connection",
             );
-            // The connection is closed, so there is nobody to respond to.
+            // The connection is closed, so no response can be sent.
             return std::future::pending().boxed();
         }
         occupant.is_busy.store(true, Ordering::SeqCst);
