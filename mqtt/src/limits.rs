@@ -49,7 +49,7 @@ impl Limits {
     /// the limit are not scanned.
     pub fn has_too_many_levels(&self, topic: &str) -> bool {
         let limit = self.max_topic_levels;
-        topic.len() >= limit && topic.bytes().filter(|byte| *byte == b'/').count() >= limit
+        topic.len() >= limit && topic.split('/').nth(limit).is_some()
     }
 }
 
@@ -82,6 +82,25 @@ impl Default for Limits {
             wildcard_subscriptions: true,
             shared_subscriptions: true,
             response_prefix: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Limits;
+
+    #[test]
+    fn level_limit_is_inclusive_and_counts_empty_levels() {
+        let limits = Limits {
+            max_topic_levels: 3,
+            ..Limits::default()
+        };
+        for topic in ["a", "one-long-level", "a/b/c", "//"] {
+            assert!(!limits.has_too_many_levels(topic), "{topic}");
+        }
+        for topic in ["a/b/c/d", "a/b/c/", "/a/b/c", "///"] {
+            assert!(limits.has_too_many_levels(topic), "{topic}");
         }
     }
 }
