@@ -339,7 +339,8 @@ impl Inner {
                     "node fenced: it has no valid lease or is out of sync with the cores; \
                      publishes are not acknowledged until it recovers"
                 ),
-                _ if changed => {
+                // A stopping node passes through `NotJoined` but remains a member.
+                _ if changed && !*self.is_stopping.borrow() => {
                     tracing::info!(from = ?readiness, to = ?next, "readiness changed");
                 }
                 _ => {}
