@@ -207,7 +207,8 @@ mod tests {
         disk.write(put_batch(1)).unwrap();
         disk.set_failing(true);
         assert!(disk.sync().unwrap_err().to_string().contains("sync disk"));
-        assert_eq!(disk.last(Tree::Snapshot).unwrap(), None);
+        assert!(disk.has_failed_batches());
+        assert!(lock(&disk.state).durable.is_empty());
     }
 
     #[test]
