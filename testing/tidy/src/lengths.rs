@@ -13,7 +13,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
             findings.push(Finding::new(
                 &file.path,
                 lines,
-                format!("{lines} lines, at most {MAX_LINES}"),
+                format!("file has {lines} lines; the limit is {MAX_LINES}"),
                 "move a responsibility, with its state, into a separate module",
             ));
         }
