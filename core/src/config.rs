@@ -24,14 +24,16 @@ pub struct CoreConfig {
     /// Restart counter. It must be higher than at the previous start, so that the cluster can
     /// reject requests left over from earlier runs.
     pub incarnation: Incarnation,
-    /// Staggers election timeouts. Unique per core, starting at 0; see [`ElectionTiming`].
+    /// Staggers election timeouts: a lower slot has a shorter timeout. Slots start at 0 and are
+    /// unique to each core; see [`ElectionTiming`].
     pub election_slot: u32,
     /// openraft's heartbeat interval, which is also its AppendEntries timeout. It must exceed a
     /// typical disk sync. Heartbeats are actually sent once per tick, every 1.5 intervals.
     pub heartbeat_interval: Duration,
     /// Default timeout for `Core::propose`.
     pub propose_timeout: Duration,
-    /// Default timeout for `Core::read`, covering the read index and local catch-up.
+    /// Default timeout for `Core::read`, which fetches a read index from the leader and waits until
+    /// this node has applied it.
     pub read_timeout: Duration,
     /// Timeout for a membership change, including the time that learners need to catch up.
     pub membership_timeout: Duration,
@@ -47,7 +49,8 @@ pub struct CoreConfig {
     /// separate from the Raft log. Beyond it, sessions lose their oldest messages. `None` disables
     /// trimming of the message log.
     pub max_log_bytes: Option<u64>,
-    /// Persistent sessions also lose messages that are older than this.
+    /// Age beyond which persistent sessions lose undelivered messages. It has no effect if
+    /// `max_log_bytes` is `None`.
     pub max_message_age: Option<Duration>,
     /// Limit on the undelivered messages of each offline session.
     pub backlog_quota: BacklogQuota,
@@ -57,8 +60,8 @@ pub struct CoreConfig {
     pub autoclean: AutocleanPolicy,
     /// Whether this node also serves MQTT clients.
     pub serves_clients: bool,
-    /// Seed for the state's hash index; it never affects results. Random at every start so that
-    /// clients cannot craft collisions.
+    /// Seed for the hash index of the cluster state. It never affects results, and is random at
+    /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
     /// The deliberate bug, if any, that is enabled to verify that the tests detect it.
     pub mutant: ActiveMutant,
@@ -122,9 +125,10 @@ pub struct CompactionConfig {
 /// split the vote repeatedly. Each election slot therefore owns one tick: slot `s` has a timeout
 /// between `s + 2 1/3` and `s + 2 2/3` ticks.
 ///
-/// After the last message from a leader, a core waits for the leader lease (`max`) plus its own
-/// timeout. With a 100 ms heartbeat interval, and including one tick, that is at most 950 ms in
-/// slot 0, 1.25 s in slot 1 and 1.55 s in slot 2. The lowest live slot usually wins.
+/// After the last message from a leader, a core waits for openraft's leader lease, which lasts
+/// `max`, and then for its own timeout. With a 100 ms heartbeat interval, and including one tick,
+/// that is at most 950 ms in slot 0, 1.25 s in slot 1 and 1.55 s in slot 2. The live core with the
+/// lowest slot usually wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionTiming {
     pub min: Duration,

@@ -1,5 +1,5 @@
-//! Entry points for fuzzers and property tests: they decode and validate Raft peer messages as the
-//! server does, but stop short of passing them to openraft.
+//! Entry points for fuzzers and property tests. They decode and validate messages between Raft
+//! peers as the RPC server does, but stop short of passing them to openraft.
 
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
@@ -35,6 +35,7 @@ pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
         Ok(&response),
         "response changed in a round trip"
     );
+    // The result of a forwarded write has an encoding of its own, so decode that too.
     if let PeerResponse::Proposed { outcome } = response {
         let decoded = wire::decode_outcome(&outcome);
         return decoded.map(drop).map_err(|error| error.to_string());
@@ -42,7 +43,8 @@ pub fn peer_response(bytes: &[u8]) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs the checks and conversions that precede the call into openraft.
+/// Runs the checks and conversions that precede the call into openraft. The converted values are
+/// dropped: the point is only that converting them does not panic.
 fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
     match request {
         PeerRequest::Append(append) => {
@@ -64,8 +66,10 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
                 SnapshotReceiver::new(MAX_MESSAGE_BYTES as u64, cluster_state_validator);
             receiver.begin(from, begin.clone())?;
             drop(SnapshotMeta::from(begin.meta));
+            // No chunks were sent, so this exercises how an incomplete snapshot is rejected.
             receiver.finish(from, begin.transfer_id)?;
         }
+        // A write forwarded to the leader. Its payload has an encoding of its own.
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
@@ -88,7 +92,7 @@ mod tests {
     /// The sender's node ID in the golden files.
     const SENDER: u64 = 0x1122_3344_5566_7788;
 
-    /// Reads the recorded messages whose file names start with `kind`.
+    /// Reads the golden files (recorded sample messages) whose names start with `kind`.
     fn golden_files(kind: &str) -> Vec<Vec<u8>> {
         let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
         let mut files: Vec<PathBuf> = std::fs::read_dir(dir)

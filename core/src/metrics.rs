@@ -14,11 +14,13 @@ pub struct CoreMetrics {
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
-    /// The indexes of the last entry that is in the log, applied, covered by a snapshot, and
-    /// purged.
+    /// The last entry in the log.
     pub last_log: Option<Revision>,
+    /// The last entry applied to the state machine.
     pub applied: Option<Revision>,
+    /// The last entry covered by a snapshot.
     pub snapshot: Option<Revision>,
+    /// The last entry deleted from the log.
     pub purged: Option<Revision>,
     /// All voters; during joint consensus, the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
@@ -49,7 +51,7 @@ impl CoreMetrics {
 /// to the leader in *requests*, and the leader writes several requests as one Raft entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposalMetrics {
-    /// Commands queued in this node's proposer.
+    /// Commands that this node has queued but not yet sent to the leader.
     pub waiting_commands: u64,
     /// Requests that this node, as leader, has queued but not yet written to the log.
     pub waiting_requests: u64,

@@ -17,7 +17,8 @@ use tokio::time::{Instant, Sleep, Timeout};
 
 /// The environment of a task, inherited by the tasks that it spawns.
 pub trait TaskContext: Send {
-    /// Either calls `poll` once, or arranges for the task to be woken later.
+    /// Called whenever tokio polls the task. Either runs the task by calling `poll` once, or holds
+    /// it back and arranges for it to be woken later.
     fn poll_task(&self, cx: &mut Context<'_>, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>);
 
     fn random_u64(&self) -> u64;

@@ -1,6 +1,9 @@
 # The core nodes: a StatefulSet that stores the cluster state and replicates it with Raft.
-# The cores form the cluster on their first start.
-# Create the Secret quorate-cookie before applying this file; see docs/guides/deploy.md.
+# The cores form the cluster on their first start. MQTT clients connect to other nodes, the
+# replicants, which replicants.yaml defines.
+#
+# Create the Secret quorate-cookie before applying this file; see docs/guides/deploy.md. It holds
+# the cookie, a secret that all nodes share and with which they authenticate to join the cluster.
 #
 # Must match the output of deploy/helm/quorate with default values; deploy/check verifies this.
 apiVersion: v1
@@ -12,8 +15,8 @@ metadata:
     app.kubernetes.io/instance: quorate
     app.kubernetes.io/component: core
 ---
-# Cores discover each other through EndpointSlices, and create a Lease to record that the cluster
-# was formed.
+# Cores discover each other through EndpointSlices. They create a Lease to record that the cluster
+# was formed, so that cores that later start with empty volumes cannot form a second cluster.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -157,7 +160,8 @@ spec:
             - name: QUORATE_NODE__ROLES
               value: core
             # Advertise the pod IP rather than a DNS name: the cluster learns a new IP immediately,
-            # while DNS can return the old one for 30 seconds.
+            # while DNS can return the old one for 30 seconds. The brackets are required around an
+            # IPv6 address and accepted around an IPv4 one.
             - name: QUORATE_TRANSPORT__ADVERTISE
               value: "[$(POD_IP)]:4370"
           ports:

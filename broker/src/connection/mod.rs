@@ -1,10 +1,11 @@
 //! The state of one client connection: socket, lifecycle phase and buffers. Each connection is
 //! owned by one reactor (event-loop thread).
 //!
-//! - `socket`: a TCP stream or, for a QUIC client, a Unix socket to which its stream is bridged.
+//! - `socket`: a TCP stream or, for a QUIC client, one end of a Unix socket pair. A separate task
+//!   relays bytes between the other end and the QUIC connection.
 //! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.
 //! - `pending_connect`: a client between CONNECT and CONNACK.
-//! - `sequencer`: incoming packets that must wait for earlier ones.
+//! - `sequencer`: a queue for incoming packets that cannot be processed yet.
 //! - `output`: the outgoing buffer.
 
 mod layers;
@@ -62,7 +63,8 @@ pub(crate) struct Connection {
     /// Reads are paused by backpressure: too many undelivered messages, or too many changes to the
     /// cluster state that Raft has not committed yet. `input` may contain complete packets.
     pub(crate) is_paused: bool,
-    /// Packets that have been read but must wait for earlier ones to complete.
+    /// Packets that have been read but must wait for earlier ones to complete. For example, a
+    /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
     pub(crate) sequencer: Sequencer,
     /// The client has closed its sending side, so the connection ends once the socket is drained.
     /// Recorded because the socket reports this only once, possibly together with the last bytes.
@@ -77,11 +79,13 @@ pub(crate) struct Connection {
 pub(crate) enum Phase {
     /// No CONNECT has been received yet.
     AwaitingConnect {
+        /// The connection is dropped if no CONNECT has arrived by this time.
         deadline: MonotonicTime,
     },
     /// The CONNECT has arrived, and the connection is moving to the reactor that handles its client
     /// ID.
     Migrating {
+        /// The deadline of `AwaitingConnect`, to which the connection returns on the new reactor.
         deadline: MonotonicTime,
     },
     /// A password check or an enhanced authentication exchange is in progress.
@@ -94,6 +98,8 @@ pub(crate) enum Phase {
     Closing {
         /// The output has been flushed and the socket's write side shut down.
         is_write_shut_down: bool,
+        /// The connection is dropped at this time, even if output remains or the client has not
+        /// closed its side.
         deadline: MonotonicTime,
     },
 }
@@ -102,6 +108,8 @@ impl Connection {
     /// Whether the client presented a certificate that this node or its proxy has verified.
     pub(crate) fn has_verified_cert(&self) -> bool {
         let layers = self.layers.as_ref();
+        // The socket records a certificate from a QUIC handshake. The layers record the names in
+        // one from TLS or the PROXY header, but only if it was verified.
         self.socket.has_verified_cert()
             || layers.is_some_and(|layers| layers.client_names().is_some())
     }

@@ -14,7 +14,8 @@ use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{LogRead, MessageBatch};
 use quorate_model::session::client_id::ClientId;
 
-/// A read admits no further session once its client IDs add up to this size.
+/// Bounds the size of a read request, which lists the client ID of each session. No more sessions
+/// are added once the IDs total this many bytes.
 const MAX_CLIENT_ID_BYTES: usize = 256 * 1024;
 
 /// A session's position in the shard.
@@ -23,8 +24,9 @@ pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
     /// The first message that the session has not seen.
     pub(crate) offset: Offset,
-    /// The revision (Raft index) of the cluster state at which this node became the session's
-    /// owner. The node that serves the read must have applied it.
+    /// The revision (Raft index) at which the cluster state recorded this node as the session's
+    /// *owner*, the one node that serves its client. The node that serves the read must apply this
+    /// revision first, because it returns messages only for sessions that the requester owns.
     pub(crate) claimed_at: Revision,
 }
 
@@ -56,7 +58,8 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         }
     }
 
-    /// Queues a session, replacing its previous entry. The read in flight no longer applies to it.
+    /// Queues a session, replacing its previous entry. If the session is part of the read in
+    /// flight, that read's response will not advance it.
     pub(crate) fn push(&mut self, session: K, cursor: CatchUpCursor) {
         self.remove(session);
         let id = self.next_id;
@@ -109,11 +112,13 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
     }
 
     /// Completes the read in flight; `response` is `None` if it failed. Removes and returns the
-    /// sessions that the response advances, with their offsets. The others keep their place.
+    /// sessions that the response advances, each with the offset at which it was queued. The other
+    /// sessions keep their place in the queue.
     pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
         let mut advanced = BTreeMap::new();
         // `response.next` is the offset at which the scan stopped. `response.skipped` lists the
-        // sessions that the response does not cover, by their index in the request.
+        // sessions that the response does not cover, by their index in the request: this node no
+        // longer owns them, or the read reached the serving node's limit on topic filters.
         for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
             if let Some(response) = response
                 && let Some(&(session, CatchUpCursor { offset, .. })) = self.entries.get(&id)
@@ -166,6 +171,9 @@ mod tests {
             advanced += finish(&mut queue, 10_000, &[]).len();
         }
         assert_eq!(advanced, 8_000);
+        // A read holds up to 2,048 sessions, so four reads from the lowest offset are enough. They
+        // alternate with reads from the longest-waiting session, which advance only that session
+        // because it has the highest offset here.
         assert!(reads <= 8, "{reads} reads");
     }
 

@@ -4,8 +4,8 @@
 //! log*, which stores messages for persistent sessions in *shards*, each a separate Raft group.
 //!
 //! A node may serve clients only while it holds a *lease*, granted to one *incarnation* (run) of
-//! that node. The *watermark* is the highest revision (Raft index) that all such nodes have
-//! applied.
+//! that node; an `Origin` names both. The *watermark* is the highest revision (Raft index) that all
+//! nodes with a lease have applied.
 //!
 //! Only the Raft leader removes members or renews leases, and it first confirms that a majority of
 //! the voters is reachable.
@@ -56,11 +56,13 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves control requests. Background tasks also use it to reach the state and other nodes.
 pub(crate) struct ControlService {
-    /// Handle to the replicated cluster state.
+    /// Handle to Raft and the replicated cluster state. Its `read_stale` reads the local copy of
+    /// that state, which may miss recent commits.
     pub(crate) core: Core,
     pub(crate) name: NodeName,
     pub(crate) version: String,
-    /// Serial of the CA that signed this node's certificate.
+    /// Serial of the certificate authority (CA) that signed this node's certificate. Each rotation
+    /// adds a CA with a higher serial.
     pub(crate) signing_ca_serial: AtomicU32,
     /// Serial of the newest CA that this node trusts.
     pub(crate) newest_trusted_ca_serial: AtomicU32,
@@ -133,7 +135,8 @@ impl ControlService {
             | ControlRequest::LedShards
             | ControlRequest::Time => false,
         };
-        // With an external CA, a node that has left the cluster still has a valid certificate.
+        // Only a current member may remove another node. The certificate does not prove membership:
+        // with an external CA, it stays valid after its node has left the cluster.
         if targets_other_node
             && self
                 .find_member(|member| member.id == from)
@@ -180,6 +183,7 @@ impl ControlService {
             ControlRequest::Report => Ok(ControlResponse::Report(self.report())),
             ControlRequest::Leave { node } => self.leave(node).await,
             ControlRequest::ForceLeave { name } => self.force_leave(from, &name).await,
+            // The leader asks this core to replace it, so this core starts an election.
             ControlRequest::TransferLeader => {
                 self.core.take_leadership_from(from);
                 Ok(ControlResponse::TransferAccepted)
@@ -189,6 +193,7 @@ impl ControlService {
                 applied: applied_revisions,
             } => {
                 let term = self.leader_term()?;
+                // Record how far the reported nodes have got, which may raise the watermark.
                 let leases = &self.leases;
                 self.core
                     .read_stale(|state| leases.record_progress(term, &applied_revisions, state));
@@ -226,6 +231,7 @@ impl ControlService {
                 let listing = list::list(self, SessionOrder::ByBacklog, limit);
                 Ok(ControlResponse::Sessions(listing.await?))
             }
+            // Reports on the shards of which this core is the Raft leader.
             ControlRequest::LedShards => {
                 Ok(ControlResponse::LedShards(self.shards.leader_reports()))
             }
@@ -265,7 +271,8 @@ impl ControlService {
         }
     }
 
-    /// Renews the leases of those `incarnations` that are still up.
+    /// Renews the leases of those `incarnations` that are still up. The response also names the
+    /// committed revision, which a node must apply before it relies on its renewed lease.
     ///
     /// Leadership is confirmed with a majority first, so that a deposed leader cannot let a node go
     /// on serving clients.
@@ -338,6 +345,7 @@ impl ControlService {
         let Some(member) = self.find_member(|member| member.id == node).await? else {
             return Ok(ControlResponse::Removed);
         };
+        // An earlier request has already started the removal.
         if member.retiring {
             return Ok(ControlResponse::Leaving);
         }
@@ -375,8 +383,8 @@ impl ControlService {
         self.retire(member.id, from).await
     }
 
-    /// Marks `node` as retiring in the cluster state. A background task on the leader then removes
-    /// it from the Raft groups.
+    /// Marks `node` as retiring (being removed) in the cluster state. A background task on the
+    /// leader then removes it from the Raft groups.
     async fn retire(
         &self,
         node: NodeId,

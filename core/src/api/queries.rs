@@ -1,7 +1,7 @@
-//! The methods of `CoreNode`, a node that is a Raft member (a *core*), behind the admin API:
-//! cluster status, membership history, join tokens (expiring credentials that admit a node to the
-//! cluster) and statistics of the message log, which stores messages for persistent sessions in one
-//! Raft group per shard.
+//! The methods of `CoreNode` that implement the admin API on a *core* (a node that is a Raft
+//! member). They cover cluster status, membership history, join tokens (expiring credentials that
+//! admit a node to the cluster) and statistics of the message log, which stores messages for
+//! persistent sessions in one Raft group per shard.
 //!
 //! Status works without a quorum. History and token operations need one.
 //!
@@ -46,8 +46,10 @@ const FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The cluster as one of its nodes sees it.
 #[derive(Debug, Clone)]
 pub struct ClusterReport {
-    /// `None` until the cluster is formed and this node has applied that entry.
+    /// The cluster's identity. `None` until this node has applied the entry that formed the
+    /// cluster.
     pub cluster: Option<Cluster>,
+    /// This node's Raft metrics for the cluster state.
     pub metrics: CoreMetrics,
     pub members: Vec<Member>,
     /// Status reports of the members that responded, including this node.
@@ -85,6 +87,7 @@ pub enum QueryError {
 }
 
 impl ClusterReport {
+    /// The number of voters that returned a status report.
     pub fn voters_alive(&self) -> usize {
         let voters = self.metrics.voters.iter();
         voters
@@ -145,6 +148,7 @@ impl CoreNode {
         let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
         active
             .core
+            // An empty linearizable read brings the local state up to date.
             .read_with_timeout(self.timing().query_timeout, |_| ())
             .await?;
         self.status().await.ok_or(QueryError::NotInCluster)
@@ -214,6 +218,7 @@ impl CoreNode {
             }
             other => other,
         })?;
+        // The expiry time is set when the command is applied, so read it back from the state.
         let expires = active
             .core
             .read_with_timeout(self.timing().query_timeout, |state| {
@@ -237,7 +242,8 @@ impl CoreNode {
                 .map(CaFingerprint::from_certificate)
                 .ok_or_else(|| internal("no certificate authority is trusted"));
         }
-        // The first CA in the list is the one that signed this node's certificate.
+        // Without an external CA (`pki`), use the cluster CA that signed this node's certificate,
+        // which is the first in the list.
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
         let signer = membership.credentials.authorities.first();

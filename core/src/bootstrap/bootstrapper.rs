@@ -40,7 +40,8 @@ const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(30);
 /// Initial interval between a member's checks for a duplicate cluster. It is short because other
 /// cores may still be joining, and doubles after each check.
 const MIN_DUPLICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Two clusters with one name are an operator error, not an emergency, so rare checks suffice.
+/// Upper limit of that interval. A duplicate cluster is an operator error, not an emergency, so
+/// rare checks suffice.
 const MAX_DUPLICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Time without a leader after which member addresses are rediscovered. Longer than an election.
 const REDISCOVERY_DELAY: Duration = Duration::from_secs(5);
@@ -123,8 +124,8 @@ impl CoreNode {
             } = &identity.state
                 && identity.pending_join.is_none()
             {
-                // Keep the cluster ID chosen by an unfinished `quorate node init`, as a promise to
-                // this node itself.
+                // An unfinished `quorate node init` may have claimed a cluster ID, and a retry must
+                // claim the same one. Keep that ID as a promise to this node itself.
                 let promise = claimed_cluster.map(|cluster| BootstrapPromise {
                     founder: node,
                     founder_name,
@@ -150,6 +151,7 @@ impl Bootstrapper {
         let identity = self.inner.identity();
         // The candidacy is this node's durable bootstrap state: its ID and its promise.
         let candidacy = match identity.state {
+            // A join is under way in a separate task; wait for its outcome.
             _ if identity.pending_join.is_some() => return IDLE_INTERVAL,
             MembershipState::Bootstrapping(candidacy) => candidacy,
             MembershipState::InCluster(membership) => {
@@ -162,12 +164,14 @@ impl Bootstrapper {
                 return IDLE_INTERVAL;
             }
         };
-        // Answer the probes of other cores. `fail` reports a fatal error.
+        // Start answering the probes of other cores, unless the server is already running. Failing
+        // to start it is fatal: `fail` stops the node.
         if let Err(error) = self.inner.start_bootstrap_server().await {
             self.inner.fail(error.to_string());
             return IDLE_INTERVAL;
         }
         self.last_duplicate_check = None;
+        // There are no addresses while discovery is inactive or has no result yet.
         let Some(addresses) = self.discovery.addresses().borrow().clone() else {
             self.publish_status(BootstrapStatus::default());
             return IDLE_INTERVAL;
@@ -249,8 +253,8 @@ impl Bootstrapper {
     /// Runs one round as a member. After a while without a leader, rediscovers the other members,
     /// because all their addresses may have changed.
     async fn run_member_round(&mut self, cluster: ClusterId) -> Duration {
-        // `active` holds the services that run while this node is a member, including Raft
-        // (`core`).
+        // `active` holds the services that run while this node is a member. Its `core` is the Raft
+        // handle, and its `directory` is the table of peer addresses that `find_members` updates.
         let active = self.inner.active_member();
         let has_leader = |active: &Arc<ActiveMember>| active.core.metrics().leader.is_some();
         let Some(active) = active.filter(|active| !has_leader(active)) else {
@@ -287,6 +291,7 @@ impl Bootstrapper {
     /// Chooses the next action. `candidacy` is this node's state from before the probes were sent.
     fn decide(&mut self, candidacy: Candidacy, probes: &[ProbeOutcome]) -> BootstrapAction {
         let (node, initial_promise) = (candidacy.node, candidacy.promise);
+        // Without an expected number of cores, `BootstrapState` only joins existing clusters.
         let expected_cores = self
             .discovery
             .expected_cores()
@@ -327,8 +332,10 @@ impl Bootstrapper {
         let now_ms = self.started_at.elapsed().as_millis() as u64;
         let promise = stored_promise(&self.inner);
         match state.step(now_ms, promise.as_ref(), &round) {
-            // This node claims a cluster only once it has enough promises. They still hold even if
-            // the cores that gave them are no longer discovered.
+            // The discovery backend may have recorded this node's claim, in which case no other
+            // cluster can be formed, so finish forming this one. That is safe because the node had
+            // enough promises before it claimed, and they hold even if the cores that gave them are
+            // no longer discovered.
             BootstrapAction::ReleasePromise
             | BootstrapAction::Wait(WaitReason::TooFewCores { .. })
                 if self.has_claimed() =>
@@ -387,7 +394,8 @@ impl Bootstrapper {
 
     /// Withdraws this node's promise.
     async fn release_promise(&self) -> Result<(), NodeError> {
-        // A concurrent `quorate node init` may be forming the promised cluster.
+        // Take the lock so that the promise is not withdrawn while a concurrent `quorate node init`
+        // is forming the promised cluster.
         let _membership_guard = self.inner.membership_lock.lock().await;
         let current_promise = stored_promise(&self.inner);
         let update = self.inner.update_identity(|identity| {
@@ -426,6 +434,8 @@ impl Bootstrapper {
         let _membership_guard = inner.membership_lock.lock().await;
         let membership = founding_membership(&inner.context, promise.founder, promise.cluster)?;
         let update = inner.update_identity(move |identity| {
+            // While the claim was in flight, an operator may have run `quorate node init` or
+            // started a join. In that case, leave the state as it is.
             let is_promise_unchanged = matches!(&identity.state, MembershipState::Bootstrapping(candidacy)
                 if candidacy.promise.as_ref() == Some(&promise));
             if is_promise_unchanged && identity.pending_join.is_none() {
@@ -470,7 +480,8 @@ impl Bootstrapper {
             // Never discard this node's existing data.
             may_wipe: false,
         };
-        // An operator may have made this node form a cluster in the meantime.
+        // Join only if this node is still bootstrapping: an operator may have made it form a
+        // cluster in the meantime.
         let is_bootstrapping =
             |state: &MembershipState| matches!(state, MembershipState::Bootstrapping(_));
         if let Err(error) = node.join_if(options, is_bootstrapping).await {

@@ -4,9 +4,10 @@
 //! idempotent, so formation resumes safely after a crash.
 //!
 //! If discovery (the lookup of other cores in DNS, etcd and so on) is configured, two safeguards
-//! keep a second cluster from forming. The ID is *claimed*: registered with the discovery backend.
-//! And each new core gives a durable *promise* to only one *founder*, the node that forms the
-//! cluster, so this node must be able to give its promise to itself.
+//! keep a second cluster from forming. First, the ID is *claimed*: registered with the discovery
+//! backend. Second, each new core gives a durable *promise* to only one *founder*, the node that
+//! forms the cluster. This node promises to itself, and forms no cluster if it has already promised
+//! to another node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub enum InitError {
 impl CoreNode {
     /// Forms a single-node cluster and waits until that is committed.
     pub async fn init(&self) -> Result<(), InitError> {
+        // `run_to_completion` uses a separate task, so that a cancelled caller cannot leave the
+        // cluster half formed. It returns `None` if the node stops first.
         let node = self.clone();
         let result = self
             .inner
@@ -77,6 +80,7 @@ impl CoreNode {
             self.persist_cluster_id().await.map_err(NodeError::from)?;
         }
         let state = inner.identity().state;
+        // `promised_founder` ignores this node's promise to itself.
         if let Some(founder) = state.promised_founder() {
             let founder = founder.clone();
             return Err(InitError::Promised { founder });
@@ -100,8 +104,8 @@ impl CoreNode {
         // An incarnation is one run of this node as a member. Starting it starts Raft and the
         // transport, and spawns `run` below to commit the initial state.
         let active = inner.start_incarnation().await?;
-        // The initial state includes the first certificate authority (CA), so wait for one to
-        // appear.
+        // The initial state includes the first certificate authority (CA), so it is committed once
+        // a CA appears. `read_stale` reads this node's copy of the replicated state.
         while active
             .core
             .read_stale(|state| state.authorities().next().is_none())
@@ -138,7 +142,9 @@ impl NodeInner {
         discovery: &dyn BootstrapDiscovery,
         cluster: ClusterId,
     ) -> Result<Result<(), String>, DiskError> {
-        // Record the attempt first: the claim may succeed even if its response is lost.
+        // Record the attempt first, because the claim may succeed even if its response is lost.
+        // With `has_claimed` set, this node keeps its promise: the backend may accept no other
+        // cluster.
         let update = self.update_identity(|identity| {
             if let MembershipState::Bootstrapping(candidacy) = &mut identity.state {
                 candidacy.has_claimed |= discovery.stores_claims();
@@ -149,8 +155,9 @@ impl NodeInner {
     }
 }
 
-/// Initialises the Raft group and commits the cluster's first entry, retrying until it succeeds.
-/// `inner` is the node's long-lived state, and `active` its running Raft member and transport.
+/// Initialises the Raft group and commits the cluster's first entry, retrying failed proposals.
+/// Other errors go to `inner.fail`, which is fatal to the node. `inner` is the node's long-lived
+/// state, and `active` its running Raft member and transport.
 pub(crate) async fn run(
     inner: Arc<NodeInner>,
     active: Arc<ActiveMember>,
@@ -191,6 +198,7 @@ pub(crate) async fn run(
             }
         }
     }
+    // Leave the `Forming` stage, so that the next start does not run this function again.
     let update = inner.update_identity(|identity| {
         if let MembershipState::InCluster(membership) = &mut identity.state {
             membership.stage = MemberStage::Member;

@@ -1,6 +1,6 @@
-//! How a core (a node that runs Raft) that has never been in a cluster gets into one. This is
-//! called *bootstrap*. It may use *discovery*, which looks up the addresses of other cores in a
-//! source such as DNS or etcd.
+//! The modes of *bootstrap*: how a core (a node that runs Raft) forms or joins its first cluster.
+//! Bootstrap may use *discovery*, which looks up the addresses of other cores in a backend such as
+//! DNS or etcd.
 
 use std::sync::Arc;
 

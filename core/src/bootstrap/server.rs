@@ -1,11 +1,11 @@
 //! The bootstrap server: responds to probes from other cores (Raft nodes) while this core is not in
 //! a cluster.
 //!
-//! A probe is authenticated with the *cookie*, a secret shared by all nodes. It may ask for this
-//! core's *promise* to form a cluster with one founder. The core holds at most one promise at a
-//! time and persists it before responding. A *join-only* core has been in a cluster before and does
-//! not help to form another. The *founder* is the core that proposes the new cluster and, with
-//! enough promises, creates it.
+//! The *founder* is the core that proposes a new cluster and creates it once enough cores have
+//! given it their *promise* to take part. A probe may ask for this core's promise. The core holds
+//! at most one promise at a time and persists it before responding. A *join-only* core has been in
+//! a cluster before and does not help to form another. Probes are authenticated with the *cookie*,
+//! a secret shared by all nodes.
 
 use std::sync::Arc;
 
@@ -30,12 +30,13 @@ use crate::node::identity::{Candidacy, MembershipState};
 use crate::node::platform::{DiskError, FaultPoint};
 
 /// Serves probes for a node. `NodeInner` is the node's mutable state, including its persisted
-/// identity, in which a `Candidacy` holds the promise. Its `context` holds the settings.
+/// identity, in which a `Candidacy` holds the promise. `NodeInner::context` holds the settings.
 struct BootstrapServer(Arc<NodeInner>);
 
 impl NodeInner {
     /// Starts the bootstrap server if this node is bootstrapping and the server is not running yet.
-    /// Once the node is in a cluster, the admission service responds to probes instead.
+    /// Once the node is in a cluster, the service that admits new members responds to probes
+    /// instead.
     pub(crate) async fn start_bootstrap_server(self: &Arc<Self>) -> Result<(), NodeError> {
         let _membership_guard = self.membership_lock.lock().await;
         if self.bootstrap_transport.lock().await.is_some() || *self.is_stopping.borrow() {
@@ -90,7 +91,8 @@ impl NodeInner {
         }
     }
 
-    /// Describes this node to a probing core.
+    /// Describes this node to a probing core. `is_joining` means that this node is trying to join
+    /// an existing cluster, and so gives no new promise.
     fn probe_response(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
         let settings = &self.context.settings;
         ProbeResponse {
@@ -175,7 +177,8 @@ impl BootstrapServer {
                 .try_promise(requested_promise, probe.expected_cores)
                 .await
             {
-                // The promise could not be persisted, which is fatal. Never respond.
+                // The promise could not be persisted. `fail` reports a fatal error, which stops the
+                // node, so the probe is left unanswered.
                 inner.fail(error.to_string());
                 return std::future::pending().await;
             }
@@ -195,14 +198,16 @@ impl BootstrapServer {
                 }
                 .encode()
             }
-            // The node has just entered a cluster and this server is about to stop.
+            // The node has just entered a cluster. Leave the probe unanswered, because this server
+            // is about to stop.
             _ => std::future::pending().await,
         }
     }
 }
 
-/// The refusal for a request that is not a probe. A joining core is told that there is no cluster,
-/// because its retries would keep the other cores from forming one. Any other node may retry.
+/// The refusal for a request that is not a probe, such as a request to join. A core gets
+/// `NotInCluster` so that it gives up: while it is joining it gives no promise, which could keep
+/// the cluster from forming. Any other node gets `Unavailable` and may retry.
 fn refusal_for(request: &[u8]) -> AdmissionRefusal {
     match AdmissionRequest::decode(request) {
         Ok(request) if request.application().candidate.roles.is_core() => {
@@ -245,7 +250,8 @@ impl Serve for BootstrapServer {
         async move {
             match caller {
                 Caller::Unauthenticated(session) => server.handle(&session, &request).await,
-                // No peer can hold a certificate for the throwaway cluster ID.
+                // Only a member of the same cluster can authenticate as a node, and no peer has the
+                // throwaway cluster ID.
                 Caller::Node(_) => std::future::pending().await,
             }
         }

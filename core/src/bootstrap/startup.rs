@@ -41,8 +41,9 @@ pub(crate) fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, No
             configured: settings.roles,
         });
     }
-    // The configured name may be the cluster's actual name, or the one that was configured when
-    // this node joined.
+    // `cluster_name` is the cluster's actual name, and `configured_name` is the name that was in
+    // this node's configuration when it joined. They can differ, because a node may keep the
+    // configuration of a cluster that it had formed earlier. Either name is accepted.
     if let Some(membership) = identity.membership()
         && ![&membership.cluster_name, &membership.configured_name]
             .contains(&&settings.cluster_name)
@@ -82,8 +83,8 @@ pub(crate) fn single_node_membership(
     state: &MembershipState,
 ) -> Result<Membership, NodeError> {
     let (node, cluster) = match state {
-        // An unfinished bootstrap (`Candidacy` is its persistent state) had already chosen the IDs
-        // of the cluster and of its founder, the first member. Callers have checked that the
+        // An unfinished bootstrap, in which new cores agree on a founder, left a `promise`: this
+        // node's durable choice of a founder and a cluster ID. Callers have checked that the chosen
         // founder is this node.
         MembershipState::Bootstrapping(Candidacy {
             promise: Some(promise),

@@ -17,7 +17,7 @@ use crate::state::observer::ApplyObserver;
 
 /// Size limit of the ring, unless entries are pinned.
 const RING_BYTES: usize = 64 << 20;
-/// Size limit of the changes in one response. Larger entries are paged.
+/// Size limit of the changes in one response. A larger entry is split across several responses.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Observes the Raft state machine: records each applied entry for the feed, then passes it on to
@@ -43,8 +43,8 @@ impl FeedLog {
         self.changed.subscribe()
     }
 
-    /// Captures a snapshot for `node` and pins the entries that follow it. The caller's borrow
-    /// of `state` keeps entries from being applied in between.
+    /// Captures a snapshot for `node` and pins the entries that follow it. No entry can be applied
+    /// between these two steps, because the caller holds a borrow of `state`.
     pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateSnapshot {
         if let Some(ring) = &mut *self.lock_ring() {
             ring.pin(node, state.revision());
@@ -60,14 +60,14 @@ impl FeedLog {
     }
 
     /// Reads the changes after the poll's position and moves the pin of `node` there. Returns
-    /// `None` if there is nothing to send yet, or the reason why the replicant must start again
+    /// `None` if there is nothing to send yet. An error says why the replicant must start again
     /// from a snapshot.
     pub(crate) fn read_after(
         &self,
         node: NodeId,
         poll: &FeedPoll,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        // How many bytes of the next entry the replicant already has, if that entry is being paged.
+        // How many bytes of the next entry the replicant already has, if that entry is being split.
         let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
         match &mut *self.lock_ring() {
             Some(ring) => {
@@ -139,6 +139,8 @@ impl ApplyObserver for FeedLog {
 
     fn restored(&self, state: &ClusterState) {
         let has_replicants = state.view().has_replicants();
+        // The state was replaced by a Raft snapshot, so the recorded entries no longer lead up to
+        // it.
         *self.lock_ring() = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
         self.notify_changed();
         self.inner.restored(state);

@@ -11,10 +11,11 @@ use tokio::time::Instant;
 
 use super::transfers::ABANDON_TIMEOUT;
 
-/// One pin per replicant. A pin expires unless the replicant keeps sending requests.
+/// One pin per replicant. A pin expires if its replicant sends no request for `ABANDON_TIMEOUT`.
 #[derive(Debug, Default)]
 pub(super) struct Pins {
     by_node: BTreeMap<NodeId, Pin>,
+    /// The same pins, with the lowest revision first.
     by_revision: BTreeSet<(Revision, NodeId)>,
 }
 
@@ -37,6 +38,7 @@ impl Pins {
         self.by_revision.insert((revision, node));
     }
 
+    /// Postpones the pin's expiry without moving it, for example while `node` downloads a snapshot.
     pub(super) fn renew(&mut self, node: NodeId, now: Instant) {
         if let Some(pin) = self.by_node.get_mut(&node) {
             pin.expires_at = now + ABANDON_TIMEOUT;

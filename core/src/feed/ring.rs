@@ -41,7 +41,8 @@ pub(crate) struct RingRange {
     /// The replicant's position once it has applied `changes`.
     pub(crate) end: FeedPosition,
     pub(crate) changes: Vec<Vec<u8>>,
-    /// A page of the entry after `end`, if that is too large for one response.
+    /// The next page of changes from the entry after `end`, if that entry is too large for one
+    /// response.
     pub(crate) partial: Vec<u8>,
     pub(crate) notices: Vec<Notice>,
 }
@@ -107,6 +108,7 @@ impl Ring {
         self.evict();
     }
 
+    /// Postpones the expiry of `node`'s pin without moving it.
     pub(crate) fn renew_pin(&mut self, node: NodeId) {
         self.pins.renew(node, Instant::now());
     }
@@ -116,6 +118,8 @@ impl Ring {
         let now = Instant::now();
         while self.entries.len() > 1 {
             let base = self.base.revision;
+            // A pin at `base` means that a replicant still needs the oldest entry. `lowest`
+            // discards pins that have expired or are before `base`.
             let limit = match self.pins.lowest(base, now) == Some(base) {
                 true => self.max_bytes.saturating_mul(PINNED_GROWTH),
                 false => self.max_bytes,
@@ -153,6 +157,7 @@ impl Ring {
         let mut bytes = 0;
         let mut is_empty = true;
         for entry in self.entries.range(first_index..) {
+            // `take` resets `offset`, so that it applies to the first entry only.
             let changes = entry.changes.get(std::mem::take(&mut offset)..);
             let changes = changes.ok_or(ResyncReason::HistoryMismatch)?;
             if is_empty && changes.len() > max_bytes {
@@ -258,7 +263,7 @@ mod tests {
         let rest = read_after(&ring, 18, UNLIMITED).unwrap().unwrap();
         assert_eq!((rest.end, rest.changes.len()), (position(20), 1));
         assert_eq!(read_after(&ring, 20, UNLIMITED), Ok(None));
-        // The replicant got further on another core.
+        // A replicant that previously polled another core may be ahead of this one.
         assert_eq!(read_after(&ring, 25, UNLIMITED), Ok(None));
     }
 

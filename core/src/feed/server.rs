@@ -36,6 +36,7 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
+    /// Handle to the replicated cluster state. `read_stale` reads the local copy, which may lag.
     core: Core,
     /// A ring buffer with the changes made by recent Raft entries.
     log: Arc<FeedLog>,
@@ -43,8 +44,10 @@ pub(crate) struct FeedServer {
     subscribers: Arc<FeedSubscribers>,
     /// The snapshots being sent to replicants.
     transfers: Transfers,
-    /// The visibility watermark: the highest revision that every node with a lease has applied.
+    /// The visibility watermark: the highest revision that every node with a lease has applied and
+    /// acted on. Replicants delay a SUBACK until the watermark covers the subscription.
     watermark: watch::Receiver<Revision>,
+    /// Counts and logs refused requests.
     refusals: Arc<RefusalLog>,
 }
 
@@ -82,8 +85,9 @@ impl FeedServer {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
-                // Counts as a poll for the lease, but reports no progress (`None`). `poll_seq`
-                // identifies the poll, and `origin` is the node ID and incarnation.
+                // A snapshot request counts as a poll for the lease, but reports no progress
+                // (`None`). `poll_seq` identifies the poll, and `origin` is the node ID and
+                // incarnation.
                 self.subscribers.record_poll(from.origin(), poll_seq, None);
                 // Keep the entries after the snapshot in the buffer until the replicant polls for
                 // them.
@@ -113,8 +117,10 @@ impl FeedServer {
         response.encode().into()
     }
 
-    /// Whether the caller is a member whose incarnation has not been superseded. A certificate can
-    /// outlive its membership, and a connection the incarnation that opened it.
+    /// Whether the caller is a member whose incarnation has not been superseded. Authentication
+    /// alone does not show this: a removed node may still have a valid certificate, and an old
+    /// incarnation may still have a connection. A stale read is enough, because the leader checks
+    /// membership and incarnation again before it renews a lease.
     fn is_current_member(&self, from: &KnownPeer) -> bool {
         let current = self.core.read_stale(|state| {
             let member = state.view().member(from.node);
@@ -131,7 +137,8 @@ impl FeedServer {
     }
 
     /// Whether the leader should refuse a large snapshot so that another core serves it. A
-    /// replicant that asks again soon has found no other core, and is served.
+    /// replicant that asks again soon has found no other core: `try_redirect` then returns `false`,
+    /// and the leader serves the snapshot after all.
     fn should_redirect_snapshot(&self, replicant: NodeId) -> bool {
         let metrics = self.core.metrics();
         let leads_other_voters = metrics.role == Role::Leader && metrics.voters.len() > 1;
@@ -144,6 +151,8 @@ impl FeedServer {
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
     /// `LONG_POLL_TIMEOUT`.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
+        // `poll.after` is the revision of the replicant's view. `poll.applied` is the revision up
+        // to which the replicant has also acted on the changes.
         let processed = Some(poll.applied);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
@@ -207,7 +216,7 @@ impl FeedServer {
     /// Injects the `FeedOffByOne` test bug, if it is enabled: omits one entry's changes.
     fn apply_mutant(&self, range: Option<RingRange>) -> Option<RingRange> {
         let mut range = range?;
-        // Only occasionally, or no replicant would make progress.
+        // Corrupt only some updates, or no replicant would make progress.
         let is_affected = range.end.revision.get().is_multiple_of(64);
         let is_mutant = self.core.mutant().is(Mutant::FeedOffByOne);
         if is_mutant && is_affected && !range.changes.is_empty() {

@@ -1,10 +1,10 @@
 //! Tracks the *subscribers* of this core (Raft node): the replicants, or broker nodes outside Raft,
 //! that poll it for changes to the cluster state. They are unrelated to MQTT subscribers.
 //!
-//! For each, it records the latest poll, the revision (Raft log index) that the replicant has
-//! processed, and how much of this the leader knows. A background task reports polls and progress
-//! to the leader, which in return renews each replicant's *lease*, its permission to serve clients.
-//! An `Origin` identifies one incarnation (run) of a node.
+//! For each subscriber, this module records the latest poll, the revision (Raft log index) that the
+//! replicant has processed, and how much of this the leader knows. A background task reports polls
+//! and progress to the leader, which in return renews each replicant's *lease*, its permission to
+//! serve clients. An `Origin` identifies one incarnation (run) of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -68,7 +68,8 @@ impl FeedSubscribers {
         }
     }
 
-    /// The latest poll of `node` for which the leader granted a lease.
+    /// The latest poll of `node` for which the leader granted a lease. The replicant counts its
+    /// lease from the time at which it sent that poll.
     pub(crate) fn granted_seq(&self, node: NodeId) -> Option<u64> {
         self.lock()
             .get(&node)
@@ -89,7 +90,8 @@ impl FeedSubscribers {
         pending.collect()
     }
 
-    /// Grants leases for the polls in `report` whose incarnations the leader has `renewed`.
+    /// Records the leader's response to `report`: each poll in it is granted a lease if its
+    /// incarnation is in `renewed`.
     pub(crate) fn grant_leases(&self, report: &SubscriberReport, renewed: &[Origin]) {
         let renewed: BTreeSet<&Origin> = renewed.iter().collect();
         let mut subscribers = self.lock();

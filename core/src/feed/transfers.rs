@@ -29,7 +29,7 @@ pub(crate) struct Transfers {
 struct Transfer {
     snapshot: StateSnapshot,
     next_index: u32,
-    /// The chunk sent last, kept in case the response was lost.
+    /// The most recently sent chunk, kept in case the response was lost.
     last_chunk: Option<Chunk>,
     last_used: Instant,
 }
@@ -65,8 +65,8 @@ impl Transfers {
         response
     }
 
-    /// Records that `node` is being sent to another core. Returns `false` if that already happened
-    /// recently.
+    /// Records that `node` is being redirected to another core. Returns `false` if it was already
+    /// redirected recently: it has then found no other core, and this one should serve it.
     pub(crate) fn try_redirect(&self, node: NodeId) -> bool {
         let mut redirected = lock(&self.redirected);
         redirected.retain(|_, redirected_at| redirected_at.elapsed() < ABANDON_TIMEOUT);
@@ -102,6 +102,8 @@ impl Transfer {
         }
     }
 
+    /// Returns the next chunk, or repeats the previous one. Returns `None` for any other `index`,
+    /// or past the end of the snapshot.
     fn chunk(&mut self, index: u32) -> Option<Chunk> {
         self.last_used = Instant::now();
         if index + 1 == self.next_index {

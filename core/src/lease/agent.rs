@@ -1,7 +1,7 @@
-//! The lease agent: background tasks with which a core (Raft member) renews leases and reports
-//! progress to the leader, for itself and for the replicants (broker nodes outside Raft) that poll
-//! it for changes to the cluster state. On the leader, it also marks nodes down whose leases have
-//! expired.
+//! The lease agent: the background tasks with which a core (Raft member) renews leases and reports
+//! progress to the leader. The core does both for itself and for the replicants (broker nodes
+//! outside Raft) that poll it for changes to the cluster state. On the leader, the agent also marks
+//! a node down once its lease has expired.
 //!
 //! A node may serve MQTT clients only while it holds a lease, which is granted to an `Origin`: a
 //! node ID and the *incarnation* (run) of that node. Progress is measured in revisions (Raft
@@ -40,6 +40,7 @@ pub(crate) struct LeaseAgent {
     pub(crate) observer: Arc<dyn ApplyObserver>,
     /// The visibility watermark: the highest revision that every node with a lease has processed.
     pub(crate) watermark: watch::Sender<Revision>,
+    /// The leader's response to the latest successful renewal. It may not be in effect yet.
     pub(crate) latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
     /// The number of entries that this node has applied and acted on, if it serves clients.
     pub(crate) processed_entries: watch::Sender<u64>,
@@ -54,7 +55,8 @@ pub(crate) struct LeaseAgent {
 pub(crate) struct LeaseGrant {
     /// When the renewal was sent. This node's lease is counted from here.
     requested_at: Instant,
-    /// The replicant polls that the renewal was requested for.
+    /// The replicants whose renewal was requested, each with the sequence number of its latest
+    /// poll.
     polls: SubscriberReport,
     /// The nodes whose leases the leader renewed.
     renewed: Vec<Origin>,
@@ -112,6 +114,7 @@ impl LeaseAgent {
                 tokio::time::sleep(MIN_RENEWAL_INTERVAL).await;
             }
             tokio::select! {
+                // A replicant needs its first lease.
                 () = self.subscribers.arrived.notified() => {}
                 () = tokio::time::sleep(interval) => {}
             }
@@ -165,7 +168,8 @@ impl LeaseAgent {
                     .await;
                 let Some(ControlResponse::Watermark(revision)) = response else {
                     backoff.wait().await;
-                    // Send the replicants' progress again in the next report.
+                    // `take_progress` marked the replicants' progress as reported. Undo that, so
+                    // that the next report includes it again.
                     self.subscribers.reset_reported();
                     continue;
                 };
@@ -194,8 +198,8 @@ impl LeaseAgent {
                 }
                 _ => {
                     backoff.wait().await;
-                    // The leader may have changed, and a new one knows nothing of the replicants'
-                    // progress.
+                    // The leader may have changed. A new leader knows nothing of the replicants'
+                    // progress, so report all of it again.
                     self.subscribers.reset_reported();
                 }
             }
@@ -223,12 +227,15 @@ impl LeaseAgent {
                 leases.reset_deadlines(metrics.term);
                 continue;
             }
-            // The command is rejected if it is applied long after this time, because another leader
-            // may have renewed the lease by then.
+            // The timestamp that a Raft entry would get now. `ExpireLease` is rejected if its entry
+            // is much later than this, because another leader may have renewed the lease by then.
             let decided_at = core.entry_time();
             // `read_stale` reads the local copy of the cluster state, which may miss recent
-            // commits.
+            // commits. That is safe: `ExpireLease` is rejected if the node has since moved on to a
+            // new incarnation.
             let expired = core.read_stale(|state| leases.expired(metrics.term, state));
+            // Confirm leadership again, now that the deadlines have been read: a leader that was
+            // deposed in the meantime has missed renewals.
             if expired.value.is_empty() || !self.control.confirm_leadership(metrics.term).await {
                 continue;
             }

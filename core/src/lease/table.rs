@@ -1,6 +1,7 @@
 //! The leader's lease table: tracks which client-serving nodes are alive and which revision (Raft
 //! index) each has processed, that is, applied and acted on. The lowest of those revisions is the
-//! *visibility watermark*: every such node knows of the changes up to it, so a SUBACK waits for it.
+//! *visibility watermark*: every such node knows of the changes up to it. A SUBACK is delayed until
+//! the watermark reaches the revision of the subscription.
 //!
 //! A node may serve clients only while it holds a lease, which belongs to one *incarnation* (run)
 //! of that node; an `Origin` names both. Nodes that serve clients have the *replicant* role. Unless
@@ -44,6 +45,7 @@ struct TermState {
     term: u64,
     /// The version of the member table that `by_revision` was built from.
     members_version: Option<u64>,
+    /// When each node's lease expires, and the incarnation that holds the lease.
     deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
     processed: BTreeMap<NodeId, (Incarnation, Revision)>,
     /// The processed revisions of the nodes that serve clients, lowest first.
@@ -77,7 +79,8 @@ impl LeaseTable {
         origins
     }
 
-    /// Discards all deadlines, so that every node starts a full lease.
+    /// Discards all deadlines, so that every node starts a full lease. Called when this leader was
+    /// cut off or stalled and may have missed renewals.
     pub(crate) fn reset_deadlines(&self, term: u64) {
         self.lock_term(term).deadlines.clear();
     }
@@ -100,8 +103,8 @@ impl LeaseTable {
         self.publish_watermark(&term_state, state);
     }
 
-    /// Returns the serving nodes whose leases have expired. A node without a deadline, because it
-    /// or the leader is new, starts a full lease.
+    /// Returns the serving nodes whose leases have expired, and raises the watermark if possible. A
+    /// node has no deadline if it or the leader is new; such a node starts a full lease.
     pub(crate) fn expired(&self, term: u64, state: &ClusterState) -> Vec<Origin> {
         let now = Instant::now();
         let mut term_state = self.lock_term(term);
@@ -138,7 +141,7 @@ impl LeaseTable {
     }
 
     /// Raises the watermark, but not beyond this core's applied revision: later entries may add
-    /// serving nodes that it does not know of yet.
+    /// serving nodes that this core does not know of yet.
     fn publish_watermark(&self, term_state: &TermState, state: &ClusterState) {
         if let Some(lowest) = term_state
             .lowest()
@@ -152,7 +155,7 @@ impl LeaseTable {
         }
     }
 
-    /// Locks the state for `term`, discarding that of any other term.
+    /// Locks the state for `term`. If the stored state belongs to another term, it is reset first.
     fn lock_term(&self, term: u64) -> MutexGuard<'_, TermState> {
         // No code panics while holding this lock.
         let mut term_state = self
@@ -174,7 +177,8 @@ fn serves_clients(member: &Member) -> bool {
 }
 
 impl TermState {
-    /// Ignores a lower revision for the same incarnation: the node's previous core may report late.
+    /// Records that `member` has processed `revision`. A lower revision for the same incarnation is
+    /// ignored: after a node switches cores, its previous core may still send an old report.
     fn record_processed(&mut self, member: &Member, revision: Revision) {
         let (node, incarnation) = (member.id, member.incarnation);
         let previous = self.processed_by(node);

@@ -31,6 +31,7 @@ use crate::node::platform::FaultPoint;
 use crate::state::core::Core;
 
 pub(crate) struct AdmissionService {
+    /// This node's Raft replica, through which the cluster state is read and changed.
     pub(crate) core: Core,
     pub(crate) cluster: ClusterId,
     /// This node's settings, clock and other shared dependencies.
@@ -58,7 +59,7 @@ impl AdmissionService {
         }
     }
 
-    /// Encodes a refusal, and logs it unless it is transient.
+    /// Encodes a refusal, and logs it under the caller's `name` unless it is transient.
     fn refuse(&self, name: &str, refusal: AdmissionRefusal) -> Bytes {
         if !refusal.is_transient() {
             self.context
@@ -69,8 +70,9 @@ impl AdmissionService {
     }
 
     /// Responds to a new core that is looking for a cluster. This core reports its own cluster,
-    /// unless it is about to leave it for another. `expected_cores` and `promise` are empty because
-    /// they only serve cores that are still agreeing on which of them forms a cluster.
+    /// unless it is about to leave that cluster for another. `expected_cores` and `promise` are
+    /// empty because they matter only while cores are still agreeing on which of them forms a
+    /// cluster.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
         let is_joining = self.context.is_joining.load(Relaxed);
@@ -116,8 +118,9 @@ impl AdmissionService {
         }
     }
 
-    /// Verifies that the candidate holds its private key and a token or the cookie. A caller must
-    /// prove that it holds a token before it learns whether that token is expired or used.
+    /// Verifies that the candidate (the joining node) holds its private key and a token or the
+    /// cookie. It must prove that it holds a token before it learns whether that token is expired
+    /// or used.
     async fn authenticate(
         &self,
         session: &SessionBinding,
@@ -128,8 +131,9 @@ impl AdmissionService {
         if !key.verify(session, &application.key_proof) {
             return Err(AdmissionRefusal::InvalidProof);
         }
-        // Check this before reading the cluster state: without a quorum, the node would be told to
-        // retry instead of being refused.
+        // Check the certificates before `check_token` reads the cluster state. That read fails
+        // without a quorum, so a node with a bad certificate would be told to retry instead of
+        // being refused.
         self.check_certificates(application)?;
         match &application.proof {
             Proof::Token { id, signature } => {
@@ -145,7 +149,8 @@ impl AdmissionService {
         }
     }
 
-    /// With an external CA, rejects certificates that this core would not accept from a member.
+    /// If the operator's own CA issues the node certificates (`settings.pki`), rejects a chain that
+    /// this core would not accept from a member.
     fn check_certificates(&self, application: &JoinApplication) -> Result<(), AdmissionRefusal> {
         let Some(external_credentials) = &self.context.settings.pki else {
             return Ok(());
@@ -199,6 +204,7 @@ impl AdmissionService {
             (Proof::Cookie { .. }, Some(cookie)) => Some(cookie.prove(Prover::Member, session)),
             _ => None,
         };
+        // The list is only a hint, so this core's local state will do, even if it is out of date.
         let read = self.core.read_stale(|state| {
             let cluster = state.view().cluster();
             let cluster_name = cluster.ok_or_else(not_formed)?.name.clone();
@@ -239,6 +245,7 @@ impl AdmissionService {
         self.context
             .platform
             .fault_point(FaultPoint::AdmitCommitted);
+        // This read is linearizable, so it sees the member that was just added.
         let read = self.core.read_with_timeout(self.timeout(), |state| {
             self.issue_credentials(state, &candidate)
         });

@@ -22,11 +22,12 @@ use crate::state::cluster_time::ClusterTime;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Cleaner {
-    /// Queries other nodes and removes members. Its `core` is this node's handle to Raft and the
-    /// replicated cluster state.
+    /// Queries other nodes and removes members. `control.core` is this node's handle to Raft and
+    /// the replicated cluster state.
     control: Arc<ControlService>,
     /// The wall clock agreed among the voters.
     time: Arc<ClusterTime>,
+    /// How long a member may be down, with one limit for cores and one for the other nodes.
     policy: AutocleanPolicy,
     /// When this core became the leader; `None` while it is not.
     leader_since: Option<Instant>,
@@ -63,8 +64,9 @@ impl Cleaner {
     async fn remove_overdue_members(&mut self) {
         self.leader_since.get_or_insert_with(Instant::now);
         self.probe_cores().await;
-        // First assume that all voters are reachable, and run the real quorum check only if a
-        // member is overdue.
+        // Whether a core may be removed depends on which voters are reachable, and `voter_health`
+        // finds that out by probing them all. Skip it if no member could be removed even with every
+        // voter reachable.
         let voters = self.control.core.metrics().voters.clone();
         let all_alive = VoterHealth {
             alive: voters.clone(),
@@ -73,11 +75,13 @@ impl Cleaner {
         if self.overdue_members(&all_alive).is_empty() {
             return;
         }
+        // Fails only if this core is no longer the leader.
         let Ok(voter_health) = self.control.voter_health().await else {
             return;
         };
         for name in self.overdue_members(&voter_health) {
-            // The same safety checks apply as for an operator's `force-leave`.
+            // The same safety checks apply as for an operator's `force-leave`. `own_id` is recorded
+            // as the node that requested the removal.
             let own_id = self.control.core.node();
             match self.control.force_leave(own_id, &name).await {
                 Ok(_) => {
@@ -110,10 +114,13 @@ impl Cleaner {
             .retain(|core, _| metrics.voters.contains(core));
     }
 
-    /// The names of the members that have been down long enough to be removed.
+    /// The names of the members that have been down long enough to be removed. At most one is a
+    /// core, and a voter is included only if, according to `voter_health`, a reachable majority of
+    /// at least three voters would remain.
     fn overdue_members(&self, voter_health: &VoterHealth) -> Vec<NodeName> {
         let now = self.time.now();
-        // A local read of the member table. Members that are `retiring` are already leaving.
+        // Members that are `retiring` are already leaving. A stale local read is safe here, because
+        // `force_leave` looks the member up again and refuses if it responds.
         let members = self.control.core.read_stale(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
             members.cloned().collect::<Vec<_>>()

@@ -63,8 +63,9 @@ fn next_action(
     let mut trusted = stored.authorities.clone();
     trusted.sort_unstable();
     let signer = stored.issuer_serial();
-    // Stored credentials must include their signing CA. If the cluster state lacks it, only a
-    // switch to the newest CA can update them.
+    // Stored credentials must include the CA that signed them. If the cluster has removed that CA,
+    // the node can neither renew with it nor adopt the cluster's list, and must switch to the
+    // newest CA.
     let signer_is_known = cluster_cas.iter().any(|(serial, _)| *serial == signer);
     if trusted != cluster_cas && signer_is_known {
         CredentialAction::UpdateTrust
@@ -98,6 +99,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         };
         let now = inner.context.clock.now();
         // `read_stale` reads this core's copy of the cluster state, which may miss recent commits.
+        // A later check picks those up.
         let cluster_cas = active.core.read_stale(trusted_authorities).value;
         let result = match next_action(&membership.credentials, &cluster_cas, now) {
             CredentialAction::UpToDate => continue,
@@ -112,10 +114,12 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
                 let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
                 renew_certificate(&inner, &active, membership, cluster_cas, newest).await
             }
+            // Some node has not yet reported that it trusts the newest CA.
             CredentialAction::SwitchCa => continue,
         };
         match result {
             Ok(()) => {}
+            // A disk error is fatal: `fail` stops the node.
             Err(NodeError::Disk(error)) => return inner.fail(error.to_string()),
             Err(error) => {
                 tracing::error!(%error, "failed to update this node's TLS credentials; retrying");
@@ -125,7 +129,8 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
 }
 
 /// Issues new credentials to a replicant, or returns `None` if its current ones are up to date. The
-/// certificate comes from the CA that signed this core's, so replicants switch CA when cores do.
+/// new certificate comes from the CA that signed this core's own certificate, so a replicant
+/// switches CA after its core has.
 pub(crate) fn renew_for_replicant(
     control: &ControlService,
     node: NodeId,
@@ -176,7 +181,8 @@ async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]
     let peers = active.core.read_stale(|state| {
         let members = state.view().members();
         let peers = members.filter(|member| member.id != active.node);
-        // A replicant that is down requests admission again when it returns.
+        // A replicant that is down need not be waited for: it requests admission again when it
+        // returns, and so gets new credentials.
         let required = peers.filter(|member| member.roles.is_core() || member.is_up());
         required.map(|member| member.id).collect::<Vec<_>>()
     });
@@ -190,6 +196,7 @@ async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]
     true
 }
 
+/// Replaces this core's trusted CAs with `cluster_cas`, and keeps its certificate.
 async fn update_trust(
     inner: &Arc<NodeInner>,
     active: &ActiveMember,
@@ -202,7 +209,8 @@ async fn update_trust(
     install_credentials(inner, active, credentials).await
 }
 
-/// Issues and installs a new certificate for this core from the CA with serial `signer`.
+/// Issues and installs a new certificate for this core from the CA with serial `signer`. Does
+/// nothing if that CA is no longer in the cluster state.
 async fn renew_certificate(
     inner: &Arc<NodeInner>,
     active: &ActiveMember,
@@ -271,7 +279,7 @@ impl CoreNode {
         }
         let identity = self.inner.identity();
         let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
-        // The confirmed status reflects everything committed so far, and needs a quorum.
+        // `confirmed_status` is a linearizable read, so it includes every CA committed so far.
         let status = self.confirmed_status().await?;
         let serial = status.newest_ca_serial + 1;
         let generated = CertificateAuthority::generate(
@@ -288,7 +296,7 @@ impl CoreNode {
         .await
     }
 
-    /// Removes the old CA. Fails while a member may still need it, because the member is
+    /// Removes the old CA. Fails while a member may still need that CA, because the member is
     /// unreachable or has no certificate from the new CA yet.
     pub async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
         let status = self.confirmed_status().await?;
@@ -367,7 +375,7 @@ mod tests {
             next_action(&stored_credentials(both.clone()), &both, at_day(1)),
             CredentialAction::SwitchCa
         );
-        // Renewal does not wait for the switch, which a node that is down may block for long.
+        // Renewal does not wait for the switch, which a node that is down can delay indefinitely.
         assert_eq!(
             next_action(&stored_credentials(both.clone()), &both, at_day(61)),
             CredentialAction::Renew

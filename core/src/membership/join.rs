@@ -13,9 +13,9 @@
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
 //!
-//! `CoreNode` is the public handle and `NodeInner` the state behind it, whose `operation` channel
-//! publishes progress to the operator. Each `fault_point` marks a step at which tests can crash the
-//! node.
+//! `CoreNode` is the public handle and `NodeInner` the state behind it. `NodeInner::operation`
+//! publishes progress to the operator, and `NodeInner::fail` reports a fatal error, which stops the
+//! node. Each `fault_point` marks a step at which tests can crash the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,8 @@ use crate::node::identity::{MemberStage, Membership, MembershipState, PendingJoi
 use crate::node::platform::FaultPoint;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Limit on operator-supplied core addresses (the newest are kept) and on discovered ones.
+/// Limits the core addresses given by the operator (the newest are kept) and, separately, those
+/// found by discovery.
 const MAX_SEED_ADDRESSES: usize = 16;
 
 /// The arguments of `quorate node join`.
@@ -62,12 +63,15 @@ impl CoreNode {
         self.join_if(options, |_| true).await
     }
 
-    /// Like `join`, but fails unless `precondition` holds once the membership lock is taken.
+    /// Like `join`, but fails with `Cancelled` unless `precondition` holds once the membership lock
+    /// is taken.
     pub(crate) async fn join_if(
         &self,
         options: JoinOptions,
         precondition: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
+        // `run_to_completion` uses a separate task, so that a cancelled caller cannot leave the
+        // join persisted but not started. It returns `None` if the node stops first.
         let node = self.clone();
         let result = self
             .inner
@@ -100,6 +104,7 @@ impl CoreNode {
             return Err(JoinError::Busy);
         }
         if options.token.is_none() && inner.context.settings.cookie.is_none() {
+            // Without a token or a cookie, this node cannot prove that it may join.
             return Err(AdmissionError::NoProof.into());
         }
         inner.check_can_abandon_cluster(options.may_wipe)?;
@@ -127,7 +132,7 @@ impl CoreNode {
         Ok(())
     }
 
-    /// Cancels a pending join.
+    /// Cancels a pending join. Called when the operator tells a joining node to leave.
     pub(crate) async fn cancel_join(&self) -> Result<(), JoinError> {
         let inner = &self.inner;
         let _membership_guard = inner.membership_lock.lock().await;
@@ -136,9 +141,13 @@ impl CoreNode {
         update
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
+        // The caller saw a pending join, so it has ended since then. It may have succeeded, in
+        // which case the node is still busy becoming a voter.
         let pending = cancelled.ok_or(JoinError::Busy)?;
         inner.join_updated.notify_one();
         let name = &inner.context.settings.name;
+        // `may_be_admitted` means that an admission request may already have been sent, and so may
+        // have succeeded.
         let message = if pending.may_be_admitted() {
             format!(
                 "join cancelled, but the cluster may already have admitted this node; if so, run on \
@@ -186,8 +195,8 @@ fn build_candidate(
 /// succeeds, fails permanently or is cancelled.
 pub(crate) async fn run(inner: Arc<NodeInner>, node: NodeId) {
     let mut attempt = 0;
-    // Set once a core has reported a transient failure. From then on, an unreachable core is no
-    // reason to give up.
+    // Set once a core has responded that it is temporarily unavailable. That core may admit this
+    // node later, so from then on an unreachable core is no reason to give up.
     let mut saw_transient_error = false;
     loop {
         let Some(attempted) = inner.begin_attempt(node).await else {
@@ -206,6 +215,8 @@ pub(crate) async fn run(inner: Arc<NodeInner>, node: NodeId) {
             continue;
         }
         saw_transient_error |= error.is_transient();
+        // If the cluster may already have admitted this node, only a definite refusal ends the
+        // join. Giving up earlier could leave the cluster with a member that never starts.
         let delay = match error.retry_decision(pending.may_be_admitted(), saw_transient_error) {
             RetryDecision::GiveUp => match inner.fail_join(&pending, error).await {
                 true => return,
@@ -265,6 +276,8 @@ impl NodeInner {
         Ok(())
     }
 
+    /// Publishes that a new attempt is starting and returns the pending join, or `None` if the join
+    /// has been cancelled.
     async fn begin_attempt(&self, node: NodeId) -> Option<PendingJoin> {
         // The lock prevents publishing progress for a join that is being cancelled.
         let _membership_guard = self.membership_lock.lock().await;
@@ -279,6 +292,7 @@ impl NodeInner {
         Some(pending)
     }
 
+    /// Makes one attempt: requests admission and, if it is granted, switches to the new cluster.
     async fn try_join(
         self: &Arc<Self>,
         pending: &PendingJoin,
@@ -311,8 +325,8 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Requests admission from one core, chosen round-robin by `attempt`. The cluster's core list
-    /// is persisted first, so that the join can continue through any of them.
+    /// Requests admission from one core, chosen round-robin by `attempt`. The list of the target
+    /// cluster's cores is persisted first, so that the join can continue through any of them.
     async fn request_admission(
         self: &Arc<Self>,
         pending: &PendingJoin,
@@ -320,8 +334,9 @@ impl NodeInner {
     ) -> Result<Membership, JoinError> {
         let settings = &self.context.settings;
         let mut seed_addresses = pending.seed_addresses.clone();
-        // The given cores may have moved, so also try discovered addresses. Not with a token, which
-        // is valid for one particular cluster only.
+        // The given cores may have moved, so also try the addresses found by discovery (DNS, for
+        // example). Skip them when joining with a token: it is valid for one particular cluster,
+        // and discovery may find another.
         if let Some(discovery) = settings.bootstrap_mode.discovery()
             && pending.token.is_none()
         {
@@ -360,8 +375,9 @@ impl NodeInner {
         })?;
         let client = AdmissionClient::connect(applicant, target, socket).await?;
         let known_cores = client.list_cores().await?;
-        // Check again before the first admission request: failing later would leave a member behind
-        // in the target cluster.
+        // This node may have gained data or members since the join started. Unless an earlier
+        // attempt may already have been admitted, check for that now: failing after admission would
+        // leave a member behind in the target cluster.
         if !pending.may_be_admitted() {
             self.check_can_abandon_cluster(pending.may_wipe)?;
         }
@@ -373,6 +389,7 @@ impl NodeInner {
                 .filter(|pending| pending.node == node);
             if let Some(pending) = pending {
                 pending.cluster = Some(known_cores.cluster);
+                // A non-empty list makes `may_be_admitted` return true.
                 pending.cores = known_cores.cores;
             }
         });
@@ -400,6 +417,8 @@ impl NodeInner {
         let settings = &self.context.settings;
         Ok(Membership {
             cluster: grant.cluster,
+            // The cluster's actual name may differ from the name in this node's configuration, so
+            // both are recorded.
             cluster_name: grant.cluster_name,
             configured_name: settings.cluster_name.clone(),
             node,
@@ -429,8 +448,8 @@ impl NodeInner {
         Ok(())
     }
 
-    /// Ends the join with `error`; the node keeps its old identity. Returns `false`, without ending
-    /// it, if the operator has changed the options since `attempted`.
+    /// Ends the join with `error`; the node keeps its old identity. Returns `false`, and leaves the
+    /// join pending, if the operator has changed the options since `attempted` was read.
     async fn fail_join(self: &Arc<Self>, attempted: &PendingJoin, error: JoinError) -> bool {
         let _membership_guard = self.membership_lock.lock().await;
         let pending = self.pending_join(attempted.node);
@@ -481,11 +500,12 @@ impl NodeInner {
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
-        // A node that is in no cluster has nothing to abandon. Otherwise, check its local copy of
-        // the cluster state (`read_stale`).
+        // A node that is in no cluster has nothing to abandon.
         let Some(active) = self.active_member() else {
             return Ok(());
         };
+        // `read_stale` reads the local copy of the cluster state. That is enough, because the check
+        // passes only for a sole member, and then no other node has a newer copy.
         active
             .core
             .read_stale(|state| {

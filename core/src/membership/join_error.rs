@@ -52,21 +52,26 @@ pub(crate) enum RetryDecision {
 }
 
 impl JoinError {
+    /// Whether a core refused only because it is unavailable for now, so that the same request may
+    /// succeed later. Connection errors do not count as transient.
     pub(crate) fn is_transient(&self) -> bool {
         matches!(self, Self::Admission(error) if error.is_transient())
     }
 
     /// Decides how to continue after this error.
     ///
-    /// If the node may have been admitted, only a definite refusal ends the join. An error such as
-    /// a wrong cookie is not definite: a node of another cluster may have taken over the address.
-    /// Such errors are also retried if `saw_transient_error`, that is, if an earlier attempt
-    /// reached a core that may admit the node later.
+    /// `may_be_admitted` means that an admission request may already have succeeded. In that case
+    /// only a definite refusal ends the join. An error such as a wrong cookie is *inconclusive*,
+    /// because a node of another cluster may have taken over the address, so it is retried.
+    /// Inconclusive errors are also retried if `saw_transient_error`, that is, if an earlier
+    /// attempt reached a core that may admit the node later.
     pub(crate) fn retry_decision(
         &self,
         may_be_admitted: bool,
         saw_transient_error: bool,
     ) -> RetryDecision {
+        // Any other error comes from this node rather than from the admission request, and is not
+        // retried automatically.
         let Self::Admission(error) = self else {
             return match may_be_admitted {
                 true => RetryDecision::WaitForOperator,
@@ -92,6 +97,7 @@ impl JoinError {
             {
                 RetryDecision::Retry
             }
+            // Retrying cannot fix the remaining errors, such as having neither token nor cookie.
             _ if may_be_admitted => RetryDecision::WaitForOperator,
             _ => RetryDecision::GiveUp,
         }

@@ -2,7 +2,7 @@
 //! (`quorate cluster force-leave`). The leader carries out both.
 //!
 //! A leaving core keeps taking part in Raft until the others have removed it: a group of two cannot
-//! shrink to one without its vote.
+//! shrink to one without the leaving core's vote.
 //!
 //! `CoreNode` is the public handle and `NodeInner` the state behind it, whose `operation` channel
 //! publishes progress to the operator. `ActiveMember` holds the parts that run only while the node
@@ -64,10 +64,12 @@ pub enum LeaveError {
 }
 
 impl CoreNode {
-    /// Starts leaving the cluster, or cancels a pending join. [`CoreNode::watch_operation`] reports
-    /// progress.
+    /// Starts leaving the cluster, or cancels a pending join (one that has not yet switched this
+    /// node to the target cluster). [`CoreNode::watch_operation`] reports progress.
     pub async fn leave(&self) -> Result<(), LeaveError> {
         let node = self.clone();
+        // `run_to_completion` uses a separate task, so that a cancelled caller cannot leave the
+        // change half done. It returns `None` if the node stops first.
         let result = self
             .inner
             .run_to_completion(async move { node.start_leave().await });
@@ -81,6 +83,8 @@ impl CoreNode {
         if identity.pending_join.is_some() {
             let result = self.cancel_join().await;
             return result.map_err(|error| match error {
+                // The join ended before it could be cancelled. If it succeeded, the node is still
+                // busy becoming a voter.
                 JoinError::Busy => LeaveError::Busy,
                 other => LeaveError::Node(other.to_string()),
             });
@@ -93,9 +97,11 @@ impl CoreNode {
             // `Forming`: this node is still creating the cluster.
             Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
+        // A node that is still joining may leave without a quorum; see `abort_join`.
         if !awaits_promotion {
             self.check_quorum().await?;
         }
+        // A leave may replace a running join as the current operation, but not a running leave.
         let is_started = inner.operation.send_if_modified(|operation| {
             let is_already_leaving = operation.as_ref().is_some_and(|operation| {
                 operation.outcome.is_none() && !operation.step.is_joining()
@@ -144,7 +150,8 @@ impl CoreNode {
         let target = find_member_id(&active, &name);
         let request = ControlRequest::ForceLeave { name: name.clone() };
         call_leader(&active, &request, deadline).await?;
-        // The removal is committed. Wait for the leader to complete it.
+        // The removal is committed. Wait for the leader to complete it, which takes the node out of
+        // the member table. If the local state did not list the node, there is nothing to watch.
         while let Some(node) = target {
             let is_removed = active
                 .core
@@ -199,6 +206,8 @@ impl NodeInner {
     ) -> Result<String, LeaveError> {
         let node = active.node;
         let deadline = Instant::now() + active.core.config().timing.leave_timeout;
+        // Set once the leader has committed the removal. From then on, a timeout means only that
+        // the removal has not finished yet.
         let mut is_accepted = false;
         loop {
             let request = ControlRequest::Leave { node };
@@ -209,6 +218,7 @@ impl NodeInner {
                 response => response?,
             };
             match response {
+                // `MustTransferLeader`: this node is the leader, and must step down before leaving.
                 ControlResponse::MustTransferLeader if Instant::now() >= deadline => {
                     let reason = "timed out transferring leadership to another core";
                     return Err(LeaveError::Unavailable(reason.to_owned()));
@@ -241,8 +251,8 @@ impl NodeInner {
 
     /// Leaves a cluster that has admitted this node but has not finished promoting it.
     ///
-    /// The node may know no leader, so it asks every core. If none responds and it is not a voter,
-    /// it leaves unilaterally, which the cluster sees as a failed machine.
+    /// The node may know no leader, so it asks every core. If no core responds and the node is not
+    /// a voter, it leaves unilaterally. To the cluster, it then looks like a failed machine.
     async fn abort_join(
         self: &Arc<Self>,
         active: &Arc<ActiveMember>,
@@ -288,7 +298,8 @@ impl NodeInner {
         Ok(String::from("left the cluster"))
     }
 
-    /// Sends a leave request to every known core and returns the responses that arrive.
+    /// Sends a leave request to every other core that is listed in this node's stored identity or
+    /// in the replicated state, and returns the responses that arrive.
     async fn broadcast_leave(&self, active: &ActiveMember) -> Vec<ControlResponse> {
         let node = active.node;
         let identity = self.identity();
@@ -329,7 +340,7 @@ impl NodeInner {
 
 /// Transfers leadership to another voter, trying those with the shortest election timeout first.
 async fn transfer_leadership(active: &Arc<ActiveMember>) {
-    // Keeps this node from reclaiming the leadership in the meantime.
+    // While the guard is held, this node does not campaign to win the leadership back.
     let _yield_guard = active.core.yield_leadership();
     let metrics = active.core.metrics();
     // Election slots and node IDs. A lower slot means a shorter election timeout.

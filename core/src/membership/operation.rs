@@ -18,12 +18,14 @@ pub struct MembershipOperation {
     pub outcome: Option<Result<String, OperationError>>,
 }
 
-/// The current step. A join runs from `RequestingAdmission` to `Promoting`.
+/// The current step of an operation. A join takes the first four steps in order; a leave takes the
+/// last two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperationStep {
     /// Asking a core of the target cluster to admit this node.
     RequestingAdmission,
-    /// Shutting down this node's own cluster and restarting as a member of the target cluster.
+    /// Shutting down the cluster that this node had formed on its own, if any, and restarting as a
+    /// member of the target cluster.
     SwitchingCluster,
     /// Replicating the cluster state as a learner.
     CatchingUp,

@@ -23,8 +23,7 @@ pub(crate) struct PeerSync {
     node: NodeId,
     directory: Arc<PeerDirectory>,
     transport: OnceLock<Transport>,
-    /// Incremented on each membership change and snapshot restore, to wake tasks that react to
-    /// them.
+    /// Incremented on each membership change and snapshot restore, to wake subscribers.
     change_counter: watch::Sender<u64>,
     snapshot_count: AtomicU64,
     next: Arc<dyn ApplyObserver>,
@@ -46,7 +45,8 @@ impl PeerSync {
         }
     }
 
-    /// Supplies the transport, which starts only after the state has been opened.
+    /// Supplies the transport, which is started later than this observer. Until then there are no
+    /// connections to close.
     pub(crate) fn set_transport(&self, transport: Transport) {
         // A second call could only pass the same node's transport, so it is ignored.
         let _ = self.transport.set(transport);
@@ -57,7 +57,8 @@ impl PeerSync {
         self.change_counter.subscribe()
     }
 
-    /// How many times the state has been restored from a snapshot.
+    /// How many times the state has been restored from a snapshot. A snapshot skips individual
+    /// changes, so the broker registers its clients again whenever this count changes.
     pub(crate) fn snapshot_count(&self) -> u64 {
         self.snapshot_count.load(Relaxed)
     }

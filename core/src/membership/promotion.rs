@@ -22,8 +22,8 @@ use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits until this node is up, is a voter and has joined the message log's shards, then persists
-/// that the join is complete. Runs again after each restart until then.
+/// Waits until the cluster has marked this node up and it is a voter in every Raft group, then
+/// persists that the join is complete. Runs again after each restart until then.
 ///
 /// `inner` is the node's long-lived state, and `active` holds the Raft groups and transport of its
 /// current incarnation (run).
@@ -37,7 +37,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     loop {
         let metrics = active.core.metrics();
         // `active.core` is the cluster state's Raft group. `read_stale` reads the local copy of
-        // that state, which may miss recent commits.
+        // that state, which may miss recent commits; that only delays completion.
         let is_up = active.core.read_stale(|state| {
             let member = state.view().member(active.node);
             member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
@@ -50,6 +50,8 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
                 .platform
                 .fault_point(FaultPoint::JoinAnnounced);
         }
+        // The layout, which includes the number of shards, is a setting in the cluster state.
+        // Without it there are no shards to wait for.
         let has_message_log = active
             .core
             .read_stale(|state| LogLayout::from_view(state.view()).is_some());
@@ -90,6 +92,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         }
     });
     if let Err(error) = update.await {
+        // Failing to persist the identity is fatal: `fail` stops the node.
         return inner.fail(error.to_string());
     }
     let identity = inner.identity();

@@ -55,10 +55,12 @@ impl ReconciledGroup {
         }
     }
 
-    /// The members to reconcile the group with. For a shard, retiring members are left out.
+    /// The members to reconcile the group with. For a shard, retiring members are left out, so that
+    /// the shard removes them while they are still in the member table.
     ///
-    /// A shard's leader may have a stale member table, so it uses a linearizable read and gets an
-    /// empty list if that fails.
+    /// The metadata group's leader commits the changes to the member table, so it reads its local
+    /// copy (`read_stale`). A shard's leader may lag behind those changes, so it uses a
+    /// linearizable read and gets an empty list if that fails.
     async fn members(&self, control: &ControlService) -> Vec<Member> {
         let core = &control.core;
         match self {
@@ -113,6 +115,7 @@ async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> R
         return RoundOutcome::Idle;
     }
     let members = target.members(control).await;
+    // The member table could not be read, or has not been written yet.
     if members.is_empty() {
         return RoundOutcome::Blocked;
     }
@@ -125,8 +128,8 @@ async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> R
         deferred_demotions: BTreeSet::new(),
     };
     loop {
-        // `next_step` chooses a change. If that is unsafe now, note it in `raft` and ask for
-        // another.
+        // `next_step` chooses a change. If the change is unsafe now, record that in `raft` so that
+        // the next call chooses a different one.
         let Some(step) = next_step(members.iter(), &raft) else {
             if metrics.is_joint {
                 // A previous leader left the group in a joint configuration; complete that change.
@@ -154,8 +157,8 @@ async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> R
         {
             let is_shard = matches!(target, ReconciledGroup::Shard(_));
             // Defer the demotion if the remaining voters have no reachable majority: they could
-            // commit nothing, not even undo the change. For a shard, also wait for a joining core,
-            // so that messages never have fewer replicas.
+            // commit nothing, not even undo the change. For a shard, also defer it until a joining
+            // core has been promoted, so that the number of replicas does not drop in between.
             if !is_majority_reachable(control, voters).await
                 || is_shard && has_successor(control, &members, &raft, leaving_voter).await
             {
@@ -168,7 +171,8 @@ async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> R
             if let Some(new_voter) = new_voter
                 && control.fetch_report(new_voter).await.is_none()
             {
-                // An unreachable voter would raise the quorum size without contributing to it.
+                // The learner did not answer a status request. As a voter it would raise the quorum
+                // size without contributing to it, so treat it as not caught up.
                 raft.caught_up.remove(&new_voter);
                 continue;
             }

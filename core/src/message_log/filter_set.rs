@@ -17,9 +17,10 @@ const CACHED_TOPICS: usize = 64;
 
 /// The topic filters that a search of the log matches messages against.
 pub(crate) struct FilterSet {
-    /// Search terms for the topic index of a shard (partition) of the log, one set per distinct
-    /// filter.
+    /// Search terms, one set per distinct filter. A shard (partition) of the log looks them up in
+    /// its topic index to find messages that may match.
     pub(super) terms: Vec<FilterTerms>,
+    /// The filters themselves, which decide whether a topic really matches.
     index: FilterIndex<Start>,
     cache: MatchCache<Start>,
 }
@@ -33,11 +34,12 @@ struct Start {
 }
 
 impl FilterSet {
+    /// Builds a set whose filters apply to the whole log.
     pub(crate) fn new<'a>(filters: impl IntoIterator<Item = &'a TopicFilter>) -> Self {
         Self::with_starts(filters.into_iter().map(|filter| (filter, Start::default())))
     }
 
-    /// Filters with the revisions at which they were subscribed.
+    /// Builds a set in which each filter applies from the revision at which it was subscribed.
     pub(crate) fn from_revisions(filters: &[(TopicFilter, Revision)]) -> Self {
         let start = |revision| Start {
             revision,
@@ -50,7 +52,8 @@ impl FilterSet {
         )
     }
 
-    /// Filters that each apply from an offset on, in ascending order of offset.
+    /// Builds a set in which each filter applies from its offset. `filters` must be in ascending
+    /// order of offset, so that a repeated filter gets its lowest one.
     pub(crate) fn from_offsets(filters: &[(TopicFilter, Offset)]) -> Self {
         let start = |offset| Start {
             offset,
@@ -77,7 +80,7 @@ impl FilterSet {
         }
     }
 
-    /// Whether a filter matches the message and had started when the message was published.
+    /// Whether any filter matches the message's topic and starts no later than the message.
     pub(super) fn matches(&mut self, message: &FetchedMessage<'_>) -> bool {
         let mut starts = self.cache.matches(&self.index, message.topic).iter();
         starts

@@ -30,6 +30,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        // `candidate` includes the last log index, so any write restarts the quiet period.
         let candidate = transfer_target(&control, &shard);
         if candidate.is_none() || candidate != previous {
             (quiet_since, previous) = (Instant::now(), candidate);
@@ -37,6 +38,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             && quiet_since.elapsed() >= control.core.config().timing.rebalance_quiet
         {
             transfer_leadership(&control, &shard, target).await;
+            // Postpones the next attempt. If the transfer worked, `candidate` becomes `None` and
+            // the next check resets `quiet_since`.
             quiet_since = Instant::now() + RETRY_DELAY;
         }
     }
@@ -45,14 +48,16 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
 /// If this core leads the shard and the preferred leader is another core that has replicated the
 /// whole log, returns that core and the last log index.
 fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
-    // `replica` is this core's member of the shard's Raft group.
+    // `replica` is this core's member of the shard's Raft group. `is_joint` means that a membership
+    // change (joint consensus) is in progress.
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;
     }
     // The cores that are not leaving, sorted by election slot: a number, unique to each core, that
-    // determines its election timeout.
-    // `read_stale` reads the local cluster state without contacting the leader.
+    // determines its election timeout. `read_stale` reads the local cluster state without
+    // contacting the leader. An outdated result can at worst delay a transfer or cause a needless
+    // one.
     let cores = control.core.read_stale(|state| {
         let staying = state
             .view()
@@ -62,12 +67,13 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
         cores.collect::<BTreeSet<_>>()
     });
     let staying_cores: Vec<NodeId> = cores.value.into_iter().map(|(_, core)| core).collect();
-    // The shard's voters have not caught up with the cluster's membership yet.
+    // Wait while a core that joined or left has yet to be added to or removed from the shard.
     if staying_cores.is_empty() || staying_cores.len() != metrics.voters.len() {
         return None;
     }
-    // `Shard::start` rotates the election slots by the shard number. With three cores, this selects
-    // the core that ends up in slot 0, and so has the shortest election timeout.
+    // Successive shards prefer different cores. The order matches `Shard::start`, which rotates the
+    // election slots by the shard number: with three cores, the preferred one has slot 0 in this
+    // shard, and so the shortest election timeout.
     let index = (staying_cores.len() - usize::from(shard.number) % staying_cores.len())
         % staying_cores.len();
     let (preferred, last_log) = (staying_cores[index], metrics.last_log?);
@@ -77,6 +83,7 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
 
 /// Asks `target` to take over, and waits up to `TRANSFER_TIMEOUT` for it to become leader.
 async fn transfer_leadership(control: &ControlService, shard: &Shard, target: NodeId) {
+    // The transport is unset only while the node is starting.
     let Some(transport) = control.transport.get() else {
         return;
     };

@@ -36,11 +36,11 @@ pub(crate) struct ShardMachine {
     offsets: OffsetIndex,
     /// Finds the offset ranges that may contain messages for a topic filter.
     topics: TopicIndex,
-    /// Oldest first. All messages before the first point have been trimmed.
+    /// Earlier states, oldest first. All messages before the first point have been trimmed.
     snapshot_points: VecDeque<SnapshotPoint>,
     /// Cumulative size of the applied entries.
     total_bytes: u64,
-    /// The decoded form of entries that this node proposed, which need not be decoded again.
+    /// The decoded form of entries that this node proposed, kept to avoid decoding them again.
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -109,8 +109,8 @@ impl ShardMachine {
     fn index_topics(&mut self, mut offset: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         for command in commands {
-            // `view_revision` is a revision of the cluster state, not of this shard: the one that
-            // the sending node had applied.
+            // `view_revision` does not refer to this shard. It is the revision of the cluster
+            // state, which holds the subscriptions, at which the sending node routed the messages.
             if let Command::Append {
                 view_revision,
                 messages,
@@ -124,7 +124,8 @@ impl ShardMachine {
         }
     }
 
-    /// An offset before which all messages are older than `time`, rounded down to a snapshot point.
+    /// Returns an offset before which all messages are older than `time`. The offset is rounded
+    /// down to a snapshot point.
     pub(super) fn age_cutoff(&self, time: Timestamp) -> Offset {
         let older = self
             .snapshot_points
@@ -134,7 +135,8 @@ impl ShardMachine {
         last.map_or_else(Offset::default, |point| point.state.next_offset())
     }
 
-    /// Records a snapshot point if one is due, and drops those that trimming has made obsolete.
+    /// Completes an entry of size `bytes`: records a snapshot point if one is due, drops the points
+    /// that trimming has made obsolete, and publishes the number of applied entries.
     fn finish_entry(&mut self, revision: Revision, bytes: usize) {
         self.total_bytes += bytes as u64;
         let is_point_due = self.snapshot_points.back().is_none_or(|last| {
@@ -191,6 +193,7 @@ impl Machine for ShardMachine {
         Outcomes::default()
     }
 
+    /// Handles a Raft membership entry. A shard's state does not record its voters.
     fn apply_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> Outcomes {
         self.skip(index)
     }
@@ -213,6 +216,7 @@ impl Machine for ShardMachine {
         newest.is_some_and(|newest| newest.state.revision() == self.state.revision())
     }
 
+    /// Decodes a snapshot without changing the machine; `replace` then installs the result.
     fn restore(
         &self,
         last_index: Option<u64>,

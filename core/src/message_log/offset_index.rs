@@ -40,7 +40,8 @@ impl OffsetIndex {
         }
     }
 
-    /// Drops the entries that lie entirely before `offset`.
+    /// Drops the entries that lie entirely before `offset`, except that the newest entry is always
+    /// kept.
     pub(super) fn trim_before(&mut self, offset: Offset) {
         while let Some(second) = self.entries.get(1)
             && second.first_offset <= offset
@@ -50,7 +51,7 @@ impl OffsetIndex {
         self.discarded = self.discarded.split_off(&offset);
     }
 
-    /// Returns the entry that contains `offset`, or the nearest one if it is out of range.
+    /// Returns the entry that contains `offset`, or the nearest entry if `offset` is out of range.
     pub(super) fn find(&self, offset: Offset) -> Option<IndexEntry> {
         let index = self
             .entries
@@ -97,6 +98,7 @@ mod tests {
                 entry.map_or(0, |entry| entry.revision.get())
             })
         };
+        // Entries 1 to 5 start at offsets 0, 1, 3, 6 and 10. A result of 0 stands for `None`.
         assert_eq!(find(&index), [1, 2, 2, 3, 4, 5, 5]);
         let end = |offset| index.first_entry_from(Offset::new(offset));
         let ends = [1, 2, 3, 10, 11].map(|offset| end(offset).map_or(0, Revision::get));

@@ -45,7 +45,7 @@ pub(crate) const SCAN_TIME_LIMIT: Duration = Duration::from_millis(50);
 const MAX_READ_BYTES: usize = 1 << 20;
 /// A catch-up read returns once it has found this many bytes of messages.
 const CATCH_UP_BYTES: usize = 1 << 18;
-/// A catch-up read admits no further session once it has this many filters or bytes of filters.
+/// A catch-up read skips its remaining sessions once it has this many filters or bytes of filters.
 const MAX_CATCH_UP_FILTERS: usize = 16_384;
 const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 /// Size of the route match cache. Topics tend to repeat within a read.
@@ -81,7 +81,7 @@ impl LogServer {
         })
     }
 
-    /// Relays a request to the shard's leader. Retries are deduplicated and get the original
+    /// Relays a write request to the shard's leader. Retries are deduplicated and get the original
     /// outcome.
     async fn propose(
         &self,
@@ -102,9 +102,9 @@ impl LogServer {
         Ok(LogResponse::Proposed { outcome })
     }
 
-    /// Checks that the caller's incarnation (its current run) is up. A certificate can outlive its
-    /// membership, and a node that is marked down has no routes, so its reads would silently skip
-    /// messages.
+    /// Checks that the caller's incarnation (its current run) is up. Being connected does not prove
+    /// that, because a node's certificate can outlive its membership. A node that is marked down
+    /// has no routes, so its reads would silently skip messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
         let is_live = self.control.core.read_stale(|state| {
             let member = state.view().member(from.node);
@@ -166,6 +166,7 @@ async fn serve_read(
     }
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
+    // `applied` counts entries, so `>` means that the entry at index `min_revision` is applied.
     let mut applied = core.watch_applied();
     let caught_up = applied.wait_for(|applied| *applied > read.min_revision.get());
     let caught_up = tokio::time::timeout_at(deadline, caught_up);
@@ -177,9 +178,11 @@ async fn serve_read(
         return catch_up(shard, core, node, &read.sessions, deadline).await;
     }
     let mut cache = MatchCache::new(CACHED_TOPICS);
-    // Route lookups omit the local node, so that node gets every message and its broker filters
-    // them.
+    // Route lookups omit this node's own routes, so its own broker gets every message and does the
+    // filtering itself.
     let is_local = node == core.node();
+    // `entries.select` stops at the first message published under a later revision than this core
+    // has applied, because the routes for that message may still be missing here.
     let mut select = |entries: &EntryRange| {
         let selected = core.read_stale(|state| {
             let view = state.view();
@@ -202,8 +205,9 @@ async fn serve_read(
     tail(shard, core, read.from, deadline, &mut select).await
 }
 
-/// Scans the shard once for several sessions. If the scan cannot advance, waits for a new entry
-/// before returning, so that the caller does not spin.
+/// Serves a catch-up read by scanning the shard once for all of `sessions`. If the scan cannot
+/// advance, waits for the shard or the cluster state to change before returning, so that the caller
+/// does not spin.
 async fn catch_up(
     shard: &Shard,
     core: &Core,
@@ -272,7 +276,8 @@ async fn catch_up(
 /// Selects the messages that a reader needs from a range of entries.
 type Selector<'a> = &'a mut (dyn FnMut(&EntryRange) -> Result<MessageBatch, StoreError> + Send);
 
-/// Reads from `from` until `select` yields messages or the deadline passes.
+/// Reads from offset `from` until `select` yields messages or the deadline passes. A change to the
+/// cluster state also triggers a retry, because `select` may be waiting for a later revision.
 async fn tail(
     shard: &Shard,
     core: &Core,
@@ -351,6 +356,7 @@ impl CoreNode {
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
         let (active, shard) = self.active_shard(shard).await?;
+        // No routes are consulted, so there is no need to stop at messages from later revisions.
         let max_revision = Revision::new(u64::MAX);
         let mut select =
             |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);

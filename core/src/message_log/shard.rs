@@ -6,10 +6,10 @@
 //! once no session needs them or they exceed a limit.
 //!
 //! Subscriptions live in the cluster state, a separate Raft group whose log index is called a
-//! *revision*. Each message carries, as `view_revision`, the revision at which it was *routed*: the
-//! one that its publisher's node had applied. Scans take the `revision` at which their filters were
-//! read and stop at the first message with a later one, since that may match a subscription they do
-//! not know of.
+//! *revision*. A message is *routed* at the revision that its publisher's node had applied, and
+//! records that revision as `view_revision`. A scan is given topic filters and the `revision` at
+//! which they were read. It stops at the first message routed at a later revision, because that
+//! message may match a subscription that is missing from the filters.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -45,7 +45,7 @@ use crate::state::core::StartError;
 /// shard number, so that different shards tend to elect different leaders.
 const ROTATED_ELECTION_SLOTS: u32 = 3;
 
-/// Size of the entry cache, meant to serve followers and readers that lag slightly from memory.
+/// Size of the entry cache, which serves slightly lagging followers and readers from memory.
 const CACHE_BYTES: usize = 8 << 20;
 /// Bytes of entries that a scan reads from the log at a time.
 const SCAN_READ_BYTES: usize = 1 << 18;
@@ -74,14 +74,13 @@ pub(crate) struct ShardStats {
     pub(crate) size_cutoff: Offset,
     /// Messages before this offset exceed the age limit.
     pub(crate) age_cutoff: Offset,
-    /// Nodes for which the shard holds request deduplication state.
+    /// Nodes whose requests the shard remembers, so that it does not apply a retry twice.
     pub(crate) nodes: Vec<NodeId>,
     /// Sessions for which the shard holds QoS 2 deduplication state.
     pub(crate) publishers: BTreeSet<SessionId>,
 }
 
-/// A message in a session's backlog (those it has yet to consume), without its content. Ordered by
-/// time.
+/// The metadata of a message that a session has yet to consume. Ordered by time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BacklogMessage {
     /// When the message was appended.
@@ -187,6 +186,8 @@ impl Shard {
         machine::read(&self.machine).retained_bytes()
     }
 
+    /// `max_bytes` is the shard's size limit, and messages appended before `oldest_allowed` exceed
+    /// its age limit.
     pub(crate) fn stats(&self, max_bytes: u64, oldest_allowed: Timestamp) -> ShardStats {
         let machine = machine::read(&self.machine);
         let state = machine.state();
@@ -200,8 +201,8 @@ impl Shard {
         }
     }
 
-    /// Reads the entries from the one that contains offset `from`: at least one, and otherwise at
-    /// most `max_bytes`. Returns `None` if this core has no such entry yet.
+    /// Reads up to `max_bytes` of Raft entries, but at least one, starting with the entry that
+    /// contains offset `from`. Returns `None` if this core has no such entry yet.
     pub(crate) fn read(
         &self,
         from: Offset,
@@ -219,13 +220,15 @@ impl Shard {
         let (from, first_entry, end, discarded) = {
             let machine = machine::read(&self.machine);
             let (state, offsets) = (machine.state(), machine.offsets());
-            // The index no longer records which of the trimmed messages were discarded.
+            // Skip trimmed messages even if their entries still exist: the offset index no longer
+            // records which of them were duplicates or rejected.
             let from = range.start.max(state.trim_offset());
             let first_entry = offsets.find(from).filter(|_| from < state.next_offset());
             let Some(first_entry) = first_entry else {
                 return Ok(None);
             };
-            // In the shard's own state and index, a revision is an index into the shard's Raft log.
+            // `end` is the Raft index at which to stop. Unlike elsewhere in this file, the
+            // revisions here are indices into the shard's own Raft log, not the cluster state's.
             let end = offsets.first_entry_from(range.end);
             let end = end.unwrap_or_else(|| state.revision().next());
             (
@@ -330,7 +333,8 @@ impl Shard {
         }
     }
 
-    /// The next offsets that may match `filters`, according to the topic index.
+    /// The next offsets that may match `filters`, according to the topic index. If none may, the
+    /// range starts past the last message, so that the scan skips to the end of the shard.
     fn next_candidates(
         &self,
         from: Offset,
@@ -390,6 +394,8 @@ impl EntryRange {
                 else {
                     continue;
                 };
+                // `flatten` drops a malformed remainder. The state machine gave it no offsets
+                // either, so the numbering stays in step.
                 for message in read_messages(messages).flatten() {
                     let fetched = FetchedMessage {
                         offset,

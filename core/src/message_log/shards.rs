@@ -103,6 +103,7 @@ impl Shards {
             .and_then(|(number, request)| Some((self.get(number)?, request)));
         match target {
             Some((shard, request)) => shard.handle(from, request).await,
+            // The shard is not open on this core, or the message names no valid shard.
             None => PeerResponse::Refused(Refusal::Stopped).encode(),
         }
     }
@@ -137,8 +138,9 @@ pub(crate) async fn leaderless(control: &ControlService) -> Vec<usize> {
     leaderless.map(|(number, _)| number).collect()
 }
 
-/// Queries each live core for the shards that it leads. A core that does not respond within
-/// `REPORT_TIMEOUT` is skipped. The result is indexed by shard number.
+/// Asks this core and every other core that is up for the shards that it leads. A core that does
+/// not respond within `REPORT_TIMEOUT` is skipped. The result is indexed by shard number; a shard
+/// has no report if no leader was found, and several if more than one core believes that it leads.
 async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeaderReport>> {
     let (layout, others) = control
         .core
@@ -176,9 +178,12 @@ async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeader
     reports
 }
 
-/// Opens the shards, starts their background tasks, and stops the node (`inner`) if one fails. Runs
-/// until `active`, the node's current run as a cluster member, shuts down.
+/// Opens the shards and starts their background tasks. The failure of a shard is fatal:
+/// `inner.fail` stops the whole node. Runs until `active`, the node's current run as a cluster
+/// member, shuts down.
 pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
+    // Wait until the local copy of the cluster state holds the layout: the number of shards and the
+    // founder. The layout never changes, so a stale read is safe.
     let mut applied = active.core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
@@ -235,6 +240,8 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     }
 }
 
+/// Opens each shard's store and starts its Raft replica. If one fails to start, the others are shut
+/// down again.
 async fn open(
     context: Arc<NodeContext>,
     active: Arc<ActiveMember>,

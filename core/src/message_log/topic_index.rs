@@ -1,6 +1,6 @@
 //! An index of which offset ranges may contain messages for a topic filter, so that a lagging
-//! session with few matches need not read them all. It covers one shard (partition) of the message
-//! log, which stores messages for persistent sessions.
+//! session with few matches can skip the other ranges. It covers one shard (partition) of the
+//! message log, which stores messages for persistent sessions.
 //!
 //! Messages are grouped into blocks. Each block has a Bloom filter of *terms*: hashes of its topics
 //! and of their individual levels. Lookups can yield false positives, never false negatives.
@@ -36,8 +36,9 @@ pub(super) struct TopicIndex {
 struct Block {
     first_offset: Offset,
     bits: Box<[u64]>,
-    /// The highest cluster revision at which a message in the block was routed. Filters read at an
-    /// earlier revision may be incomplete, so they cannot rule the block out.
+    /// The highest `view_revision` of the block's messages. A session's topic filters that were
+    /// read at an earlier revision may lack a newer subscription, so they cannot rule the block
+    /// out.
     max_view_revision: Revision,
     /// The number of messages in the block.
     messages: u32,
@@ -77,7 +78,8 @@ impl TopicIndex {
     }
 
     /// Returns the first range at or after `from` that may match one of `filters`, which were read
-    /// at `revision`. Returns `None` if no block may match.
+    /// at `revision`. A range that includes the newest block ends at `Offset::MAX`. Returns `None`
+    /// if no block may match.
     pub(super) fn find(
         &self,
         from: Offset,

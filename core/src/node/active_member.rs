@@ -92,7 +92,8 @@ impl ActiveMember {
     ) -> Result<Arc<Self>, NodeError> {
         let node = membership.node;
         // Refuse to start without the store: a node that has lost its Raft vote could vote twice.
-        // Only a node that is still founding the cluster cannot have voted.
+        // The exception is a node that is still founding the cluster (`Forming`), because it may
+        // not have created its store yet.
         let may_have_voted = !matches!(membership.stage, MemberStage::Forming(_));
         if may_have_voted && !context.platform.has_store(node) {
             return Err(NodeError::StoreMissing { node });
@@ -108,7 +109,8 @@ impl ActiveMember {
             directory.set_member(node, name, addresses, incarnation);
         }
         // Each applied entry passes through `peer_sync`, then `feed_log`, which records it for
-        // replicants (the broker nodes outside Raft), and then the node's own observer.
+        // replicants (the broker nodes outside Raft), and then the node's own observer. A core that
+        // serves clients also has the replicant role.
         let feed_log = Arc::new(FeedLog::new(Arc::clone(&context.observer)));
         let peer_sync = PeerSync::new(node, Arc::clone(&directory), Arc::clone(&feed_log) as _);
         let peer_sync = Arc::new(peer_sync);
@@ -119,7 +121,8 @@ impl ActiveMember {
             // The election slot, unique to each core, staggers the election timeouts.
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };
-        // The founder starts from its own clock. Other nodes learn the time from the voters.
+        // The node that is founding the cluster starts from its own clock. Other nodes learn the
+        // time from the voters.
         let time = (!may_have_voted).then(|| context.clock.now());
         let time = Arc::new(ClusterTime::new(time));
         let link = Arc::<DeferredLink>::default();
@@ -223,6 +226,7 @@ impl ActiveMember {
             );
             active.spawn(introduction).await;
         }
+        // The lease tasks. Only the leader acts in `expire_leases`, which marks nodes down.
         active.spawn(Arc::clone(&lease_agent).renew_leases()).await;
         active
             .spawn(Arc::clone(&lease_agent).grant_replicant_leases())
@@ -237,7 +241,8 @@ impl ActiveMember {
             .spawn(Arc::clone(&lease_agent).poll_watermark())
             .await;
         active.spawn(lease_agent.expire_leases()).await;
-        // Expires persistent sessions and gets due will messages published.
+        // On the leader, expires persistent sessions and assigns due will messages to nodes for
+        // publishing.
         active.spawn(wills::run(Arc::clone(&active.control))).await;
         // A core that is short of disk space raises a flag in the cluster state. The leader clears
         // the flags of unreachable cores.
@@ -330,8 +335,9 @@ fn start_transport(
     Ok(transport)
 }
 
-/// Connects to the core `to`, with retries, so that it learns this node's address. That core's own
-/// connection attempts may go to an outdated address and then back off.
+/// Connects to the core `to`, with retries, so that `to` learns this node's address. Otherwise `to`
+/// might keep dialling an outdated address, with growing backoff. Gives up if `to` is no longer in
+/// the directory.
 async fn introduce(control: Arc<ControlService>, directory: Arc<PeerDirectory>, to: NodeId) {
     let mut backoff = Backoff::default();
     // Asking for the core's status report serves only to make the connection.
@@ -357,6 +363,7 @@ impl Serve for Services {
                 let core = self.control.core.clone();
                 async move { core.handle(peer.node, request).await }.boxed()
             }
+            // `Shard` is the Raft traffic of the message log; `Log` is its appends and reads.
             (Caller::Node(peer), Service::Shard) => {
                 let shards = Arc::clone(&self.control.shards);
                 async move { shards.handle(peer.node, request).await }.boxed()

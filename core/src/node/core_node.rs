@@ -135,6 +135,8 @@ pub(crate) struct NodeInner {
     /// The first fatal error, if any.
     failure: watch::Sender<Option<String>>,
     pub(crate) is_stopping: watch::Sender<bool>,
+    /// Whether the transport socket has been bound before, in which case an earlier transport may
+    /// still hold the port.
     has_bound_before: AtomicBool,
     /// Tasks that outlive an incarnation.
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
@@ -232,8 +234,8 @@ impl CoreNode {
             (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {
                 Some(MembershipState::Bootstrapping(Candidacy {
                     node: new_node_id(context),
-                    // A fresh node may help to form a cluster. It has made no promise, nor claimed
-                    // in the discovery backend (such as etcd) that its cluster is the only one.
+                    // A fresh node may help to form a cluster. It has not yet made a promise, or
+                    // registered (*claimed*) a cluster with the discovery backend, such as etcd.
                     is_join_only: false,
                     promise: None,
                     has_claimed: false,
@@ -243,6 +245,8 @@ impl CoreNode {
                 MembershipState::Fresh | MembershipState::Bootstrapping(_),
                 BootstrapMode::SingleNode,
             ) => {
+                // An earlier run promised another core to help form its cluster. Breaking that
+                // promise could result in two clusters.
                 if let Some(founder) = state.promised_founder() {
                     let founder = founder.clone();
                     return Err(NodeError::AlreadyPromised { founder });
@@ -376,6 +380,7 @@ impl CoreNode {
             // A task reports its own failure.
             let _ = task.await;
         }
+        // Wait for any write of the identity that is still in progress.
         let _write_guard = self.inner.identity_write_lock.lock().await;
     }
 }
@@ -402,8 +407,8 @@ impl NodeInner {
     /// Starts the Raft groups, transport and background tasks of the current incarnation.
     ///
     /// The future is boxed because an unboxed one is compiled in the crate that polls it, together
-    /// with every task that it spawns. That would put openraft in the `node` crate, which the
-    /// `release` profile does not optimise.
+    /// with every task that it spawns. openraft would then be compiled as part of the `node` crate,
+    /// which the `release` profile does not optimise.
     #[inline(never)]
     pub(crate) fn start_incarnation(
         self: &Arc<Self>,
@@ -423,6 +428,7 @@ impl NodeInner {
         let active =
             ActiveMember::start(&self.context, membership, identity.incarnation, socket).await?;
         self.active_member.send_replace(Some(Arc::clone(&active)));
+        // A founder has yet to commit the cluster's initial state, including its CA key.
         if let MemberStage::Forming(ca_key) = &membership.stage {
             let init_task = init::run(
                 Arc::clone(self),
@@ -441,6 +447,8 @@ impl NodeInner {
         let shards_task = shards::run(Arc::clone(self), Arc::clone(&active));
         active.spawn(shards_task).await;
         let (inner, active_clone) = (Arc::clone(self), Arc::clone(&active));
+        // `supervise` may stop the incarnation, so it runs as a task of the node. Tasks started
+        // with `active.spawn` end with the incarnation.
         self.spawn(async move { inner.supervise(active_clone).await });
         active.spawn(leader_logging::run(Arc::clone(&active))).await;
         let renewal_task = certificates::run(Arc::clone(self), Arc::clone(&active));
@@ -480,7 +488,8 @@ impl NodeInner {
         }
     }
 
-    /// Records a fatal error for `CoreNode::failed`. Only the first one is kept.
+    /// Records a fatal error, which `CoreNode::failed` returns so that its caller stops the node.
+    /// Only the first error is kept.
     pub(crate) fn fail(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
@@ -499,6 +508,7 @@ impl NodeInner {
         loop {
             tokio::select! {
                 biased;
+                // This incarnation has been stopped or replaced deliberately.
                 result = active_rx.wait_for(|current| !current.as_ref().is_some_and(|other| Arc::ptr_eq(other, &active))) => {
                     drop(result);
                     return;
@@ -511,6 +521,8 @@ impl NodeInner {
                 IncarnationStatus::Unregistered | IncarnationStatus::Up => {}
                 IncarnationStatus::LeaseExpired => return self.lease_expired.notify_one(),
                 IncarnationStatus::Removed => return self.handle_removal(&active).await,
+                // The cluster knows a later incarnation, so this node's data is a stale copy. This
+                // is fatal.
                 IncarnationStatus::Superseded { detail } => {
                     return self.stop_as_superseded(&detail).await;
                 }
@@ -522,6 +534,7 @@ impl NodeInner {
     /// stores.
     pub(crate) async fn handle_removal(self: &Arc<Self>, active: &Arc<ActiveMember>) {
         let _membership_guard = self.membership_lock.lock().await;
+        // Both `supervise` and a running leave may report the same removal; handle it once.
         let is_current = self
             .active_member()
             .is_some_and(|current| Arc::ptr_eq(&current, active));
@@ -540,6 +553,7 @@ impl NodeInner {
             return self.fail(error.to_string());
         }
         self.stop_incarnation().await;
+        // A join that is still running can no longer succeed.
         self.operation
             .send_if_modified(|operation| match operation {
                 Some(operation) if operation.outcome.is_none() && operation.step.is_joining() => {

@@ -51,7 +51,9 @@ fn sample_identity() -> NodeIdentity {
         incarnation: Incarnation::new(7),
         state: MembershipState::InCluster(Membership {
             cluster: ClusterId::new(9),
+            // The name of the cluster that the node belongs to.
             cluster_name: ClusterName::new("quorate").unwrap(),
+            // The name in the node's own configuration when it entered that cluster.
             configured_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
@@ -67,6 +69,7 @@ fn sample_identity() -> NodeIdentity {
             },
             peers: vec![sample_peer()],
         }),
+        // What the node needs to resume an unfinished join to another cluster after a crash.
         pending_join: Some(PendingJoin {
             seed_addresses: vec!["10.0.0.2:4370".to_owned()],
             cluster: Some(ClusterId::new(7)),
@@ -91,6 +94,7 @@ fn admit_request() -> AdmissionRequest {
             addresses: vec!["10.0.0.1:4370".to_owned()],
             version: "0.1.0".to_owned(),
         },
+        // Proves that the candidate holds its private key; `proof` shows its right to join.
         key_proof: vec![2; 64],
         proof: Proof::Token {
             id: TokenId::new(5),
@@ -116,6 +120,7 @@ fn cores_response() -> AdmissionResponse {
         cluster: ClusterId::new(7),
         cluster_name: ClusterName::new("quorate").unwrap(),
         cores: vec![sample_peer()],
+        // Proves to the joining node that the responding core knows the cookie too.
         cookie_proof: Some(vec![7; 32]),
     })
 }
@@ -182,6 +187,7 @@ fn decoding_round_trips_and_rejects_corrupt_input() {
         AdmissionRequest::decode(&request_bytes),
         Ok(admit_request())
     );
+    // One kind of message must not decode as another.
     assert!(ControlRequest::decode(&request_bytes).is_err());
 }
 

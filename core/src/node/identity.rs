@@ -1,5 +1,6 @@
 //! The persistent identity of a core (a Raft member): its name, incarnation, cluster membership,
-//! credentials and any pending join. These types define an on-disk format.
+//! credentials and any pending join. These types define an on-disk format. The module also loads
+//! the cluster's certificate authorities from the replicated state.
 //!
 //! A core enters a cluster either by joining an existing one or through *bootstrap*, in which new
 //! cores agree on a *founder* to create the cluster. Each core gives one durable *promise* to a
@@ -33,9 +34,9 @@ pub struct NodeIdentity {
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
     pub pending_join: Option<PendingJoin>,
-    /// Set when the cluster knew a later incarnation of this node, which means that this data is a
-    /// stale copy. The node then refuses to start: repeated restarts would eventually reach an
-    /// incarnation that the cluster accepts.
+    /// Set when the cluster turned out to know a later incarnation of this node, which means that
+    /// this data is a stale copy. The node then refuses to start; otherwise repeated restarts would
+    /// eventually reach an incarnation that the cluster accepts.
     pub is_superseded: bool,
 }
 
@@ -45,11 +46,11 @@ pub enum MembershipState {
     Fresh,
     /// In a cluster, or in the process of forming or joining one.
     InCluster(Membership),
-    /// Has left a cluster or was removed from it. Does not form a new one automatically.
+    /// Has left the named cluster or was removed from it. Does not form a new one automatically.
     Removed {
         cluster: ClusterName,
         /// The ID of the new cluster that an unfinished `quorate node init` began to create. A
-        /// retry reuses it.
+        /// retry reuses the ID, because the discovery backend may already have recorded it.
         claimed_cluster: Option<ClusterId>,
     },
     /// Looking for other cores, to join their cluster or form one with them.
@@ -77,8 +78,9 @@ pub struct Candidacy {
     pub is_join_only: bool,
     /// The one cluster that this node has agreed to form.
     pub promise: Option<BootstrapPromise>,
-    /// Set once the discovery backend (such as etcd) may have recorded the promised cluster as the
-    /// only one. The node must then keep its promise, because no other cluster could be formed.
+    /// Set once the discovery backend (such as etcd), through which cores find each other, may have
+    /// recorded the promised cluster as the only one. The node must then keep its promise, because
+    /// no other cluster could be formed.
     pub has_claimed: bool,
 }
 
@@ -86,10 +88,11 @@ pub struct Candidacy {
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Membership {
     pub cluster: ClusterId,
+    /// The cluster's actual name, which its founder chose.
     pub cluster_name: ClusterName,
-    /// The configured `cluster.name` when the node entered this cluster. It may differ from
-    /// `cluster_name`, because a node that joined may be configured with the name of the cluster it
-    /// first formed.
+    /// This node's `cluster.name` setting when it entered the cluster. It may differ from
+    /// `cluster_name`: a node that joined may still be configured with the name of a cluster that
+    /// it had formed on its own. At startup, the setting must match one of the two.
     pub configured_name: ClusterName,
     pub node: NodeId,
     /// Whether the node is a core only, or also serves MQTT clients.
@@ -109,6 +112,7 @@ pub enum MemberStage {
     Forming(SecretKey),
     /// Admitted, but not yet promoted to voter.
     Joining,
+    /// Has finished forming or joining the cluster.
     Member,
 }
 
@@ -117,8 +121,8 @@ pub enum MemberStage {
 pub struct PendingJoin {
     /// Core addresses given by the operator, newest first.
     pub seed_addresses: Vec<String>,
-    /// The cluster to which `cores` belong. Prevents another cluster that accepts the same
-    /// credential, such as a shared cookie, from responding in its place.
+    /// The target cluster, once one of its cores has responded. Prevents another cluster that
+    /// accepts the same credential, such as a shared cookie, from responding in its place.
     pub cluster: Option<ClusterId>,
     /// The cores as reported by the target cluster. Persisted before admission is requested, so an
     /// empty list proves that the node has not been admitted.

@@ -4,8 +4,8 @@
 //! An incarnation is one run of a node, from a start or rejoin until it stops, is removed, or fails
 //! to renew its *lease* (its time-limited permission to serve clients) with the leader. The cluster
 //! rejects requests from older incarnations. `ActiveMember` holds the Raft member, transport and
-//! tasks of the current one. Its `core` is the handle to the replicated cluster state, and
-//! `read_stale` reads the local copy, which may miss recent writes.
+//! tasks of the current incarnation. `ActiveMember::core` is the handle to the replicated cluster
+//! state, and `read_stale` reads the local copy, which may miss recent writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,8 +64,8 @@ impl ActiveMember {
     }
 }
 
-/// Registers this incarnation, retrying until it succeeds, then monitors it. Publishes each change
-/// through `status`, and returns when the incarnation has ended.
+/// Registers this incarnation, retrying until the cluster accepts it, then monitors it. Publishes
+/// each change through `status`, and returns when the incarnation has ended.
 pub(crate) async fn register_and_monitor(
     context: Arc<NodeContext>,
     active: Arc<ActiveMember>,
@@ -87,6 +87,7 @@ async fn wait_for_peer_refusal(active: &ActiveMember) -> IncarnationStatus {
     let refusal = refusal.ok().and_then(|current| current.clone());
     match refusal {
         Some(Refusal::Removed { .. }) => IncarnationStatus::Removed,
+        // The only other refusal that `watch_eviction` reports is for an outdated incarnation.
         Some(refusal) => superseded(refusal.to_string()),
         // The transport has stopped, so this task is about to be cancelled.
         None => std::future::pending().await,
@@ -113,7 +114,8 @@ async fn register_and_watch_state(
     status.send_replace(IncarnationStatus::Up);
     loop {
         let node = active.node;
-        // A removed node leaves a tombstone in the cluster state.
+        // A stale read only delays detection: a removed node leaves a tombstone in the cluster
+        // state, and a down record counts only if it is for this incarnation.
         let (is_removed, is_down) = active
             .core
             .read_stale(|state| {
@@ -142,8 +144,9 @@ async fn register_and_watch_state(
 
 /// Contacts the other cores if this node is not a voter.
 ///
-/// A non-voter makes no calls of its own and may never receive the entry that removes it. Any core
-/// refuses a removed node's connection, which [`wait_for_peer_refusal`] then detects.
+/// A non-voter makes no calls of its own and may never receive the entry that removes it. Every
+/// core refuses connections from a removed node, and [`wait_for_peer_refusal`] detects that
+/// refusal.
 async fn probe_for_removal(active: &ActiveMember) {
     let node = active.node;
     if active.core.metrics().voters.contains(&node) {

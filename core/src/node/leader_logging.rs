@@ -19,6 +19,7 @@ const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(3);
 struct LeaderTracker {
     last_logged_leader: Option<NodeId>,
     leaderless_since: Option<Instant>,
+    /// Whether the current period without a leader has been logged.
     has_warned: bool,
 }
 
@@ -37,6 +38,7 @@ impl LeaderTracker {
             self.has_warned |= should_log;
             return should_log.then_some(LeaderEvent::NoLeader);
         };
+        // After a warning, log the recovery even if the leader has not changed.
         self.leaderless_since = None;
         let should_log =
             std::mem::take(&mut self.has_warned) || self.last_logged_leader != Some(leader);

@@ -49,8 +49,9 @@ impl NodeContext {
         }
     }
 
-    /// Creates an empty store for a new node ID before the node switches to it, so that a missing
-    /// store later always means data loss. A node gets a new ID each time it joins a cluster.
+    /// Creates an empty store for a new node ID before the node switches to that ID, so that a
+    /// missing store later always means data loss. The store stays open, in `prepared_store`, for
+    /// `open_store`. A node gets a new ID each time it joins a cluster.
     pub(crate) async fn create_store(self: &Arc<Self>, node: NodeId) -> Result<(), NodeError> {
         let context = Arc::clone(self);
         self.run_blocking(move |platform| {
@@ -110,6 +111,8 @@ impl NodeInner {
             return Ok(());
         }
         let inner = Arc::clone(self);
+        // The task owns the lock guard, so the lock is held until the write ends, even if this
+        // future is dropped.
         let write_task = crate::spawn(async move {
             let to_save = next.clone();
             let save = move |platform: &dyn Platform| platform.save_identity(&to_save);
@@ -140,8 +143,7 @@ impl NodeInner {
                 let cluster = membership.cluster_name.clone();
                 identity.state = MembershipState::Removed {
                     cluster,
-                    // The ID of a new cluster that `quorate node init` has begun to create; there
-                    // is none yet.
+                    // Set only once `quorate node init` begins to create a new cluster.
                     claimed_cluster: None,
                 };
             }
@@ -149,8 +151,9 @@ impl NodeInner {
         .await
     }
 
-    /// Persists the other cores' addresses on each membership change, for use at the next start.
-    /// `active` holds the services that run while this node is a cluster member.
+    /// Persists the other cores' addresses on each membership change, for use at the next start. A
+    /// failed write is fatal to the node (`self.fail`). `active` holds the services that run while
+    /// this node is a cluster member.
     pub(crate) async fn persist_peer_hints(self: Arc<Self>, active: Arc<ActiveMember>) {
         // `peer_sync` follows the replicated member table and signals each change.
         let mut changed = active.peer_sync.subscribe();

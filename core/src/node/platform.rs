@@ -11,7 +11,9 @@ use quorate_raft_store::{Engine, StoreError};
 use crate::node::identity::NodeIdentity;
 use crate::raft::io_mode::IoMode;
 
-/// The machine on which a core runs. Stores are keyed by node ID, which changes with each join.
+/// The machine on which a core runs. A *store* holds the log, vote and snapshot of one Raft group.
+/// Stores are keyed by node ID, because a node gets a new ID and new stores whenever it joins a
+/// cluster.
 pub trait Platform: Send + Sync + 'static {
     /// Loads the node's cluster membership and credentials. Returns `None` on the first start.
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError>;
@@ -19,7 +21,7 @@ pub trait Platform: Send + Sync + 'static {
     /// Writes the identity durably and atomically: a crash leaves either the old or the new one.
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError>;
 
-    /// Opens the Raft store of `node`, creating it if it does not exist.
+    /// Opens the store of `node` for the cluster state, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 
     /// Opens the stores of `node` for the message log, which holds messages for persistent MQTT
@@ -27,10 +29,10 @@ pub trait Platform: Send + Sync + 'static {
     /// stores if none exists; never creates only some.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
 
-    /// Whether the Raft store of `node` exists.
+    /// Whether the cluster state store of `node` exists.
     fn has_store(&self, node: NodeId) -> bool;
 
-    /// Deletes the stores of all node IDs other than `node`.
+    /// Deletes the stores of all node IDs other than `node`, or every store if `node` is `None`.
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError>;
 
     /// Binds the socket on which other nodes reach this one.
@@ -65,8 +67,8 @@ pub struct DiskError {
     pub cause: String,
 }
 
-/// Points between the steps of a membership change, CA rotation or cluster bootstrap. The cluster
-/// must survive a crash at each one.
+/// Points between the steps of a membership change, a rotation of the cluster's certificate
+/// authority (CA) or the bootstrap of a new cluster. The cluster must survive a crash at each one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FaultPoint {
     /// The joining node has persisted its intent to join.
@@ -90,7 +92,7 @@ pub enum FaultPoint {
     /// A leaving core is about to repeat its leave request, after trying to hand over Raft
     /// leadership or after waiting in vain to be removed.
     LeaveHandedOver,
-    /// The leader has marked the node as leaving in the member table.
+    /// The leader has marked a node as leaving in the replicated list of members.
     LeaveMarked,
     /// The leaving node has been removed but has not persisted that.
     LeaveRemoved,

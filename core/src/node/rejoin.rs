@@ -6,7 +6,8 @@
 //! rejoins with the next incarnation. If the cluster already knows a later incarnation, the node's
 //! data is a stale copy and the node stops permanently.
 //!
-//! `NodeInner` is the state shared by all of the node's tasks.
+//! `NodeInner` is the state shared by all of the node's tasks. Its `fail` method reports a fatal
+//! error, which stops the node.
 
 use std::sync::Arc;
 
@@ -26,8 +27,8 @@ impl NodeInner {
         }
     }
 
-    /// Fails the node because the cluster knows a later incarnation of it, and persists that so
-    /// that it refuses to start again.
+    /// Stops the node because the cluster knows a later incarnation of it. First marks the stored
+    /// identity as superseded, so that the node refuses to start again.
     pub(crate) async fn stop_as_superseded(self: &Arc<Self>, detail: &str) {
         let reason = NodeError::Superseded;
         match self

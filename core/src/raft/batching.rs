@@ -3,9 +3,10 @@
 /// Yields until `queue_len` reaches `expected` or has not grown for `max_idle_yields` yields in a
 /// row.
 ///
-/// Callers that have just received a response often send their next request at once. Without this
+/// Proposers that have just received a response often send their next request at once. Without this
 /// wait, the first of them would get a batch to itself and the rest would queue behind it, batch
-/// after batch. `expected` counts those callers, so a single caller is never delayed.
+/// after batch. `expected` is the queue length once all of them are back, so a lone proposer is
+/// never delayed.
 pub(crate) async fn wait_for_batch(
     expected: usize,
     max_idle_yields: u32,

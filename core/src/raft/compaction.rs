@@ -40,6 +40,7 @@ impl Compactor {
     pub(crate) async fn run(mut self) {
         let mut stop = self.group.watch_stop();
         let mut metrics = self.group.raft.data_metrics();
+        // The index of the latest snapshot for which the log has been purged.
         let mut purged_snapshot = None;
         // The latest snapshot index and the log size when a snapshot was last triggered.
         let mut last_trigger: Option<(Option<u64>, u64)> = None;

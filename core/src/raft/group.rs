@@ -20,9 +20,9 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    /// The leadership, if any, that this node held before it restarted. If it resumes that term,
-    /// its stored commit index may be stale, so linearizable reads wait until the log that it had
-    /// at startup is applied.
+    /// The leadership, if any, that this node held before it restarted. If the node resumes leading
+    /// in that term, its stored commit index may be stale, so linearizable reads wait until it has
+    /// applied the whole log that it had at startup.
     pub(crate) restored_leadership: RestoredLeadership,
     /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
@@ -50,6 +50,7 @@ pub(crate) struct LeaderSearch {
     metrics: watch::Receiver<ServerMetrics>,
     /// The leader named by the last `NotLeader` response.
     hint: Option<NodeId>,
+    /// Failed calls so far, plus the attempts in which no leader was known.
     failures: u32,
 }
 

@@ -10,7 +10,8 @@ use quorate_raft_store::{IoWorker, Offload, StoreConfig};
 use crate::config::CoreConfig;
 use crate::raft::types::TypeConfig;
 
-/// Called before each sync of the simulated disk.
+/// Awaited before each sync of the simulated disk, so that the simulator decides when the sync
+/// happens and can crash the node first.
 pub type SyncHook = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
 
 /// Where the store's I/O worker runs.
@@ -52,12 +53,13 @@ impl IoMode {
 }
 
 impl IoHandle {
-    /// Waits for the worker to exit. It does so when the last store handle is dropped, shortly
-    /// after the Raft task ends.
+    /// Waits for the worker to exit. The worker exits when the last store handle is dropped,
+    /// shortly after the Raft task ends.
     pub(crate) async fn join(self) {
         match self {
             Self::Task(task) => drop(task.await),
             Self::Thread(thread) => {
+                // Poll, because joining a running thread would block the async runtime.
                 while !thread.is_finished() {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }

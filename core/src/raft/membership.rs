@@ -55,7 +55,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 type WriteResult =
     Result<ClientWriteResponse<TypeConfig>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
 
-/// The result of one attempt at a membership change.
+/// The result of one attempt at a membership change. `Retry` asks for another look at the
+/// membership, and does not imply a failure.
 enum Attempt {
     Done,
     Retry,
@@ -105,6 +106,7 @@ pub(crate) async fn change_voters(
         check_self_is_member(group, &metrics)?;
         let membership = metrics.membership_config.membership();
         let target: BTreeSet<u64> = voters.iter().map(|node| node.get()).collect();
+        // A single voter set equal to `target` means that joint consensus has ended too.
         if *membership.get_joint_config() == [target.clone()] {
             return Ok(Attempt::Done);
         }
@@ -123,6 +125,7 @@ pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), Membe
             return Ok(Attempt::Retry);
         };
         let membership = metrics.membership_config.membership();
+        // Checked before `check_self_is_member`, so that a leader can finish removing itself.
         if !all_nodes(&metrics).contains(&node) {
             return Ok(Attempt::Done);
         }
@@ -163,6 +166,7 @@ where
     }
 }
 
+/// Submits `change` to openraft and waits for it to be committed.
 async fn propose_change(
     group: &Arc<Group>,
     change: ChangeMembers<u64, EmptyNode>,
@@ -170,7 +174,7 @@ async fn propose_change(
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
     let result: WriteResult = group.raft.change_membership(change, true).await;
     match result {
-        // Check again: a change counts as done only once the metrics show it.
+        // The change counts as done only once the metrics show it, which the next attempt checks.
         Ok(_) => Ok(Attempt::Retry),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
             let leader = forward.leader_id.map(NodeId::new);
@@ -200,8 +204,8 @@ fn committed_leader_metrics(group: &Group) -> Result<Option<RaftMetrics>, Member
     Ok(is_committed.then_some(metrics))
 }
 
-/// A removed leader stays leader until its next heartbeat, and openraft would let it change a group
-/// that it no longer belongs to.
+/// Fails if this node is no longer in the group. A removed leader stays leader until its next
+/// heartbeat, and openraft would let it change the membership in the meantime.
 fn check_self_is_member(group: &Group, metrics: &RaftMetrics) -> Result<(), MembershipError> {
     if all_nodes(metrics).contains(&group.node()) {
         return Ok(());
@@ -215,8 +219,8 @@ pub(crate) fn all_nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
     nodes.map(|(node, _)| NodeId::new(*node)).collect()
 }
 
-/// Rejects new voters that lag too far: until they caught up, every commit would depend on the
-/// remaining voters.
+/// Rejects new voters that lag too far. They would count towards the quorum size but could not
+/// acknowledge new entries, so every commit would depend on the other voters.
 fn check_caught_up(
     metrics: &RaftMetrics,
     voters: &BTreeSet<NodeId>,

@@ -35,12 +35,14 @@ const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct PeerNetworkFactory {
     /// Carries encoded requests to other nodes.
     pub(crate) link: Arc<dyn Link>,
+    /// Size limit for a whole encoded message.
     pub(crate) max_message_bytes: usize,
+    /// Size limit for the entry payloads in one append. A single entry may exceed it.
     pub(crate) max_append_bytes: usize,
     /// Delay before openraft contacts an unreachable peer again.
     pub(crate) backoff: Duration,
-    /// Delivers higher votes found in responses to openraft by a safe route; see
-    /// `report_higher_vote`.
+    /// Delivers the higher votes (later terms, for example) that peers report to openraft, without
+    /// triggering the crash described at `report_higher_vote`.
     pub(crate) higher_votes: HigherVotes,
     /// Blocks appends while this leader has no quorum, so that the followers can elect another.
     pub(crate) quorum_gate: QuorumGate,
@@ -51,7 +53,8 @@ pub(crate) struct PeerNetworkFactory {
 /// openraft 0.9 cancels an append after one heartbeat interval and sends it again. That works for
 /// small appends: the retry finds the entries in the follower's log and succeeds at once. A large
 /// append would never complete, so its call is stored here and survives the cancellation. The retry
-/// resumes waiting for it, and sends a heartbeat to keep the follower from starting an election.
+/// resumes waiting for the stored call, and sends a heartbeat to keep the follower from starting an
+/// election.
 pub(crate) struct PeerNetwork {
     peer: Peer,
     max_append_bytes: usize,
@@ -151,6 +154,7 @@ impl PeerNetwork {
             *self.large_append_mut() = resumable;
         }
         let peer = self.peer.clone();
+        // Both branches above stored a call, so this cannot fail.
         let Some(pending) = self.large_append_mut().as_mut() else {
             return Err(peer.unexpected_response());
         };
@@ -239,6 +243,8 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
             {
                 Ok(AppendEntriesResponse::Success)
             }
+            // Only some of the entries were sent, because of the size limit or because an earlier,
+            // shorter append was resumed. openraft sends the rest next.
             PeerResponse::Appended => Ok(AppendEntriesResponse::PartialSuccess(acked_log_id)),
             PeerResponse::Conflict => Ok(AppendEntriesResponse::Conflict),
             PeerResponse::HigherVote(vote) if Vote::from(vote) > rpc.vote => Err(

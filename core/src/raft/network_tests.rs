@@ -122,6 +122,7 @@ async fn leader_adopts_higher_vote_without_failing() {
         add_learner_task.abort();
     };
     tokio::time::timeout(TIMEOUT, term_adopted).await.unwrap();
+    // `failed` resolves only after a fatal error.
     assert_eq!(core.failed().now_or_never(), None);
     core.shutdown().await;
 }
@@ -133,7 +134,8 @@ async fn snapshot_transfer_fails_if_peer_repeats_chunk_request() {
         meta: SnapshotMeta::default(),
         snapshot: Box::new(SnapshotFile::from_chunks(chunks.clone())),
     };
-    // Index 1 requests the second chunk; index 2 requests the finish message.
+    // The peer keeps asking for the same index: 1 is the second chunk, and 2 is the message that
+    // ends the transfer.
     for index in [1, 2] {
         let link = Arc::new(FixedResponseLink(PeerResponse::SnapshotNext { index }));
         let mut network = peer_network(link).await;

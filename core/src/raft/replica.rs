@@ -127,8 +127,8 @@ impl ReplicaBuilder {
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
-        // A peer's response may carry a higher vote (term and leader) than this node's. It is given
-        // to openraft separately, because finding it in the response can crash openraft.
+        // A peer's response may carry a higher vote (term and leader) than this node's. openraft
+        // can crash if it finds such a vote in a response, so a separate task delivers the vote.
         let higher_votes = HigherVotes::default();
         // Stops a leader that has lost its quorum from sending appends, like Raft's CheckQuorum.
         let quorum_gate = QuorumGate::default();
@@ -348,7 +348,8 @@ impl Replica {
         }
     }
 
-    /// The timestamp that the state would have if an entry were applied now.
+    /// The timestamp that an entry would get if it were written now. The state machine uses entry
+    /// timestamps as its clock.
     pub(crate) fn entry_time(&self) -> Timestamp {
         self.inner.entry_time.now()
     }
@@ -372,7 +373,7 @@ impl Replica {
     }
 
     /// Confirms leadership with a quorum, then waits until this node has applied every entry that
-    /// an earlier leader may have exposed.
+    /// an earlier leader may have committed.
     pub(crate) async fn confirm_leadership(&self) -> Result<(), Refusal> {
         // Joins the next round of confirmation. The read index is a count of entries, like
         // `applied`.
@@ -382,8 +383,8 @@ impl Replica {
         is_applied.map(|_| ()).map_err(|_| Refusal::Stopped)
     }
 
-    /// Keeps this node from reclaiming a leadership that it is transferring, until the guard is
-    /// dropped.
+    /// Keeps this node from campaigning to win back the leadership that it is transferring, until
+    /// the guard is dropped.
     pub(crate) fn yield_leadership(&self) -> YieldGuard {
         self.inner.campaign_trigger.yield_leadership()
     }

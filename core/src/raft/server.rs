@@ -87,6 +87,7 @@ impl PeerServer {
             }
             PeerRequest::Propose { request } => self.propose(&request).await,
             PeerRequest::ReadIndex => {
+                // `join` waits for the next leadership check, which concurrent reads share.
                 let read_index = self.leader_reads.join().await?;
                 Ok(PeerResponse::ReadIndex { read_index })
             }
@@ -155,8 +156,9 @@ impl PeerServer {
     ) -> Result<PeerResponse, Refusal> {
         let current_vote = self.group.raft.server_metrics().borrow().vote;
         if current_vote > Vote::from(begin.vote) {
-            // Reject a stale leader now rather than after the whole transfer. Despite its name, the
-            // response means "not installed" if its vote is higher than the sender's.
+            // Reject a stale leader now rather than after the whole transfer. Despite its name,
+            // `SnapshotInstalled` means "not installed" if it carries a vote higher than the
+            // sender's.
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotInstalled { vote });
         }
@@ -171,7 +173,8 @@ impl PeerServer {
         }
     }
 
-    /// Holds the receiver's lock throughout, so that a retry waits for the first call.
+    /// Installs a fully received snapshot. Holds the receiver's lock throughout, so that a retry
+    /// waits for the first call.
     async fn install_snapshot(
         &self,
         from: NodeId,
@@ -216,8 +219,8 @@ impl PeerServer {
         Ok(PeerResponse::LeadershipTransferStarted)
     }
 
-    /// Queues a proposal and waits for its outcome. Its origin need not be the sender: peers also
-    /// relay requests from nodes outside the Raft group.
+    /// Queues a proposal and waits for its outcome. The node that made the proposal need not be the
+    /// sender: peers also relay requests from nodes outside the Raft group.
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
         if bytes.len() > MAX_REQUEST_BYTES {
             return Err(Refusal::TooLarge {
@@ -226,8 +229,9 @@ impl PeerServer {
             });
         }
         let request = wire::decode_request(bytes)?;
-        // The caller retries after `call_timeout`, and its retry joins the queued request. Passing
-        // the encoded length saves the queue from estimating the request's size.
+        // Waiting longer than `call_timeout` is pointless: the caller then retries, and the retry
+        // waits for the request that is already queued. Passing the encoded length saves the queue
+        // from estimating the request's size.
         let submission = self.leader_queue.submit(request, Some(bytes.len()));
         let result = tokio::time::timeout(self.group.call_timeout(), submission).await;
         let outcome = result.map_err(|_| Refusal::NoQuorum)??;

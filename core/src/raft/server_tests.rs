@@ -35,7 +35,8 @@ fn vote(term: u64) -> WireVote {
 /// Starts node 1 with an empty in-memory store and no reachable peers.
 async fn start_follower() -> Core {
     let node = NodeId::new(1);
-    // The node's first start (incarnation 1), in the first of the slots that stagger elections.
+    // Incarnation 1 is the node's first start. The 0 is its election slot, which staggers the
+    // nodes' election timeouts.
     let config = CoreConfig::new(node, Incarnation::new(1), 0);
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
@@ -95,6 +96,7 @@ async fn send_snapshot_without_finish(core: &Core) {
 
 const FINISH: PeerRequest = PeerRequest::SnapshotFinish { transfer_id: 1 };
 
+/// The sender repeats `FINISH` if the response is lost, and must get the same response again.
 #[tokio::test]
 async fn repeated_finish_reports_snapshot_installed() {
     let core = start_follower().await;
@@ -105,8 +107,8 @@ async fn repeated_finish_reports_snapshot_installed() {
     core.shutdown().await;
 }
 
-/// A newer leader appears during the transfer. The response carries its vote, and a retry must not
-/// report the snapshot as installed.
+/// A leader with a higher term appears during the transfer. The response to `FINISH` carries that
+/// leader's vote, and a retry must not report the snapshot as installed.
 #[tokio::test]
 async fn rejected_snapshot_is_not_reported_as_installed() {
     let core = start_follower().await;
@@ -133,11 +135,13 @@ async fn rejected_snapshot_is_not_reported_as_installed() {
     core.shutdown().await;
 }
 
-/// The candidate's term is so high that ordinary election timeouts would need days to reach it.
+/// A follower that rejects a candidate for its shorter log must campaign in a higher term than the
+/// candidate's. `TERM` is so high that ordinary election timeouts would need days to reach it.
 #[tokio::test]
 async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
     const TERM: u64 = 1_000_000;
     let core = start_follower().await;
+    // The snapshot gives the follower a longer log than the candidate's empty one.
     send_snapshot_without_finish(&core).await;
     assert!(matches!(
         call(&core, FINISH).await,

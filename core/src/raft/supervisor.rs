@@ -85,6 +85,7 @@ impl Supervisor {
             }),
             Some(name) = running.next() => Some(CoreFailure::Task(name)),
         };
+        // Tasks are expected to exit during shutdown, so that is not reported as a failure.
         if first_failure.is_some() && !group.is_stopping() {
             failure.send_replace(first_failure);
         }

@@ -24,8 +24,8 @@ pub(crate) type RaftState = openraft::RaftState<u64, EmptyNode, TokioInstant>;
 pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, EmptyNode>;
 pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<u64, EmptyNode>;
 
-/// The current leader, as far as this node knows. openraft reports the holder of the vote, even if
-/// that is this node and it has stepped down after removing itself; that case yields `None`.
+/// The current leader, as far as this node knows. openraft keeps reporting this node as leader
+/// after it has removed itself from the group and stepped down; that case yields `None`.
 pub(crate) fn current_leader(metrics: &ServerMetrics) -> Option<u64> {
     let is_self = metrics.current_leader == Some(metrics.id);
     let leader = metrics.current_leader;

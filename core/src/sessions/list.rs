@@ -28,8 +28,7 @@ const MAX_COUNTED_MESSAGES: usize = 10_000;
 /// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
 /// messages after a session's cursors, whether they match or not.
 const BACKLOG_CANDIDATES: usize = 1_000;
-/// Timeout for the linearizable read that makes recent changes visible. If it fails, this core's
-/// local state is used.
+/// Timeout for the linearizable read that precedes a listing.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
@@ -48,14 +47,17 @@ pub(crate) async fn list(
     let shards = control.shards.all();
     // For each shard, the range of offsets that it still stores.
     let untrimmed_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
+    // A linearizable read brings this core's copy of the state up to date for `read_stale`. Its
+    // failure is ignored, so that sessions can still be listed without a quorum.
     let _ = control.core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
-    // Off the async runtime, as there may be a million sessions.
+    // Select the sessions on a blocking thread, as there may be a million of them.
     let task = tokio::task::spawn_blocking(move || {
         let clients = match order {
-            // An empty string is not a valid client ID, and so starts at the first session.
+            // An empty string is not a valid client ID, so the listing then starts at the first
+            // session.
             SessionOrder::ByClientIdFrom(from) => {
                 sessions.clients_from(ClientId::new(from).ok(), limit)
             }
@@ -122,11 +124,12 @@ async fn count_backlog(
         bytes: 0,
         complete: true,
     };
-    // The session's cursors (`next`) and the filters of its subscriptions that are served from the
-    // log.
+    // `retention_need` holds the session's cursors (`next`) and the filters of those subscriptions
+    // that are served from the log.
     let Some(retention_need) = sessions.retention_need(client, shards.len()) else {
-        // The session has no subscriptions served from the log. For a client that means an empty
-        // backlog; for a shared subscription group the backlog is unknown.
+        // The session has no subscriptions served from the log. For a client, that means an empty
+        // backlog. A shared subscription group is also stored as a session, under a reserved client
+        // ID (`to_group`); its backlog is unknown.
         return client.to_group().is_none().then_some(total);
     };
     let mut filters = FilterSet::from_revisions(&retention_need.filters);

@@ -1,10 +1,12 @@
-//! A background task on every core (Raft member) that acts only while the core is the leader. It
-//! expires persistent sessions and gets due will messages published, such as those of a failed
-//! node's clients. For the wills it commits *offers*, each of which assigns some of them to one
-//! live node for publishing.
+//! A background task that expires persistent sessions and arranges the publication of due will
+//! messages, such as those of a failed node's clients. It runs on every core (Raft member), but
+//! acts only on the leader. For the wills it commits *offers*, each of which assigns some of them
+//! to one live node for publishing.
 //!
 //! `control.core` is the handle to the replicated cluster state. Its `entry_time` is the timestamp
-//! that a Raft entry would get now, which is the time by which the state judges expiry.
+//! that a Raft entry would get now; expiry is measured against these timestamps. Its `read_stale`
+//! reads the local state, which may lag. That is safe here, because each command works out what is
+//! due when it is applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,8 @@ pub(crate) async fn run(control: Arc<ControlService>) {
                 .await
             {
                 Ok(committed) => {
+                    // The node has gone down or left since it was chosen. The next check picks
+                    // another.
                     if let Reply::Rejected(rejection) = committed.reply {
                         tracing::debug!(%node, %rejection, "will offer rejected");
                         break;

@@ -6,8 +6,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::ids::Timestamp;
 
-/// A source of wall-clock time. The time is replicated as data in each entry. It may jump, so it is
-/// never used to time leases (the nodes' expiring permissions to serve clients).
+/// A source of wall-clock time. The leader writes the time into each entry, so that all replicas
+/// apply the same value. The clock may jump, so it is never used to time leases (the nodes'
+/// expiring permissions to serve clients).
 pub trait WallClock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 

@@ -101,8 +101,8 @@ async fn fetch_time(control: &ControlService, node: NodeId) -> Option<ClockSampl
 
 /// Picks the median or an earlier time, or returns `None` unless a majority of the voters reported.
 /// If most clocks are correct, the result is never ahead of all the correct ones, whichever voters
-/// are missing. Erring early is safe: a late expiry still happens, but a premature one cannot be
-/// undone.
+/// are missing. A clock that is behind is safe: a late expiry still happens, but a premature one
+/// cannot be undone.
 fn majority_time(mut times: Vec<Timestamp>, voters: usize) -> Option<Timestamp> {
     times.sort_unstable();
     if voters == 0 || times.len() * 2 <= voters {

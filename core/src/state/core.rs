@@ -89,7 +89,8 @@ impl Core {
         let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied);
         builder.spawn("compaction", compactor.run());
         // Linearizable reads are batched into rounds, each of which fetches one read index from the
-        // leader.
+        // leader. `local_reads` holds the reads of this node's own callers; `leader_reads` holds
+        // the read-index requests that this node answers as leader.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
         let (read_group, leader_reads) = (Arc::clone(&group), builder.leader_reads());
         let fetch_read_index =
@@ -242,8 +243,8 @@ impl Core {
         self.replica.take_leadership_from(from);
     }
 
-    /// Keeps this node from reclaiming a leadership that it is transferring, until the guard is
-    /// dropped.
+    /// Keeps this node from campaigning against its successor during a leader transfer, until the
+    /// guard is dropped.
     pub(crate) fn yield_leadership(&self) -> YieldGuard {
         self.replica.yield_leadership()
     }

@@ -1,9 +1,10 @@
 //! Timestamps for Raft entries: the leader's wall clock, adjusted so that the replicated state's
 //! time (the latest timestamp of any applied entry) never goes backwards.
 //!
-//! After a fast clock is corrected, or its node loses leadership, the wall clock is behind the
-//! state's time. Freezing the time until the clock caught up would stop everything from expiring,
-//! so it advances at half speed instead.
+//! The leader's wall clock can be behind the state's time: after a fast clock is corrected, or
+//! after a leader with a fast clock is replaced. Freezing the timestamps until the clock caught up
+//! would stop sessions, tokens and retained messages from expiring, so the timestamps advance at
+//! half speed instead.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -34,8 +35,9 @@ impl EntryTime {
         }
     }
 
-    /// Waits until the wall clock is usable. If the first entries were written before that,
-    /// expiries that fell due while no core was running would be postponed or fire immediately.
+    /// Waits until the wall clock is usable: a clock that follows the other nodes' clocks must
+    /// first hear from them. Entries written before then could carry a wrong time, which would make
+    /// expiries fire too early or too late.
     pub(crate) async fn ready(&self) {
         self.clock.ready().await;
     }
@@ -56,6 +58,8 @@ impl EntryTime {
     }
 }
 
+/// Returns `wall_time`, unless that is behind `state_time`. The result then advances at half the
+/// rate of the monotonic clock `now`, from the starting point recorded in `behind_since`.
 fn next_timestamp(
     state_time: Timestamp,
     wall_time: Timestamp,

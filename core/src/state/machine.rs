@@ -22,10 +22,11 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 
-/// Adapts [`ClusterState`] to the store's `Machine` trait, and notifies the observer and waiting
-/// readers after each entry. A revision is the index of a log entry.
+/// Adapts [`ClusterState`] to the Raft store's `Machine` trait, and notifies the observer and
+/// waiting readers after each entry. A *revision* is the index of a log entry.
 pub(crate) struct ClusterMachine {
     state: ClusterState,
+    /// The callback through which other components follow changes to the state.
     observer: Arc<dyn ApplyObserver>,
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
@@ -41,11 +42,11 @@ impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
         // A mutant is a deliberate bug that tests can enable in debug builds.
         let mut state = ClusterState::new(config.hash_seed).with_mutant(config.mutant);
-        // Topic lookups find the other nodes to forward a message to, so they omit this node's
-        // routes.
+        // Topic lookups are used to find the other nodes to forward a message to. Tell the state
+        // which node this is, so that they omit its own routes.
         state.set_local_node(config.node);
-        // Only a node that serves clients looks up routes to the message log. Others save the
-        // memory.
+        // Only a node that serves clients looks up routes to the message log. Other nodes leave
+        // those routes out of the lookup index to save memory.
         if !config.serves_clients {
             state.exclude_log_routes();
         }
@@ -108,6 +109,7 @@ impl Machine for ClusterMachine {
         Outcomes::default()
     }
 
+    /// Applies a membership entry that is not joint. `voters` is the complete voter set.
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Outcomes {
         let voters = voters.iter().copied().map(NodeId::new).collect();
         self.state.apply_voters(Revision::new(index), voters);
@@ -115,6 +117,7 @@ impl Machine for ClusterMachine {
         Outcomes::default()
     }
 
+    /// Takes a cheap point-in-time copy of the state, which is encoded as a snapshot later.
     fn capture(&self) -> Capture {
         Capture {
             encoder: Box::new(ClusterSnapshotEncoder(self.state.snapshot())),
@@ -123,6 +126,7 @@ impl Machine for ClusterMachine {
         }
     }
 
+    /// Decodes a snapshot without installing it, and checks that it ends at entry `last_index`.
     fn restore(
         &self,
         last_index: Option<u64>,
@@ -139,6 +143,8 @@ impl Machine for ClusterMachine {
         Ok(restored)
     }
 
+    /// Installs a state decoded by `restore`. Returns the previous state, so that the caller can
+    /// drop it, which may be slow, outside the lock.
     fn replace(&mut self, mut restored: ClusterState) -> ClusterState {
         // A snapshot holds only replicated data, so carry over the local settings made in `new`.
         if let Some(local_node) = self.state.view().local_node() {

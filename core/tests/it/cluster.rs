@@ -3,7 +3,8 @@
 //!
 //! The members, called cores, run in one process on an in-memory network. `config` takes a core's
 //! ID and its incarnation (restart counter). A `claim` is the command that takes ownership of an
-//! MQTT client ID; it serves here because applying it twice would be rejected.
+//! MQTT client ID. A second claim of the same ID is rejected, which reveals a command that was
+//! applied twice.
 
 use std::path::Path;
 use std::sync::atomic::AtomicU32;
@@ -37,7 +38,7 @@ async fn start_three_cores(network: &MemoryNetwork) -> Vec<TestCore> {
 }
 
 /// A leader that proposes a command stores the caller's string allocation rather than a decoded
-/// copy.
+/// copy. The string here is a topic filter, stored as a *route* to a subscribing node.
 #[tokio::test]
 async fn leader_shares_proposed_strings_with_its_state() {
     let network = MemoryNetwork::default();
@@ -216,6 +217,7 @@ async fn retried_request_is_applied_once() {
 async fn form_rejects_non_member_and_second_call() {
     let network = MemoryNetwork::default();
     let cores = start_three_cores(&network).await;
+    // `form` initialises the Raft group with the given members, which must include the caller.
     let error = cores[0].form(nodes(&[2, 3])).await.unwrap_err();
     assert_eq!(error, quorate_core::FormError::NotAMember { node: node(1) });
     form_cluster(&cores[0], &[1, 2, 3]).await;

@@ -89,8 +89,8 @@ async fn isolated_leader_serves_only_stale_reads() {
     }
 }
 
-/// The followers still receive the leader's heartbeats, so they would never start an election
-/// unless it stopped sending.
+/// The followers still receive the leader's heartbeats, so they never start an election unless the
+/// leader notices the fault and stops sending them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let network = MemoryNetwork::default();
@@ -111,8 +111,8 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let old_leader = find_leader(&cores).unwrap();
     let is_old_leader = |core: &TestCore| core.node() == old_leader.node();
     let other = cores.iter().find(|core| !is_old_leader(core)).unwrap();
-    // Block everything that is sent to the old leader: first requests, then responses to its own
-    // calls.
+    // Block everything that is sent to the old leader: `detach` blocks requests, and the flag drops
+    // the responses to its own calls.
     network.detach(old_leader.node());
     drop_flags[cores.iter().position(is_old_leader).unwrap()].store(true, Ordering::SeqCst);
 
@@ -225,8 +225,8 @@ proptest! {
         garbage in proptest::collection::vec(any::<u8>(), 0..512),
     ) {
         let (runtime, core) = shared_core();
-        // A valid frame gets the garbage past the checksum. `QPRQ` tags a request and `QPRS` a
-        // response.
+        // Wrapping the garbage in a valid frame lets it pass the checksum and reach the decoder.
+        // `QPRQ` tags a request and `QPRS` a response.
         let request = if is_framed {
             let format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 1);
             quorate_model::protocol::frame::encode_raw(format, &garbage)

@@ -15,7 +15,7 @@ use quorate_raft_store::MemoryEngine;
 
 use crate::support::*;
 
-/// A configuration that takes snapshots after very little log and purges almost all of it.
+/// A configuration that takes a snapshot after only 16 KiB of log, then purges almost all entries.
 fn frequent_snapshot_config(id: u64) -> quorate_core::CoreConfig {
     // The second argument says that this is the node's first start.
     let mut config = config(id, 1);
@@ -53,6 +53,7 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
         );
     }
     form_cluster(&cores[0], &[1, 2, 3]).await;
+    // Node 4 is not a member yet. Write enough that the leader purges the entries it will need.
     for number in 0..60 {
         // 1024 letters, with `number` as the random seed.
         let value = random_letters(1024, number);
@@ -67,6 +68,7 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     })
     .await;
 
+    // Only the leader can add a learner, and only a learner can be promoted.
     let follower = cores
         .iter()
         .find(|core| core.metrics().role == Role::Follower)
@@ -195,7 +197,8 @@ async fn leader_steps_down_after_removing_itself() {
         Ok(()) | Err(MembershipError::NotLeader { .. }) => {}
         Err(error) => panic!("{error}"),
     }
-    // Once removed, it must not change the membership even if it still appears to be leader.
+    // Once removed, the old leader must not change the membership, even if it still appears to
+    // lead.
     let result = leader_core.add_learner(leader_core.node()).await;
     let is_refused = matches!(result, Err(MembershipError::NotLeader { .. }));
     assert!(is_refused, "{result:?}");
@@ -210,6 +213,7 @@ async fn leader_steps_down_after_removing_itself() {
     })
     .await;
     assert_eq!(leader_core.metrics().leader, None);
+    // Completes the removal in case the old leader lost leadership before committing it.
     new_leader.remove(leader_core.node()).await.unwrap();
     new_leader.propose(set_setting("k", "v")).await.unwrap();
     assert_eq!(new_leader.metrics().voters, nodes(&remaining_ids));

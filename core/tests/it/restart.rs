@@ -15,14 +15,16 @@ use crate::support::{
     start, start_with_link, stop, wait_until,
 };
 
-/// Size of the final value. Only appends that carry its entry are larger than this.
+/// Size of the last value written. Only an append request that carries this value is larger, which
+/// is how the test recognises such requests.
 const LARGE_VALUE_BYTES: usize = 4 * 1024;
 /// The store key under which the commit index is persisted.
 const COMMIT_INDEX_KEY: &[u8] = b"committed";
 
 /// A restarted leader resumes its term without committing a new entry, and its stored commit index
 /// may be stale. Here that index precedes the last write, and the followers' acknowledgements of
-/// that write are dropped.
+/// that write are dropped, so the leader cannot commit it again. Until it can, a read must wait
+/// rather than return the old value.
 #[tokio::test]
 async fn restarted_leader_reads_its_acknowledged_writes() {
     let network = MemoryNetwork::default();
@@ -41,7 +43,8 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
     let leader_index = usize::try_from(id - 1).unwrap();
     let engine = engines.remove(leader_index);
     let leader_core = cores.remove(leader_index);
-    // The commit index is persisted with the next entry's sync, so write twice.
+    // The commit index reaches the store only together with the next entry, so write twice to be
+    // sure that one is stored.
     for value in ["older", "old"] {
         leader_core
             .propose(set_setting("key", value))

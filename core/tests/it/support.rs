@@ -1,7 +1,7 @@
 //! Helpers for running a cluster of cores (Raft members) in one process.
 //!
 //! Each core stores its data in an `Engine` and sends requests through a `Link` to a
-//! `MemoryNetwork`, on which it must be attached to receive any.
+//! `MemoryNetwork`. A core receives requests only while it is attached to that network.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -34,14 +34,15 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
-/// The configuration of node `id`, counted from 1. `incarnation` is 1 at its first start and
+/// The configuration of node `id`; IDs start at 1. `incarnation` is 1 at the node's first start and
 /// increases with each restart.
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
     // The slot staggers election timeouts: a lower one starts an election sooner.
     let election_slot = u32::try_from(id - 1).unwrap();
     let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), election_slot);
     config.hash_seed = id;
-    // Election timeouts scale with this: a scheduling stall must not depose the leader.
+    // Election timeouts scale with the heartbeat interval. Keep it long, so that a scheduling stall
+    // does not depose the leader.
     config.heartbeat_interval = Duration::from_millis(250);
     config.propose_timeout = TEST_TIMEOUT;
     config.read_timeout = TEST_TIMEOUT;
@@ -78,7 +79,8 @@ pub(crate) async fn stop(core: TestCore, network: &MemoryNetwork) {
     core.shutdown().await;
 }
 
-/// The membership record of core `id`: up, not leaving (`retiring`), with a dummy public key.
+/// The membership record of core `id`: it is up, is not leaving (`retiring` is false) and has a
+/// dummy public key.
 pub(crate) fn member(id: u64) -> Member {
     Member {
         id: node(id),

@@ -1,7 +1,7 @@
 //! The disk and clock of one node, with optional fault injection.
 //!
 //! Clock skew and disk errors come from shim libraries loaded with `LD_PRELOAD`. Power loss needs a
-//! loop device.
+//! loop device. Both are optional and must be set up before the node starts.
 
 use std::ffi::OsString;
 use std::fs;
@@ -20,8 +20,8 @@ pub(crate) struct Machine {
     loop_disk: Option<LoopDisk>,
     /// Whether a disk fault that can make the node exit is active.
     pub(crate) is_disk_failing: bool,
-    /// Whether such a fault has been active since the node last started. If so, an exit is not a
-    /// crash.
+    /// Whether `is_disk_failing` has been true at any time since the node last started. If so, the
+    /// node was right to exit, and its exit is not reported as a crash.
     pub(super) had_disk_failure: bool,
 }
 
@@ -92,8 +92,9 @@ impl Machine {
         Ok(clock.set_offset(offset_ms)?)
     }
 
-    /// Sets the disk fault in the shim's syntax, such as `eio`, `slow 50` or `none`. `is_fatal`
-    /// says whether the fault can make the node exit.
+    /// Sets the fault that the disk shim injects, such as `eio` (writes and syncs fail), `slow 50`
+    /// (syncs take 50 ms longer) or `none`. `is_fatal` says whether the fault can make the node
+    /// exit.
     pub(crate) fn set_disk_fault(&mut self, fault: &str, is_fatal: bool) -> anyhow::Result<()> {
         self.is_disk_failing = is_fatal;
         self.had_disk_failure |= is_fatal;
@@ -101,7 +102,8 @@ impl Machine {
         Ok(disk.set_fault(fault)?)
     }
 
-    /// Fills or frees the loop device if there is one; otherwise simulates `ENOSPC` with the shim.
+    /// Makes the disk full, or ends that fault. With a loop device, a file really uses up the free
+    /// space. Without one, the disk shim makes writes fail with `ENOSPC`.
     pub(crate) fn set_disk_full(&mut self, is_full: bool) -> anyhow::Result<()> {
         self.is_disk_failing = is_full;
         self.had_disk_failure |= is_full;
@@ -113,6 +115,7 @@ impl Machine {
         }
     }
 
+    /// Number of writes and syncs that the disk shim's faults have affected so far.
     pub(crate) fn injected_disk_faults(&self) -> u64 {
         self.disk.as_ref().map_or(0, FaultyDisk::injected_count)
     }

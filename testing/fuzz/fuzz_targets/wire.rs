@@ -2,8 +2,9 @@
 //! *request*, the Raft leader writes several requests as one *batch*, and each request has an
 //! *outcome*. Any input must either be rejected or decode to a value that survives a round trip.
 //!
-//! `input_variants` yields the input both as it is and wrapped in a valid frame of the given
-//! format, so that the fuzzer gets past the frame's checksum.
+//! Each value is encoded as a *frame*: a header with a format and a checksum, followed by the body.
+//! The fuzzer cannot guess a checksum, so `input_variants` yields the input both unchanged and
+//! wrapped in a valid frame of the given format.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -11,7 +12,10 @@ use quorate_fuzz::input_variants;
 use quorate_model::protocol::frame::Format;
 use quorate_model::protocol::wire;
 
+// Each format is a four-letter tag and a version. These are copies of private constants in
+// `quorate_model::protocol` and must match them.
 const BATCH_FORMAT: Format = Format::new(*b"QBAT", 1);
+/// A batch frame compressed with LZ4. `decode_batch` accepts both this and `BATCH_FORMAT`.
 const COMPRESSED_FORMAT: Format = Format::new(*b"QLZ4", 1);
 const REQUEST_FORMAT: Format = Format::new(*b"QREQ", 1);
 const OUTCOME_FORMAT: Format = Format::new(*b"QOUT", 1);

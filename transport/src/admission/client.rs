@@ -67,8 +67,8 @@ pub struct Applicant<'a> {
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Staggers Raft elections: a core with a lower slot starts one sooner. `None` if the admitted
-    /// node is not a core.
+    /// A number, unique to each core, that staggers the Raft election timeouts: a core with a lower
+    /// slot starts an election sooner. `None` if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
     /// The last known addresses of the cluster's cores.
@@ -78,6 +78,7 @@ pub struct AdmissionGrant {
 /// Why an attempt to join through a core failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
+    /// This node has neither a join token nor a cookie with which to authenticate.
     #[error("a join token is required, unless both nodes have the same node.cookie")]
     NoProof,
     #[error("{0}")]
@@ -99,12 +100,15 @@ pub enum AdmissionError {
         core: String,
         refusal: AdmissionRefusal,
     },
+    /// Cookie authentication is mutual, and the core's proof was missing or wrong. The core may be
+    /// an impostor.
     #[error("{core} accepted the cookie but did not prove that it knows it")]
     InvalidCookieProof { core: String },
     #[error("invalid response from {core}: {detail}")]
     InvalidResponse { core: String, detail: String },
     #[error("{core} leads to this node itself")]
     SelfConnection { core: String },
+    /// The target is a replicant: a node that serves MQTT clients but does not run Raft.
     #[error("{core} is a replicant; name a core")]
     NotACore { core: String },
     #[error("the certificate of {core} is not valid under the CAs in transport.ca: {reason}")]
@@ -118,8 +122,11 @@ pub enum AdmissionError {
     Key(#[from] CaError),
 }
 
-/// Lists the cores to try, in order: the `explicit` addresses, then the known `cores` that have
-/// none of those addresses. `dial_overrides` replaces the addresses that the latter advertise.
+/// Lists the cores to try, in order. The `explicit` addresses, given by the operator or found by
+/// discovery, come first. The known `cores` follow, except those that have an explicit address.
+///
+/// A known core with an entry in `dial_overrides` is dialled at that address instead of the ones
+/// that it advertises.
 pub fn join_targets(
     explicit: &[String],
     cores: &[PeerHint],
@@ -268,6 +275,8 @@ impl<'a> AdmissionClient<'a> {
             return Ok(());
         };
         let tag = known.cookie_proof.as_deref().unwrap_or_default();
+        // `Prover::Member` selects the core's side of the exchange, so the core cannot just echo
+        // this node's proof. `binding()` ties the proof to this TLS session.
         if cookie.verify(Prover::Member, self.connection.binding(), tag) {
             Ok(())
         } else {
@@ -346,8 +355,9 @@ impl<'a> AdmissionClient<'a> {
     }
 }
 
-/// Builds the proofs that the node holds a token or the cookie, and its private key. Each covers
-/// `connection.binding()`, a value unique to this TLS session, so it cannot be replayed.
+/// Builds the application with its two proofs: `proof` shows that the node holds a token or the
+/// cookie, and `key_proof` that it holds its private key. Both are computed over
+/// `connection.binding()`, a value unique to this TLS session, so they cannot be replayed.
 fn build_application(
     applicant: &Applicant<'_>,
     connection: &JoinConnection,
@@ -364,6 +374,7 @@ fn build_application(
     };
     let key = NodeKey::restore(applicant.key.as_bytes())?;
     Ok(JoinApplication {
+        // The versions of the inter-node protocol that this node supports.
         protocols: applicant.transport.protocols,
         candidate: applicant.candidate.clone(),
         key_proof: key.prove(connection.binding())?,

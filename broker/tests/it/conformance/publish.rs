@@ -2,8 +2,10 @@
 //! deliveries.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker's `control_plane` is a fake of the cluster, which stores
-//! retained messages.
+//! 5.0, `v3` is MQTT 3.1.1).
+//!
+//! `expect_disconnect` expects the connection to close. In MQTT 5 it first expects a DISCONNECT
+//! with the given reason; in MQTT 3, where the server sends no DISCONNECT, it ignores the reason.
 //!
 //! `publish` encodes a raw packet, valid or not. Its `flags` are the low four bits of the first
 //! byte: DUP, two QoS bits, then RETAIN. The high bits give the packet type: 0x30 is PUBLISH, 0x40
@@ -239,7 +241,8 @@ fn rejected_v3_publish_closes_connection() {
         }
     }
     watcher.expect_nothing_pending();
-    // A retained message that the cluster cannot store is not acknowledged either.
+    // A retained message that cannot be stored is not acknowledged either. Retained messages are
+    // stored by the cluster, for which `control_plane` stands in during these tests.
     let broker = TestBroker::start();
     for version in [Version::V3_1, Version::V3_1_1] {
         let mut client = broker.client(version, "client");

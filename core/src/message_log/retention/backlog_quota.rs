@@ -34,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(150);
 /// Messages per shard, or sessions, examined in one step.
 const SCAN_BATCH_SIZE: usize = 10_000;
-/// Backlogs beyond this number are counted from scratch on every pass.
+/// The most sessions whose counts are cached. Any others are counted from scratch on every pass.
 const MAX_CACHED_BACKLOGS: usize = 100_000;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -97,6 +97,8 @@ pub(crate) async fn run(control: Arc<ControlService>) {
             continue;
         }
         let shards = control.shards.all();
+        // `read_stale` reads this node's copy of the cluster state, which may miss recent commits.
+        // The state machine ignores a cursor advance for a client that is connected again by then.
         let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
         let deadline = Instant::now() + SCAN_TIME_LIMIT;
         let scan = scanner.scan(
@@ -151,8 +153,9 @@ impl Scanner {
     /// Visits sessions until `deadline` or the end of the pass. Returns the number of excess
     /// messages and the cursor advances that drop them.
     ///
-    /// `revision` is the Raft index at which `sessions` was read. Counting stops at messages
-    /// published under a later one, which may match subscriptions that `sessions` lacks.
+    /// `revision` is the Raft index of the cluster state at which `sessions` was read. Counting
+    /// stops at the first message published under a later revision, because that message may match
+    /// subscriptions that `sessions` lacks.
     async fn scan(
         &mut self,
         shards: &[Shard],
@@ -203,7 +206,8 @@ impl Scanner {
                 tokio::task::yield_now().await;
             }
             let Some(next_client) = next_client else {
-                // Sessions that this pass did not visit have reconnected or expired.
+                // The pass is complete. Forget the sessions that it did not visit, such as those
+                // that have reconnected or expired.
                 self.backlogs
                     .retain(|_, backlog| backlog.last_pass == self.pass);
                 self.pass += 1;
@@ -272,6 +276,7 @@ impl Backlog {
                 let limits = (SCAN_BATCH_SIZE, deadline);
                 let count = shard.scan_backlog(counts.counted_to, revision, &mut filters, limits);
                 let (messages, counted_to) = count.await?;
+                // No progress, for example because the next message is newer than `revision`.
                 if counted_to == counts.counted_to {
                     break;
                 }
@@ -337,6 +342,8 @@ impl Backlog {
     /// number. Stops at the end of an incomplete head, because that shard may hold older messages
     /// than the remaining candidates.
     fn drop_oldest(&mut self, heads: &[BacklogHead], quota: BacklogQuota) -> u64 {
+        // `horizon` is the time at which the earliest incomplete head ends. Newer messages are
+        // kept.
         let incomplete = heads.iter().filter(|head| !head.is_complete);
         let horizon: Option<Timestamp> = incomplete
             .map(|head| {
@@ -377,7 +384,8 @@ impl ShardBacklog {
     }
 
     /// Catches up with the session's committed `cursor` and with `trim_offset`, below which the
-    /// shard has discarded its messages.
+    /// shard has discarded its messages. Moving the cursor leaves the counts unchanged: within an
+    /// epoch, it skips only messages that do not match the session's filters.
     fn sync(&mut self, cursor: Offset, trim_offset: Offset) {
         if trim_offset > self.cursor.max(cursor) {
             // An unknown number of the counted messages has been trimmed, so count again.

@@ -18,9 +18,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Commands are limited by size rather than count, because client IDs can be long.
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
-/// Commits a new cursor in `shard` for each of `sessions`, in as many commands as needed. `control`
-/// gives access to this node's Raft service. `drops_messages` is set if the skipped messages
-/// include some that the sessions subscribe to. On error, some cursors may have advanced.
+/// Moves the cursor of each of `sessions` in `shard` to the given offset, in as many commands as
+/// needed. `control` gives access to this node's Raft service. Set `drops_messages` if the sessions
+/// subscribe to some of the skipped messages, and so lose them. On error, some cursors may already
+/// have advanced.
 pub(crate) async fn advance_cursors(
     control: &ControlService,
     shard: u8,

@@ -1,7 +1,8 @@
 //! Monitors free disk space on a core, a node that stores the Raft logs and the messages for
-//! persistent sessions. Below `sessions.min_free_disk`, the core raises its flag (`FullDisk`) in
-//! the replicated cluster state. Any such flag makes all brokers refuse messages for persistent
-//! sessions, because a core cannot run without space for its logs.
+//! persistent sessions. When free space falls below the `sessions.min_free_disk` setting, the core
+//! raises its `FullDisk` flag in the replicated cluster state. While any core's flag is raised, all
+//! brokers refuse messages for persistent sessions, because a core cannot run without space for its
+//! logs.
 //!
 //! `ControlService` gives access to the disk, to the other nodes and, through `core`, to Raft.
 //! `read_stale` reads the local cluster state without contacting the leader.
@@ -23,8 +24,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_FAILED_PROBES: u32 = 5;
 
 /// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
-/// publishers indefinitely. A core that returns raises its flag again. Runs until the task is
-/// cancelled.
+/// publishers indefinitely. A core that returns raises its flag again if its disk is still full.
+/// Runs until the task is cancelled.
 pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
     let mut failed_probes = BTreeMap::<NodeId, u32>::new();
     loop {
@@ -40,7 +41,8 @@ pub(crate) async fn clear_stale_flags(control: Arc<ControlService>) {
         let flagged = flagged.value;
         failed_probes.retain(|node, _| flagged.contains(node));
         for node in flagged {
-            // The probe is a request for the status report of the node; only its arrival matters.
+            // The probe requests the node's status report. Any report proves that the node is
+            // reachable.
             let is_reachable =
                 node == control.core.node() || control.fetch_report(node).await.is_some();
             let count = failed_probes.entry(node).or_default();

@@ -3,7 +3,7 @@
 //!
 //! The message log stores the messages for those sessions on the *cores* (the nodes that run Raft).
 //! It is split into *shards*, each a Raft group. A session's *cursor* is the offset up to which it
-//! has consumed a shard, and its *backlog* is the messages for it beyond that.
+//! has consumed a shard, and its *backlog* is the messages that it has yet to consume.
 //!
 //! - `trim`: advances the offset before which a shard's messages are discarded, following session
 //!   cursors and the size and age limits.

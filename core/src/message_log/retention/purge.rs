@@ -33,6 +33,7 @@ pub(crate) async fn run(
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
         if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index) {
+            // A trigger fails only if openraft has stopped.
             if group.raft.trigger().purge_log(index).await.is_err() {
                 return;
             }

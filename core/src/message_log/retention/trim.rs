@@ -32,13 +32,14 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An offline session that lags by this many messages is checked for messages it can skip.
 const LAG_THRESHOLD: u64 = 50_000;
-/// Per trim interval. The remaining sessions wait for the next one.
+/// The most sessions that are scanned in one trim interval. The rest wait for the next interval.
 const MAX_SCANNED_SESSIONS: usize = 1_000;
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(200);
 /// Bounds the time spent counting lost messages, because trimming waits for it.
 const LOSS_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
 /// The `BlockedCursors` cache is cleared when it grows beyond this size.
 const MAX_BLOCKED_CURSORS: usize = 100_000;
+/// Minimum time between two warnings about lost messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Trims the shard while this node leads it. Runs until the task is cancelled. `control.core` is
@@ -67,8 +68,9 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         // Each shard gets an equal share of the size limit. `size_cutoff` and `age_cutoff` in the
         // result are the offsets to which the two limits require trimming.
         let stats = shard.stats(max_bytes / shard_count, oldest_allowed);
-        // A linearizable read after taking `stats` sees every subscription that precedes the
-        // messages that `stats` covers. `revision` is the Raft index of the state that was read.
+        // Read the sessions linearizably, and only after taking `stats`, so that the result
+        // includes every subscription that may need a message up to `stats.end` (the end of the
+        // shard). `revision` is the Raft index of the state that was read.
         let read = control.core.read_with_timeout(READ_TIMEOUT, |state| {
             let members = state.view().members().map(|member| member.id);
             (
@@ -132,8 +134,9 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     }
 }
 
-/// Cursors known to point at a message that their session needs. They are not scanned again until
-/// the cursor or the session's epoch (which changes on reconnect) changes.
+/// The cursors that cannot be advanced, because they point at a message that their session needs.
+/// Such a session is not scanned again until its cursor or its epoch changes, as the epoch does on
+/// reconnect.
 type BlockedCursors = BTreeMap<ClientId, (Epoch, Offset)>;
 
 /// Advances the cursors of lagging offline sessions to their first matching message, so that they
@@ -166,6 +169,7 @@ async fn skip_unmatched_messages(
         let batch = shard
             .search(cursor, *revision, &mut filter_set, deadline)
             .await?;
+        // If the search found nothing, `batch.next` is the offset at which it stopped.
         let first_match = batch.messages().next().map(|message| message.offset);
         let new_cursor = first_match.unwrap_or(batch.next).min(end);
         if first_match.is_some_and(|first_match| first_match < end) {
@@ -199,6 +203,7 @@ struct Requirements {
 }
 
 impl Requirements {
+    /// The first offset that a session still needs, or the end of the shard if there is none.
     fn first_needed(&self, stats: &ShardStats) -> Offset {
         let needed = self.slowest_cursor.unwrap_or(stats.end);
         needed.min(stats.end).max(stats.trim_offset)
@@ -216,7 +221,8 @@ impl Requirements {
     }
 }
 
-/// The undelivered messages that a trim drops. A lower bound, since counting is limited.
+/// The undelivered messages that a trim drops. The counts are lower bounds, because counting stops
+/// after a limited time and number of sessions.
 #[derive(Debug, Default)]
 struct MessageLoss {
     messages: u64,
@@ -236,6 +242,7 @@ impl MessageLoss {
         let (mut loss, deadline) = (Self::default(), Instant::now() + LOSS_COUNT_TIME_LIMIT);
         let lagging = sessions.with_cursor_below(shard.number, before, MAX_SCANNED_SESSIONS);
         for session in lagging {
+            // `session.next` is the session's cursor.
             let from = session.next.max(shard.trim_offset());
             let max_messages = usize::try_from(before.get().saturating_sub(from.get()));
             let limits = (max_messages.unwrap_or(usize::MAX), deadline);
@@ -274,7 +281,7 @@ impl MessageLoss {
     }
 }
 
-/// Bounds the size of a trim command. The remaining sessions go into the next one.
+/// Bounds the size of a trim command. Any further ended sessions go into the next command.
 const MAX_ENDED_SESSIONS: usize = 100_000;
 
 /// Builds the command that trims messages and drops the deduplication state of removed nodes and

@@ -13,7 +13,7 @@ use quorate_model::ids::{NodeId, Offset};
 use quorate_model::message_log::{FetchedMessage, GroupFetchRequest, Record};
 use tokio::time::Instant;
 
-/// A node that holds no messages loses its keys after this long without a poll.
+/// A node with no unacknowledged messages stops being a consumer after this long without a poll.
 const CONSUMER_EXPIRY: Duration = Duration::from_secs(2);
 
 /// The consumers of one shared subscription. Empty if its dispatch strategy uses no affinity key.
@@ -38,7 +38,8 @@ impl Consumers {
         }
     }
 
-    /// Removes nodes that stopped polling, except those still busy with earlier messages.
+    /// Removes nodes that stopped polling, except those for which `is_busy` reports unacknowledged
+    /// messages.
     pub(crate) fn expire(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) {
         let before = self.last_poll.len();
         self.last_poll
@@ -56,8 +57,8 @@ impl Consumers {
         self.cursors.values().max().copied().unwrap_or_default()
     }
 
-    /// Whether the node that sent `request` may have the message. A node that is not a consumer, or
-    /// that asks for no affinity, may have any message.
+    /// Whether `message` may be dispatched to the node that sent `request`. A node that is not a
+    /// consumer, or that asks for no affinity, may receive any message.
     pub(crate) fn is_assigned(
         &self,
         request: &GroupFetchRequest,
@@ -69,12 +70,14 @@ impl Consumers {
         };
         let publisher = Record::decode(message.body).and_then(|content| content.publisher);
         let key = affinity.key(request.fetch.group.as_str(), message.topic, publisher);
+        // Rendezvous hashing maps each key to exactly one consumer.
         key.select_node(self.last_poll.keys().copied()) == Some(request.origin.node)
     }
 
     /// Records that the shard has been scanned for `node` up to `end`. Returns an offset before
     /// which the messages of all consumers have been dispatched.
     pub(crate) fn advance(&mut self, node: NodeId, end: Offset) -> Offset {
+        // A node that is not a consumer accepts any message, so its scan skipped none.
         if !self.last_poll.contains_key(&node) {
             return end;
         }

@@ -28,15 +28,15 @@ use tokio::time::Instant;
 use crate::message_log::filter_set::FilterSet;
 use crate::message_log::shared::consumers::Consumers;
 
-/// The oldest unacknowledged message is recalled from its node and reassigned once this many others
-/// have been dispatched and `OVERDUE_AGE` has passed.
+/// The oldest unacknowledged message is *recalled* (taken from its node and reassigned) once this
+/// many others have been dispatched and `OVERDUE_AGE` has passed.
 const OVERDUE_MESSAGES: u64 = 50_000;
 const OVERDUE_AGE: Duration = Duration::from_secs(60);
-/// After this many dispatches it is recalled regardless of age, because nodes must remember every
-/// ack beyond the oldest unacknowledged message.
+/// After this many dispatches the oldest unacknowledged message is recalled regardless of age,
+/// because nodes must remember every ack beyond it.
 const FORCED_RECALL_MESSAGES: u64 = 250_000;
-/// Dispatch pauses once this many messages have been dispatched behind the oldest unacknowledged
-/// one.
+/// Dispatch pauses once this many messages have been dispatched while the same message has remained
+/// the oldest unacknowledged one.
 const MAX_DISPATCH_WINDOW: u64 = 500_000;
 
 /// Tracks the dispatch and acknowledgement of one group's messages in one shard.
@@ -47,8 +47,9 @@ pub(crate) struct GroupDeliveryState {
     created_revision: Revision,
     /// The incarnation (run counter) and sequence number of each node's latest fetch.
     latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// After a leader change, dispatch waits until all member nodes have reported what they hold,
-    /// or until this deadline. `None` once dispatch has started.
+    /// A new leader starts in *recovery*: dispatch waits until all nodes with subscribers in the
+    /// group have reported what they hold, or until this deadline. `None` once dispatch has
+    /// started.
     recovery_deadline: Option<Instant>,
     /// The nodes that have reported during recovery.
     reported_nodes: BTreeSet<NodeId>,
@@ -81,9 +82,10 @@ pub(crate) struct GroupDeliveryState {
 /// The oldest unacknowledged message, and how long it has been holding the group back.
 struct OldestUnacked {
     offset: Offset,
-    /// The dispatch count when it became the oldest.
+    /// The dispatch count when the message became the oldest. Unlike `timer_start_count`, it is not
+    /// reset by a recall.
     initial_count: u64,
-    /// When it became the oldest or was last recalled.
+    /// When the message became the oldest or was last recalled.
     timer_start: Instant,
     /// The dispatch count at `timer_start`.
     timer_start_count: u64,
@@ -245,8 +247,9 @@ impl GroupDeliveryState {
         is_recovered
     }
 
-    /// Where to scan for the polling node, and whether the scan is for redeliveries. `None` while
-    /// the group is too far ahead of its oldest unacknowledged message.
+    /// Returns the offset from which to scan for the fetching node, and whether the scan is for
+    /// redeliveries. Returns `None` while the group is too far ahead of its oldest unacknowledged
+    /// message.
     pub(crate) fn scan_start(&mut self, request: &GroupFetchRequest) -> Option<(Offset, bool)> {
         let is_busy = |node| {
             self.in_flight
@@ -264,7 +267,8 @@ impl GroupDeliveryState {
     /// redelivery is never offered to a node that still has it in `held`.
     fn group_scan_start(&mut self, held: &[Offset]) -> Option<(Offset, bool)> {
         let cursor = self.ack_cursor();
-        // A stalled consumer holds `next` back, but its messages must still become overdue.
+        // With affinity, a stalled node holds `next` back. Use the furthest scan position of any
+        // node, so that the stalled node's messages can still be recalled.
         let scanned = self.next.max(self.consumers.max_cursor());
         if cursor != self.oldest.offset {
             self.oldest = OldestUnacked::new(cursor, scanned, self.dispatch_count);
@@ -330,7 +334,9 @@ impl GroupDeliveryState {
                 self.needs_checkpoint |= !is_redelivery;
                 continue;
             }
-            // Any node may take a redelivery: the assigned one has already failed to deliver it.
+            // `consumers.is_assigned` tells whether the message's affinity key belongs to this
+            // node. Any node may take a redelivery, because the key's node has already failed to
+            // deliver it.
             if !is_redelivery && !self.consumers.is_assigned(request, &message) {
                 continue;
             }
@@ -352,9 +358,11 @@ impl GroupDeliveryState {
             self.redelivery
                 .retain(|offset| *offset >= scanned_to || held.binary_search(offset).is_ok());
         } else {
+            // `advance` records this node's scan position and returns that of the slowest node.
             self.next = self
                 .next
                 .max(self.consumers.advance(request.origin.node, scanned_to));
+            // Scans for new messages never start before `next`, so earlier acks can be forgotten.
             self.acked = self.acked.split_off(&self.next);
         }
         assigned.finish(scanned_to)
@@ -366,7 +374,8 @@ impl GroupDeliveryState {
         let cursor = self.ack_cursor();
         let is_due = self.needs_checkpoint && cursor > self.committed;
         if is_due {
-            // Consumers may be ahead of `next`.
+            // Another checkpoint is needed if dispatched messages remain at or beyond the cursor.
+            // With affinity, some of them may lie beyond `next`.
             self.needs_checkpoint =
                 cursor < self.next || !self.in_flight.is_empty() || !self.acked.is_empty();
         }
@@ -411,8 +420,9 @@ mod tests {
         Offset::new(offset)
     }
 
-    /// State for a group created at revision 3, on a leader whose term began at `term_revision`.
-    /// From 3 upwards, the group is inherited from an earlier leader and starts in recovery.
+    /// Creates the state of a group created at revision 3, on a leader whose term began at
+    /// `term_revision`. If `term_revision` is 3 or more, the group is inherited from an earlier
+    /// leader and starts in recovery.
     fn new_state(term_revision: u64) -> GroupDeliveryState {
         let (dispatcher, group) = (
             SharedDispatcher::default(),
@@ -550,8 +560,8 @@ mod tests {
         assert_eq!(state.ack_cursor(), offset(4));
     }
 
-    /// The group may get no further messages for a long time, and its cursor would block trimming
-    /// until then.
+    /// Without this checkpoint, the group's old cursor would prevent the shard from being trimmed
+    /// until the next message for the group arrives, which may take a long time.
     #[test]
     fn messages_assigned_by_previous_leader_are_checkpointed() {
         let mut state = new_state(2);

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 use crate::message_log::shared::delivery_state::GroupDeliveryState;
 
-/// How long a new leader waits for nodes to report the messages they got from the previous one.
+/// How long a new leader allows for *recovery*, in which nodes report the messages that they got
+/// from the previous leader.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) type DeliveryStateHandle = Arc<tokio::sync::Mutex<GroupDeliveryState>>;
@@ -34,8 +35,8 @@ pub(crate) struct SharedDispatcher {
 struct TermState {
     term: u64,
     started_at: Instant,
-    /// The revision (version number) of the cluster state when the term started. Groups created
-    /// later had no previous leader and need no recovery.
+    /// The revision (version number) of the cluster state when the term started. No earlier leader
+    /// has served a group that was created later, so such a group needs no recovery.
     start_revision: Revision,
     groups: BTreeMap<TopicFilter, DeliveryStateHandle>,
 }
@@ -48,7 +49,7 @@ impl SharedDispatcher {
     }
 
     /// Discards the state of earlier terms. `start_revision` must come from a linearizable read
-    /// made in this term.
+    /// made in this term, so that it covers every group that an earlier leader may have served.
     pub(crate) fn start_term(&self, term: u64, start_revision: Revision) {
         let mut current = self.lock();
         if current.as_ref().is_none_or(|current| current.term < term) {

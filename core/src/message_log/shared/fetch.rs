@@ -38,7 +38,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a fetch checks whether dispatch, while paused, can resume.
 const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Every appended message wakes all waiting groups, and most find nothing. To bound that work, a
-/// fetch waits this long per group in the shard between scans.
+/// fetch pauses between scans for this long, multiplied by the number of groups in the shard.
 const SCAN_DELAY_PER_GROUP: Duration = Duration::from_micros(50);
 /// Shorter delays are below the timer resolution and are skipped.
 const MIN_SCAN_DELAY: Duration = Duration::from_millis(1);
@@ -64,6 +64,7 @@ pub(crate) async fn serve(
             .map(LogResponse::Assigned);
     }
     let no_leader = || unavailable("the shard has no known leader");
+    // `replica.group()` is the shard's Raft group, not a shared subscription.
     let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
     let (leader, transport) = leader.zip(control.transport.get()).ok_or_else(no_leader)?;
     let encoded = LogRequest::FetchGroup(request).encode();
@@ -76,8 +77,8 @@ pub(crate) async fn serve(
     LogResponse::decode(&response).map_err(unavailable)
 }
 
-/// Guards against a deposed leader, and against a new one that has not yet applied messages which
-/// its predecessor assigned.
+/// Checks with a quorum that this core still leads the shard. Also ensures that a new leader has
+/// applied all the messages that its predecessor may have assigned.
 async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
     let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, shard.replica.confirm_leadership());
     match confirmed.await {
@@ -114,6 +115,8 @@ async fn serve_as_leader(
         if !state.is_latest(request) {
             return Err(superseded());
         }
+        // `apply_report` returns `true` if the node gave up messages without acknowledging them.
+        // Wake the waiting fetches, which can take those messages.
         if state.apply_report(request, shard.end_offset()) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
@@ -131,15 +134,20 @@ async fn serve_as_leader(
         if !state.is_latest(request) {
             return Err(superseded());
         }
+        // `capacity` is how many more messages the node can accept. If nothing may be assigned, the
+        // response is sent at once, so that the node learns the current term and cursor.
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
         let expected_nodes = || member_nodes(control, &request.fetch.group);
-        // The offset to scan from and whether the scan is for redeliveries; `None` while dispatch
-        // is paused: in the recovery period, or while the group is too far ahead of its oldest
-        // unacknowledged message.
+        // `start` holds the offset to scan from and whether the scan is for redeliveries. It is
+        // `None` if nothing may be assigned to this node, or while dispatch is paused: in the
+        // recovery period, or while the group is too far ahead of its oldest unacknowledged
+        // message.
         let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
             true => state.scan_start(request),
             false => None,
         };
+        // The response also counts as a redelivery if the previous leader may have assigned these
+        // messages.
         let is_redelivery = start.is_some_and(|start| state.may_be_duplicate(start));
         let batch = match start {
             Some(start) => scan_and_assign(control, shard, &mut state, start, request).await?,
@@ -234,6 +242,8 @@ async fn scan_and_assign(
     (from, is_redelivery): (Offset, bool),
     request: &GroupFetchRequest,
 ) -> Result<MessageBatch, FeedRefusal> {
+    // The search stops at the first message published under a later revision of the cluster state
+    // than this core has applied.
     let revision = control.core.read_stale(|_| ()).revision;
     let candidates = shard.search(
         from,

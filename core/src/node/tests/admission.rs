@@ -2,11 +2,12 @@
 //! and issues its certificate: which candidates a core admits, and which responses a joining node
 //! accepts.
 //!
-//! The seed is the core that the candidate contacts. The candidate proves that it holds the token
-//! and its own private key by signing the `binding`, a value unique to the TLS session.
+//! The *candidate* is the joining node, and the *seed* is the core that it contacts. The candidate
+//! proves that it holds the token and its own private key by signing the `binding`, a value unique
+//! to the TLS session.
 //!
-//! The `1` in `Environment::system(1)` is an arbitrary random seed, in `Incarnation::new(1)` a
-//! node's restart counter, and in `CertificateAuthority::generate` the CA's serial number.
+//! The literal `1` is an arbitrary random seed in `Environment::system`, a node's restart counter
+//! in `Incarnation::new`, and the CA's serial number in `CertificateAuthority::generate`.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -106,6 +107,7 @@ async fn node_id_is_bound_to_its_key() {
         admit(&first_token, &own_key, &own_key).await,
         AdmissionResponse::Admitted(_)
     ));
+    // A second token does not allow another key to use the same node ID.
     let node = NodeId::new(9);
     let refusal = AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::KeyMismatch { node }));
     let response = admit(&second_token, &other_key, &other_key).await;
@@ -259,12 +261,14 @@ async fn join_sends_no_credentials_to_a_replicant() {
         error.to_string(),
         format!("{core} is a replicant; name a core")
     );
+    // The node is still a member of its own single-node cluster.
     assert_eq!(node.phase(), Phase::Member);
     node.shutdown().await;
     transport.shutdown(std::time::Duration::ZERO).await;
 }
 
-/// The node keeps retrying, because it may have been admitted, but keeps its old identity.
+/// After an invalid response the node keeps its old identity. It goes on retrying, because the
+/// cluster may have admitted it nonetheless.
 #[tokio::test(flavor = "multi_thread")]
 async fn joiner_rejects_invalid_admission_responses() {
     type Corruption = fn(&mut Admitted, &CertificateAuthority, &Candidate);

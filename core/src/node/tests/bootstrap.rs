@@ -151,6 +151,7 @@ async fn expected_number_of_cores_form_one_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn core_without_expected_count_joins_discovered_cluster() {
     let machines = create_machines(2);
+    // A machine without discovery forms a single-node cluster when it starts.
     let first = machines[0].start().await;
     machines[1].set_discovery(Arc::new(fake_discovery(&machines, None)));
     let second = machines[1].start().await;
@@ -176,6 +177,7 @@ async fn cluster_is_not_formed_while_another_is_claimed() {
     })
     .await;
     assert_eq!(cluster_ids(&nodes), BTreeSet::from([None]));
+    // The second core is bound by its promise, so it cannot form a cluster of its own either.
     let result = nodes[1].init().await;
     assert!(
         matches!(&result, Err(InitError::Promised { founder }) if *founder == machines[0].name()),
@@ -203,6 +205,7 @@ async fn founder_completes_claimed_cluster_when_discovery_is_empty() {
         nodes[0].bootstrap_status().waiting_for == Some(String::from("no response"))
     })
     .await;
+    // Restart the founder with a discovery backend that no longer lists any core.
     founder_discovery.addresses.send_replace(Some(Vec::new()));
     nodes.remove(0).shutdown().await;
     nodes.insert(0, machines[0].start().await);
@@ -210,8 +213,8 @@ async fn founder_completes_claimed_cluster_when_discovery_is_empty() {
     stop_all(nodes).await;
 }
 
-/// With a new ID, the backend would keep a claim for a cluster that never exists, blocking all
-/// others.
+/// If the retry used a new ID, the backend would keep the first claim for a cluster that never
+/// exists, and that claim would block every other cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn init_retry_claims_the_same_cluster_id() {
     let machines = create_machines(1);
@@ -301,6 +304,7 @@ async fn promise_survives_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_ignores_foreign_cores_and_waits_for_unreachable_ones() {
     let mut machines = create_machines(3);
+    // The third machine forms a cluster of its own under a different name.
     machines[2].set_cluster_name("others");
     machines[2].use_shared_cookie();
     let foreign_machine = machines.pop().unwrap();

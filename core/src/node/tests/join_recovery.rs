@@ -58,7 +58,7 @@ async fn pending_join_accepts_a_new_core_address() {
     // The join must complete with the node ID and key from the first attempt.
     let pending = node.identity().pending_join.unwrap();
     // A second `join` is merged into the pending one, so it needs only the seed's new address, not
-    // a token. `may_wipe` would allow the node's own data to be discarded.
+    // a token. The node has no data to discard, so it does not need `may_wipe` either.
     let options = JoinOptions {
         core: seed.address(),
         token: None,
@@ -74,12 +74,13 @@ async fn pending_join_accepts_a_new_core_address() {
 }
 
 /// Joining discards a node's own data, which needs the operator's consent (`may_wipe`). If data is
-/// written after the node was admitted, it may neither abandon the join nor discard that data
-/// unasked.
+/// written after the node was admitted, the node must keep both that data and the pending join
+/// until the operator consents.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_written_during_join_needs_operator_to_allow_wipe() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let seed_node = start_single_node(&seed).await;
+    // The joiner starts as a cluster of its own, so that it can accept a write.
     let node = start_single_node(&joiner).await;
     // Pause the join just after the seed has admitted the node.
     let (was_admitted, resume) = joiner.pause_at(FaultPoint::JoinAdmitted);

@@ -13,7 +13,7 @@ use crate::metrics::Role;
 
 const WRITERS: usize = 32;
 
-/// Keeps proposing an arbitrary command through `core`, the node's Raft member.
+/// Generates write load by proposing an arbitrary command through the node's Raft member (`core`).
 async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>) {
     let filter = TopicFilter::new(format!("load/{writer_id}")).unwrap();
     let core = node.core().expect("the node should be in a cluster");
@@ -24,10 +24,11 @@ async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>
     }
 }
 
-/// Under load, the leader's log is always ahead of its successor's. That must not prevent the
-/// transfer.
+/// A leader hands over leadership before it leaves. Under load its log is always ahead of its
+/// successor's, which must not prevent the transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_leaves_under_write_load() {
+    // A `TestMachine` is the in-memory disk and the port on which a node runs.
     let machines = ["one", "two", "three"].map(TestMachine::new);
     let leader = start_single_node(&machines[0]).await;
     let mut followers = Vec::new();

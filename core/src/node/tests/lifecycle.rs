@@ -1,11 +1,11 @@
 //! Tests of edge cases in the lifecycle of a core (Raft member): cancelled and refused joins, lost
 //! or restored data, a changed cluster name, and shutdown.
 //!
-//! `joiner` is the machine that joins the cluster of `seed`; `node` and `member` are the nodes that
-//! run on them. A machine's *identity* is its stored record of which cluster it belongs to.
-//! `admit_then_fail_disk` has the joiner admitted, fails the write of its new identity and leaves
-//! it stopped. `apply_failed_write` then lets that write take effect, as if the node had crashed
-//! just after it.
+//! `joiner` is the machine that joins the cluster of `seed`; `node` runs on `joiner`, and `member`
+//! on `seed`. A machine's *identity* is its stored record of which cluster it belongs to.
+//! `admit_then_fail_disk` gets the joiner admitted, fails the write of its new identity and leaves
+//! the joiner stopped. `apply_failed_write` then lets that write take effect, as if the node had
+//! crashed just after it.
 //!
 //! A machine's configured cluster name defaults to its own name, and `joiner` runs a single-node
 //! cluster of its own before it joins. `wait_for_outcome` returns the result of a join or leave,
@@ -19,6 +19,8 @@ use super::support::{
 };
 use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, Phase};
 
+/// The joiner has no record of its admission, and after its restart the seed is down, so its join
+/// stays pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_cancels_an_unanswered_join() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
@@ -51,6 +53,7 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
     let node = joiner.start().await;
     assert_eq!(node.phase(), Phase::Joining);
     node.leave().await.unwrap();
+    // The first leave is still running.
     assert_eq!(node.leave().await, Err(LeaveError::Busy));
     let message = wait_for_outcome(&node).await.unwrap();
     assert!(
@@ -62,6 +65,7 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
         joiner.stored_identity().state,
         MembershipState::Removed { .. }
     ));
+    // Having left, the node can form a new cluster.
     node.init().await.unwrap();
     node.shutdown().await;
 }
@@ -91,7 +95,7 @@ async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
     member.shutdown().await;
 }
 
-/// The node may already have voted, and must not vote twice.
+/// The lost Raft store may have held a vote, so the node could otherwise vote twice in one term.
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_with_lost_store_refuses_to_start() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
@@ -116,6 +120,8 @@ async fn node_restored_from_backup_stops_permanently() {
         .shutdown()
         .await;
     let backup = joiner.stored_identity();
+    // Each start raises the incarnation. After two, the cluster knows a higher one than the
+    // restored node will have at its first start.
     for _ in 0..2 {
         let node = joiner.start().await;
         wait_until("the new incarnation is up", || node.is_up()).await;
@@ -196,8 +202,8 @@ async fn changed_cluster_name_is_rejected_at_startup() {
     member.shutdown().await;
 }
 
-/// A node with both roles also serves MQTT clients. If it did not mark itself down, publishers to
-/// those clients would have to wait until the leader timed it out.
+/// A node with `Roles::Both` is a core that also serves MQTT clients. If it did not mark itself
+/// down, publishers to those clients would have to wait until the leader timed it out.
 #[tokio::test(flavor = "multi_thread")]
 async fn core_with_clients_marks_itself_down_on_shutdown() {
     let [seed, joiner] = ["seed", "joiner"].map(|name| TestMachine::with_roles(name, Roles::Both));

@@ -42,6 +42,7 @@ async fn join_completes_after_its_caller_is_dropped() {
     let node = start_single_node(&joiner).await;
     let options = join_options(&seed, create_core_token(&member).await);
     {
+        // Poll the call once to start the join, then drop it.
         let mut join_future = pin!(node.join(options));
         poll_fn(|context| {
             assert!(join_future.as_mut().poll(context).is_pending());
@@ -55,8 +56,9 @@ async fn join_completes_after_its_caller_is_dropped() {
     member.shutdown().await;
 }
 
-/// This can happen when a deployment template gives every node the same cookie (shared join
-/// secret), and a core that lost its disk forms a new cluster at its old address.
+/// Another cluster can accept the joiner's cookie (shared join secret) if a deployment template
+/// gives every node the same one, and a core that lost its disk forms a new cluster at its old
+/// address.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     let (seed, joiner, impostor_machine) = (

@@ -1,9 +1,9 @@
 //! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time (the
 //! timestamps of Raft entries) when a node's clock is wrong.
 //!
-//! All nodes are cores (Raft members), each on a `TestMachine` with its own clock. The node on
-//! `seed` forms the cluster, and the one on `joiner` joins it. A node certificate is valid for 90
-//! days and is renewed after 60.
+//! All nodes are cores (Raft members), each on a `TestMachine` with its own clock. `member`, the
+//! node on the machine `seed`, forms the cluster, and `node`, on the machine `joiner`, joins it. A
+//! node certificate is valid for 90 days and is renewed after 60.
 
 use std::time::Duration;
 
@@ -92,15 +92,17 @@ async fn certificate_is_renewed_without_a_quorum() {
     member.shutdown().await;
 }
 
-/// The new node's certificate is from the old CA, so removing that CA would lock the node out.
+/// A CA rotation adds a new CA, waits for every node to get a certificate from it, and then removes
+/// the old CA. A node that is admitted just before the removal has a certificate from the old CA,
+/// so the removal would lock it out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
     let member = start_single_node(&seed).await;
     member.rotate_ca().await.unwrap();
-    // Wait until the node reports a certificate from the second CA. `finish_ca_rotation` checks
-    // that report, which lags behind the stored certificate.
-    // `authority` is the serial number of the CA that signed the certificate.
+    // Wait until `member` reports a certificate from the second CA; `authority` is the serial
+    // number of the signing CA. `finish_ca_rotation` checks that report, which lags behind the
+    // stored certificate.
     let renewed = async {
         loop {
             let status = member.status().await.unwrap();
@@ -119,7 +121,8 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
         async move { member.finish_ca_rotation().await }
     });
     was_reached.await;
-    // The cluster admits the joiner, whose write of its new certificate then fails and stops it.
+    // The cluster admits the joiner. The joiner then fails to write its new certificate to disk,
+    // and stops.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     resume.send(()).unwrap();
     let result = finish_task.await.unwrap();
@@ -148,7 +151,8 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     member.shutdown().await;
 }
 
-/// Expiry is decided by cluster time, so it must not stall when a clock is corrected.
+/// Expiry is decided by cluster time, which must therefore keep advancing when a fast clock is set
+/// back.
 #[tokio::test]
 async fn cluster_time_advances_after_clock_is_set_back() {
     let machine = TestMachine::new("fast-clock");
@@ -183,8 +187,8 @@ async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
     member.shutdown().await;
 }
 
-/// If cluster time caught up only later, a client that was connected when all cores lost power
-/// would find its session expired.
+/// If cluster time caught up only in a later entry, the outage would count as offline time: a
+/// client that was connected when all cores lost power would find its session expired.
 #[tokio::test]
 async fn first_entry_after_outage_includes_the_downtime() {
     let machine = TestMachine::new("outage");

@@ -70,8 +70,8 @@ async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
         addresses: vec![address.to_string()],
         version: String::from("test"),
     };
-    // The token is the only credential: no shared secret (`cookie`), and no certificate from an
-    // operator's CA. The node has no earlier ID and accepts any cluster.
+    // The token is the only credential: there is no shared secret (`cookie`) and no certificate
+    // from an operator's CA. The node has no earlier ID and accepts any cluster.
     let applicant = Applicant {
         environment: &environment,
         transport: &config,
@@ -208,7 +208,8 @@ async fn retried_proposal_gets_the_original_response() {
     member.shutdown().await;
 }
 
-/// A connection may outlive the incarnation that opened it.
+/// A connection may outlive the incarnation (run of a node) that opened it. This one was opened by
+/// incarnation 1, so the core must refuse its requests once incarnation 2 has been announced.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_from_old_incarnation_is_refused() {
     let seed = TestMachine::new("seed");
@@ -343,6 +344,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         propose_to_log(REPLICANT, 1, append_command.clone()).await,
         LogResponse::Proposed { .. }
     ) {}
+    // Neither an append in the core's name nor a trim is allowed.
     let trim = Command::Trim {
         before: Offset::new(9),
         removed_nodes: Vec::new(),
@@ -358,8 +360,9 @@ async fn replicant_has_limited_access_to_the_message_log() {
         );
         assert!(is_refused, "{response:?}");
     }
-    // Reads for one session or, with `None`, for all sessions of the replicant. The core must have
-    // applied the cluster state up to `min_revision`, and `no_wait: false` allows a long poll.
+    // `read` reads for one session or, with `None`, for all sessions of the replicant. The core
+    // must have applied the cluster state up to `min_revision`, and `no_wait: false` allows a long
+    // poll.
     let read = async |from, client: Option<_>| {
         call(LogRequest::Read(LogRead {
             shard: 0,
@@ -370,7 +373,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         }))
         .await
     };
-    // Read for all of the replicant's clients together, then for a single one.
+    // Read for all of the replicant's sessions together, then for a single one.
     for client in [None, Some(client.clone())] {
         let LogResponse::Messages(batch) = read(Offset::new(0), client).await else {
             panic!("expected a message batch");
@@ -404,6 +407,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
             .map(|message| message.topic)
             .eq(["wanted/2"])
     );
+    // A read is refused if the node owns none of its sessions.
     assert!(matches!(
         read(Offset::new(0), Some(unowned_client)).await,
         LogResponse::Refused(FeedRefusal::NotAllowed { .. })

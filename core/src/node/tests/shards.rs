@@ -7,8 +7,9 @@
 //! `TestMachine` is the in-memory disk and the port on which a node runs.
 //!
 //! `start_and_join` takes the new node's machine, then the machine and node of an existing member.
-//! `Shard::read` takes an offset and a byte limit, and `select` filters its result by the reader's
-//! revision (Raft index of the cluster state), another byte limit and topic.
+//! `Shard::read` takes an offset and a byte limit, and returns Raft entries. `select` extracts
+//! their messages, given the reader's revision (Raft index of the cluster state), another byte
+//! limit and a topic predicate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -58,8 +59,8 @@ async fn wait_until_settled(nodes: &[&Node]) {
 fn append_command(topics: &[String]) -> Command {
     let mut messages = MessageWriter::default();
     for (packet_id, topic) in (1..).zip(topics) {
-        // The publisher's session and packet ID, and the epoch (fencing token) under which its node
-        // owns the session.
+        // `unreleased` identifies a QoS 2 message until its PUBREL arrives. `epoch` is the fencing
+        // token under which the publisher's node owns the session.
         let id = PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
@@ -138,6 +139,8 @@ async fn read_stops_at_messages_newer_than_the_readers_revision() {
             .unwrap();
         (batch.messages().count(), batch.next.get())
     };
+    // Revision 4 is too old for both messages. Revision 5 sees both, unless the byte limit ends the
+    // batch after the first.
     assert_eq!(
         [
             count_and_next_offset(4, 9),
@@ -180,8 +183,8 @@ async fn messages_outlive_the_leader_of_their_shard() {
     write(&shards(&nodes[0])[1], &["other shard"]).await;
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_for_topics(&all_nodes, 0, 0, &["single core", "a", "once", "b", "c"]).await;
-    // Duplicates and `unwanted` take up offsets too, so `b` is at 4 and the next message will be at
-    // 10.
+    // The repeated `once` messages and the `unwanted` ones take up offsets too, so `b` is at offset
+    // 4 and the next message will be at offset 10.
     wait_for_topics(&all_nodes, 0, 4, &["b", "c"]).await;
     wait_for_topics(&all_nodes, 1, 0, &["other shard"]).await;
 
@@ -217,7 +220,8 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
     // Test nodes set the flag below 100 free bytes, and clear it only well above that.
     for (free_bytes, is_full) in [(99, true), (110, true), (125, false)] {
         machine.set_free_bytes(free_bytes);
-        // Wait for two disk checks, so that an unchanged flag is meaningful too.
+        // The disk is checked every second. Wait for two checks, so that a flag that should stay
+        // unchanged has had the chance to change.
         let start = Instant::now();
         wait_until("the low-disk flag is as expected", || {
             let core = node.core().unwrap();
@@ -261,6 +265,7 @@ async fn replacement_core_receives_existing_messages() {
     write(&shards(&node1)[0], &["a", "b"]).await;
     wait_for_topics(&[&node1, &node2, &node3], 0, 0, &["a", "b"]).await;
     node3.shutdown().await;
+    // Remove the stopped core, then replace it with one of the same name that has an empty disk.
     node1.force_leave(machines[2].name()).await.unwrap();
     let empty_machine = TestMachine::new("three");
     let node3 = start_and_join(&empty_machine, &machines[0], &node1).await;
@@ -299,7 +304,8 @@ async fn full_disk_of_a_stopped_core_is_ignored() {
     }
 }
 
-/// If the old core left at once, the messages would have only one replica for a while.
+/// Node 2 leaves while node 3 is still copying the shards. If node 2 left at once, the messages
+/// would have only one replica for a while.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_waits_until_joining_core_has_the_messages() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
@@ -327,6 +333,7 @@ async fn leave_waits_until_joining_core_has_the_messages() {
     .await;
     node2.leave().await.unwrap();
     wait_for_outcome(&node2).await.unwrap();
+    // By the time node 2 has left, node 3 must have taken its place in every shard.
     let has_replaced_voter = |shard: &TestShard| {
         let metrics = shard.replica.metrics();
         metrics.voters.len() == 2 && metrics.voters.contains(&node3.core().unwrap().node())
@@ -337,8 +344,8 @@ async fn leave_waits_until_joining_core_has_the_messages() {
     }
 }
 
-/// A leaving core keeps its vote until the remaining voters have a reachable majority, because
-/// without one they could not undo the change.
+/// Tests `is_majority_reachable`, which decides when a leaving core may stop being a voter. A
+/// majority of the remaining voters must be reachable, or they could not even undo the change.
 #[tokio::test(flavor = "multi_thread")]
 async fn majority_check_excludes_stopped_cores() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
@@ -435,7 +442,8 @@ async fn raft_log_is_purged_after_trim() {
             .await
             .unwrap();
     }
-    // Keep the last 10 of the 400 messages.
+    // Keep the last 10 of the 400 messages. The other two fields list nodes and sessions whose
+    // deduplication state can be dropped, and do not matter here.
     let trim = Command::Trim {
         before: Offset::new(390),
         removed_nodes: vec![NodeId::new(7)],
@@ -459,6 +467,7 @@ async fn raft_log_is_purged_after_trim() {
         read_topics(&new_replica, 390).len() == 10
     })
     .await;
+    // Digests are hashes of a replica's state and of all the entries applied to it.
     wait_until("the digests match", || {
         shard.digests() == new_replica.digests()
     })

@@ -170,7 +170,8 @@ impl TestMachine {
         self.disk().fails_join_write = fails;
     }
 
-    /// Applies the failed identity write, as if the node had crashed right after it succeeded.
+    /// Lets the failed identity write take effect after all, as if the write had succeeded and the
+    /// node had then crashed.
     pub(super) fn apply_failed_write(&self) {
         let mut disk = self.disk();
         disk.identity = Some(
@@ -193,9 +194,9 @@ impl TestMachine {
         self.disk().identity.clone().expect("no identity stored")
     }
 
-    /// Pauses the node at a fault point, a named step of an operation such as a join. The future
-    /// completes when the node gets there, and panics if it does not in time. The sender resumes
-    /// the node.
+    /// Pauses the node at a fault point, a named step of an operation such as a join. The returned
+    /// future completes when the node gets there, and panics after `WAIT_TIMEOUT`. Send on the
+    /// returned channel to resume the node.
     pub(super) fn pause_at(
         &self,
         pause_point: FaultPoint,
@@ -222,7 +223,7 @@ impl TestMachine {
         *self.fault_hook.lock().unwrap() = Some(Arc::new(hook));
     }
 
-    /// While set, opening the message log's shards blocks.
+    /// While this is set, the node blocks when it opens the message log's shards.
     pub(super) fn set_block_shard_open(&self, blocks: bool) {
         self.disk().blocks_shard_open = blocks;
     }
@@ -284,7 +285,7 @@ impl TestMachine {
             // No session reads the message log in these tests, so it has no size limit.
             adjust_config: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
-                // With fewer free bytes, messages for persistent sessions are refused.
+                // With fewer free bytes on the disk, messages for persistent sessions are refused.
                 min_free_disk: Some(100),
                 hash_seed: 7,
                 ..config
@@ -463,6 +464,7 @@ pub(super) async fn admit_then_fail_disk(
     let node = start_single_node(machine).await;
     let token = create_core_token(member).await;
     let mut options = join_options(seed, token.clone());
+    // A machine with a cookie joins with that instead of the token.
     if machine.cookie.lock().unwrap().is_some() {
         options.token = None;
     }
@@ -471,6 +473,8 @@ pub(super) async fn admit_then_fail_disk(
     assert!(failure.contains("the disk is full"), "{failure}");
     node.shutdown().await;
     machine.set_fail_join_write(false);
+    // On disk, the node is still in its own single-node cluster, and its pending join records that
+    // it may already have been admitted.
     let stored_identity = machine.stored_identity();
     assert!(matches!(
         stored_identity.state,

@@ -3,8 +3,8 @@
 //! openraft 0.9 rejects such a candidate without adopting its term. When this node's own timeout
 //! fires, it campaigns in the term in which the candidate has already voted for itself, and loses.
 //! The group then stays leaderless for two or three more timeouts. This happens whenever the first
-//! node to notice a leader's failure lacks the latest entries. To avoid it, a node that has them
-//! campaigns promptly, in the term after the candidate's.
+//! node to notice a leader's failure lacks the latest entries. To avoid the delay, a node that has
+//! those entries campaigns promptly, in the term after the candidate's.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -25,8 +25,8 @@ pub(crate) struct CampaignTrigger {
     rejected_vote: watch::Sender<Option<Vote>>,
     /// When a leader last contacted this node; initially the start time.
     last_leader_contact: Mutex<Instant>,
-    /// Set while this node transfers its leadership, so that it does not use its longer log to win
-    /// it back.
+    /// Set while this node transfers its leadership, so that its longer log does not make it
+    /// campaign against its own successor.
     is_yielding: AtomicBool,
 }
 
@@ -67,6 +67,8 @@ impl CampaignTrigger {
         });
     }
 
+    /// Campaigns against the latest rejected candidate whenever there is a new one, until `group`
+    /// stops.
     pub(crate) async fn run(self: Arc<Self>, group: Arc<Group>) {
         let mut rejected_vote = self.rejected_vote.subscribe();
         let mut stop = group.watch_stop();
@@ -97,7 +99,8 @@ impl CampaignTrigger {
         // Adopt the candidate's vote, and with it its term, so that the election uses the next
         // term.
         higher_vote::inject_vote(group, candidate).await;
-        // Adopting the vote synced the disk; another node may have won in the meantime.
+        // Adopting the vote waited for a disk sync, during which another node may have won, so
+        // check again whether the campaign is still needed.
         if !self.should_skip_campaign(group, candidate).await {
             // Fails only if openraft has stopped, which the supervisor reports.
             let _ = group.raft.trigger().elect().await;

@@ -1,9 +1,10 @@
 //! A substitute for Raft's CheckQuorum: a leader that has lost its quorum stops sending appends.
 //!
 //! In openraft 0.9 such a leader stays in place although it cannot commit. If only its inbound
-//! traffic is lost, the followers still receive heartbeats and never elect a replacement. It
-//! therefore pauses for longer than an election takes. The followers may be unable to elect anyone,
-//! so it also probes periodically, and resumes normal operation once a quorum responds.
+//! traffic is lost, the followers still receive heartbeats and never elect a replacement. The
+//! leader therefore *pauses* its appends for longer than an election takes. The followers may be
+//! unable to elect anyone, so between pauses it *probes*: it sends appends again for a short time.
+//! Normal operation resumes once a quorum responds.
 
 use std::sync::{Arc, OnceLock};
 

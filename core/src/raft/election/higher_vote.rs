@@ -1,10 +1,12 @@
-//! Passes a higher vote found in a peer's response to openraft by a safe route.
+//! Works around an openraft crash when a peer responds with a higher *vote*. In openraft, a vote is
+//! a term together with the node voted for in that term.
 //!
 //! In openraft 0.9, a replication task exits when a response carries a higher vote, but the main
-//! task learns of that vote only later. If it requests a snapshot transfer to the same peer in
-//! between, it finds the replication task gone, treats that as a storage error and shuts down.
-//! Responses therefore never show openraft the vote. It is delivered to the main task in a
-//! synthetic append instead, and replication continues until the main task stops it.
+//! task learns of that vote only later. If the main task requests a snapshot transfer to the same
+//! peer in between, it finds the replication task gone, treats that as a storage error and shuts
+//! down. So the replication task is given an error in place of such a response, and keeps running
+//! until the main task stops it. The vote reaches the main task in a synthetic AppendEntries
+//! request instead.
 
 use std::sync::Arc;
 
@@ -17,7 +19,8 @@ use crate::raft::group::Group;
 use crate::raft::types::{LogId, Vote};
 
 /// A `prev_log_id` that matches no log. openraft adopts an append's vote before it checks the log,
-/// so the append is then rejected and nothing counts as accepted under a vote that may never win.
+/// so it takes the vote and then rejects the append. The rejection matters: the vote may be that of
+/// a candidate that never wins, and nothing must count as accepted from such a node.
 fn unmatchable_log_id(vote: Vote) -> LogId {
     LogId::new(
         CommittedLeaderId::new(vote.leader_id.term, 0),
@@ -33,7 +36,7 @@ pub(crate) async fn inject_vote(group: &Group, vote: Vote) {
         entries: Vec::new(),
         leader_commit: None,
     };
-    // Fails only if openraft has stopped, which the supervisor reports.
+    // Fails only if openraft has stopped. A separate task watches for that and reports it.
     let _ = group.raft.append_entries(request).await;
 }
 

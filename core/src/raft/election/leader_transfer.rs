@@ -18,7 +18,8 @@ use crate::raft::group::Group;
 const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(150);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Handles transfer requests one at a time until the node stops. Each names the leader to replace.
+/// Handles transfer requests one at a time until the node stops. Each request is the ID of the
+/// leader to replace.
 pub(crate) async fn run(group: Arc<Group>, mut requests: mpsc::Receiver<NodeId>) {
     let mut stop = group.watch_stop();
     loop {
@@ -29,7 +30,8 @@ pub(crate) async fn run(group: Arc<Group>, mut requests: mpsc::Receiver<NodeId>)
         };
         match old_leader {
             Some(old_leader) => take_leadership_from(&group, old_leader).await,
-            // All senders are gone. Wait for shutdown, since exiting early counts as a failure.
+            // All senders are gone. Wait for shutdown, because a Raft task that exits earlier is
+            // treated as a fatal error.
             None => return stop.stopped().await,
         }
     }

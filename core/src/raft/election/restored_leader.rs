@@ -14,7 +14,8 @@ use crate::raft::types::{ServerMetrics, Vote};
 /// The leadership, if any, that this node held according to its store at startup.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RestoredLeadership {
-    /// The stored vote, if it made this node the leader.
+    /// The stored vote (openraft's pair of term and leader), if it made this node the leader. A
+    /// vote is `committed` once a quorum has granted it.
     vote: Option<Vote>,
     /// The number of log entries at startup, including purged ones.
     log_len: ReadIndex,
@@ -37,8 +38,9 @@ impl RestoredLeadership {
     /// The lower bound to apply to openraft's read index, as a number of applied entries. It is 0
     /// (no bound) unless this node still leads under the restored vote.
     ///
-    /// `metrics` must be sampled before openraft is queried. Stale metrics are harmless: the read
-    /// then waits for entries that are in the log anyway.
+    /// `metrics` must be sampled before openraft is asked for the read index. They may lag and show
+    /// a vote older than the restored one. Applying the bound then is harmless: the read only waits
+    /// for entries that are in the log anyway.
     pub(crate) fn min_read_index(&self, metrics: &ServerMetrics) -> ReadIndex {
         match self.vote {
             Some(vote) if metrics.vote <= vote => self.log_len,

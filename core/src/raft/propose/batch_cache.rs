@@ -7,13 +7,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate_model::state::command::Batch;
 
-/// Decoding an entry would allocate all of its strings again. Applying the original batch instead
-/// lets the state share them, topic filters for example, with the code that proposed them.
+/// Lets the leader apply its own entries without decoding them. Decoding would allocate all of an
+/// entry's strings, such as topic filters, again; with the original batch, the state machine shares
+/// them with the code that proposed them. On a miss, the caller decodes the entry.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
     /// Encoded entries and their batches, in write order.
     pending: Mutex<VecDeque<(Bytes, Batch)>>,
-    /// The maximum number of entries in flight.
+    /// The most batches kept. Equals the limit on Raft entries in flight.
     capacity: usize,
 }
 
@@ -35,8 +36,8 @@ impl BatchCache {
         pending.push_back((encoded, batch));
     }
 
-    /// Removes and returns the batch that was encoded as `encoded`. Older batches are dropped,
-    /// since they were never committed.
+    /// Removes and returns the batch that was encoded as `encoded`. Older batches are dropped:
+    /// entries are applied in order, so any that are still here were never committed.
     pub(crate) fn take(&self, encoded: &[u8]) -> Option<Batch> {
         let mut pending = self.lock();
         let index = pending.iter().position(|(bytes, _)| bytes == encoded)?;

@@ -37,10 +37,12 @@ pub(crate) struct EntryWriter {
     leader_queue: Arc<LeaderQueue>,
     /// Keeps each written batch, so that the leader can apply it without decoding the entry.
     batch_cache: Arc<BatchCache>,
-    /// Supplies each entry's timestamp. Nothing is written until its clock is ready.
+    /// Supplies each entry's timestamp. Nothing is written until its clock is ready, because a
+    /// wrong timestamp would make expiries in the replicated state fire early or late.
     entry_time: Arc<EntryTime>,
     counters: Arc<EntryCounters>,
     server_metrics: watch::Receiver<ServerMetrics>,
+    /// Entries that were submitted to openraft and whose results have not arrived yet.
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedEntry>>,
 }
 
@@ -92,6 +94,7 @@ impl EntryWriter {
                 Some(finished) = self.in_flight.next() => self.respond(finished),
                 Ok(()) = self.server_metrics.changed() => {
                     let term = self.leader_term();
+                    // This node led in `last_term`, and has since lost that leadership.
                     if last_term.is_some() && term != last_term {
                         self.abandon_in_flight();
                     }
@@ -113,8 +116,10 @@ impl EntryWriter {
         is_leader.then_some(metrics.vote.leader_id.term)
     }
 
-    /// Fails all pending requests after losing leadership. openraft never reports on an entry whose
-    /// fate is left to the next leader, so callers must retry there.
+    /// Fails all queued and in-flight requests after losing leadership. openraft never reports on
+    /// an entry whose fate is left to the next leader, so the callers must retry with that leader.
+    /// A request that was committed after all is recognised by its sequence number and not applied
+    /// twice.
     fn abandon_in_flight(&mut self) {
         self.in_flight = FuturesUnordered::new();
         self.batch_cache.clear();
@@ -156,6 +161,8 @@ impl EntryWriter {
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(Refusal::NotLeader {
                     leader: forward.leader_id,
                 }),
+                // A normal entry cannot cause a membership error, and `Err` means that openraft
+                // dropped the sender.
                 Ok(Err(ClientWriteError::ChangeMembershipError(_))) | Err(_) => {
                     Err(Refusal::Stopped)
                 }

@@ -23,10 +23,11 @@ const REQUEST_OVERHEAD_BYTES: usize = 128;
 /// The largest request that fits into an entry of its own.
 pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
 /// How many times in a row to yield to other tasks, with no new request arriving, before writing a
-/// batch. A node yields in the same way to collect commands into a request, so this must be higher
-/// than the number of yields used there.
+/// batch. A proposing node yields in the same way while it collects commands into a request. This
+/// limit must be higher than that node's, or the batch would be written before the request arrives.
 const MAX_IDLE_YIELDS: u32 = 24;
-/// Maximum number of calls waiting for one request. A further retry evicts the oldest.
+/// Maximum number of callers that wait for the same request: the original and its retries. A
+/// further retry evicts the oldest caller.
 const MAX_WAITERS: usize = 4;
 
 pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
@@ -58,6 +59,7 @@ struct State {
     callers: BTreeMap<RequestKey, Vec<oneshot::Sender<RequestResult>>>,
     /// Queued requests and their sizes in bytes, in arrival order.
     waiting: VecDeque<(Request, usize)>,
+    /// The total size of the requests in `waiting`.
     bytes: usize,
     /// The queue length that is likely to be reached soon, because nodes that get a response often
     /// send their next request at once; see [`wait_for_batch`].
@@ -172,8 +174,8 @@ impl LeaderQueue {
         batch
     }
 
-    /// Records that `requests` requests are about to complete, so that the next batch briefly waits
-    /// for their nodes' next requests.
+    /// Records how many requests are about to complete, so that the next batch briefly waits for
+    /// their nodes to send new ones.
     pub(crate) fn expect_more(&self, requests: usize) {
         let mut state = self.lock();
         state.expected_len = state.waiting.len() + requests;

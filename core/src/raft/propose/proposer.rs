@@ -6,9 +6,10 @@
 //!    +----------------------- outcome ----------------------+
 //! ```
 //!
-//! There is no batching timer: an idle node sends a single command at once, and a busy one sends
-//! whatever was queued while the previous request was in flight. A request keeps its sequence
-//! number across retries, so the cluster applies it once however often it arrives.
+//! A *command* is one change to the replicated state, and a *request* carries the commands of one
+//! or more callers. There is no batching timer: an idle node sends a single command at once, and a
+//! busy one sends whatever was queued while the previous request was in flight. A request keeps its
+//! sequence number across retries, so the cluster applies it once however often it arrives.
 
 use std::fmt;
 use std::sync::Arc;
@@ -209,6 +210,7 @@ impl Proposer {
         let mut encoded = None;
         let mut search = self.group.search_leader();
         loop {
+            // Waits until a leader is known, backing off first if the previous attempt failed.
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
                 // `None`: a local request has no encoded length, so the queue estimates its size.

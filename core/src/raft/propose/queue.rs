@@ -1,6 +1,6 @@
 //! The queue of state machine commands that this node's callers have proposed but that have not yet
-//! been sent to the Raft leader. The queued proposals are sent together in one *request*, one
-//! request at a time.
+//! been sent to the Raft leader. Queued proposals are sent together as one *request*, and only one
+//! request is in flight at a time.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -14,11 +14,12 @@ use crate::config::CoreLimits;
 use crate::raft::batching::wait_for_batch;
 use crate::raft::propose::proposer::ProposeError;
 
-/// How many times in a row to yield, with no new proposal arriving, before sending a request.
+/// A request is sent at the latest when the sending task has yielded this many times in a row
+/// without a new proposal arriving.
 const MAX_IDLE_YIELDS: u32 = 6;
 
-/// Bounded by command count and bytes; when full, callers get `Overloaded`. Proposals that arrive
-/// while a request is in flight form the next request.
+/// The queue is bounded by command count and bytes; when it is full, callers get `Overloaded`.
+/// Proposals that arrive while a request is in flight form the next request.
 #[derive(Debug)]
 pub(crate) struct ProposalQueue {
     /// The `proposal_*` limits bound the whole queue, and the `request_*` limits one request.
@@ -51,7 +52,8 @@ struct State {
     /// Running totals, which tell whether a given proposal has left the queue.
     total_pushed: u64,
     total_popped: u64,
-    /// The number of proposals that are likely to be queued soon; see [`wait_for_batch`].
+    /// The length that the queue is expected to reach soon. `next_batch` briefly waits for it, so
+    /// that requests carry larger batches.
     expected_len: usize,
     is_closed: bool,
 }

@@ -1,4 +1,5 @@
-//! Forwards write requests from replicants, which are not Raft members, to the current leader.
+//! Forwards write requests from replicants (broker nodes that are not Raft members) to the current
+//! leader.
 
 use bytes::Bytes;
 use quorate_model::protocol::feed::FeedRefusal;
@@ -9,9 +10,9 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Sends `request` to the leader of the Raft group `group`, retrying until one responds, and
-/// returns the encoded outcome. If this node is the leader, the request goes straight into
-/// `leader_queue`.
+/// Sends `request` to the leader of the Raft group `group` and returns the encoded outcome. Retries
+/// without a time limit, unless the request is too large or this node is stopping. If this node is
+/// the leader, the request goes straight into `leader_queue`.
 ///
 /// `encoded` is `request` as received. The request keeps the sequence number that the replicant
 /// gave it, so it is applied once however often it arrives. A `FeedRefusal` is the error that is
@@ -22,9 +23,11 @@ pub(crate) async fn relay(
     request: Request,
     encoded: &[u8],
 ) -> Result<Vec<u8>, FeedRefusal> {
+    // The RPC for a remote leader. It is encoded on first use and reused for retries.
     let mut message: Option<Bytes> = None;
     let mut search = group.search_leader();
     loop {
+        // Waits until a leader is known, and backs off first if the previous attempt failed.
         let leader = search.next().await;
         let attempt = if leader == group.node() {
             // Passing the size on the wire saves the queue from estimating it.

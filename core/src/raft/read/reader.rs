@@ -2,7 +2,8 @@
 //!
 //! A linearizable read fetches a read index from the leader, which first confirms its leadership
 //! with a quorum. The read then waits until the local state has applied that many entries.
-//! Concurrent reads share one request, called a round, both on this node and on the leader.
+//! Concurrent reads share one request for a read index, both on this node and on the leader. Such a
+//! shared request is a *round*, and `ReadRounds::join` waits for the result of the next one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -126,10 +127,12 @@ impl Reader {
 
     /// Gets a read index, retrying with backoff while there is no leader or no quorum.
     async fn read_index(&self) -> Result<ReadIndex, ReadError> {
+        // `search` only paces the retries: `next` backs off and waits until a leader is known.
         let mut search = self.group.search_leader();
         loop {
             match self.local_reads.join().await {
                 Ok(index) => return Ok(index),
+                // `Stopped` is final only if this node is shutting down; otherwise retry.
                 Err(Refusal::Stopped) if self.group.is_stopping() => {
                     return Err(ReadError::Stopped);
                 }
@@ -141,8 +144,8 @@ impl Reader {
     }
 }
 
-/// Runs one round for this node's readers: gets a read index from the current leader. If that is
-/// this node, joins the next of its `leader_reads`, the rounds that run `confirm_leadership`.
+/// Runs one round for this node's readers: gets a read index from the current leader. If this node
+/// is the leader, it joins the next round of `leader_reads`, which runs `confirm_leadership`.
 pub(crate) async fn fetch_read_index(
     group: Arc<Group>,
     leader_reads: ReadRounds,

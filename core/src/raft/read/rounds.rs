@@ -11,14 +11,14 @@ use crate::raft::wire::message::Refusal;
 pub(crate) type ReadIndex = u64;
 type ResponseSender = oneshot::Sender<Result<ReadIndex, Refusal>>;
 
-/// The readers' handle. A round serves only readers that joined before it started; giving its
-/// result to a later reader would break linearizability.
+/// The handle through which readers join a round. A round serves only readers that joined before it
+/// started; giving its result to a later reader would break linearizability.
 #[derive(Debug, Clone)]
 pub(crate) struct ReadRounds {
     pending: mpsc::Sender<ResponseSender>,
 }
 
-/// The task side, which runs one round at a time.
+/// The background task that runs the rounds, one at a time.
 #[derive(Debug)]
 pub(crate) struct RoundRunner {
     pending: mpsc::Receiver<ResponseSender>,

@@ -1,9 +1,9 @@
 //! Receives a Raft snapshot from the leader in chunks and validates it before openraft installs it.
 //!
 //! A *transfer* starts with a `SnapshotBegin` message, which announces the snapshot's size and
-//! digest. Numbered chunks follow, and `finish` ends it. Each Raft group brings its own validator:
-//! the cluster state has one, and the shards of the log of messages for persistent sessions have
-//! another.
+//! digest. Numbered chunks follow, and `finish` ends the transfer. There are two kinds of snapshot,
+//! each with its own validator: that of the cluster state, and that of a *shard*, one partition of
+//! the log of messages for persistent sessions.
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
@@ -114,6 +114,8 @@ impl SnapshotReceiver {
 
     /// Starts or resumes a transfer and returns the index of the next chunk to send.
     pub(crate) fn begin(&mut self, from: NodeId, begin: SnapshotBegin) -> Result<u64, Refusal> {
+        // Rejects an announcement that is malformed, too large, or whose vote does not name the
+        // sender as leader.
         check::check_snapshot(from, &begin, self.max_bytes)?;
         match &mut self.current {
             Some(current) if current.begin.vote.term > begin.vote.term => {
@@ -146,7 +148,7 @@ impl SnapshotReceiver {
         let current = self.current_transfer(from, message.transfer_id)?;
         let next_index = current.chunks.len() as u64;
         if message.index != next_index {
-            // Probably a retry: repeat the expected index.
+            // Probably a retried chunk. Ignore it, and tell the sender which one is expected.
             return Ok(next_index);
         }
         let bytes = current.bytes + message.bytes.len() as u64;
@@ -355,8 +357,10 @@ mod tests {
 
     #[test]
     fn rejects_snapshots_that_cannot_be_restored() {
+        // `begin_message` always announces revision 9.
         let valid = snapshot_chunks(9);
         let mut newer_version = valid.clone();
+        // A header in version 2 of the snapshot format, which this build does not know.
         newer_version[0] = Bytes::from(frame::encode_raw(Format::new(*b"QSNP", 2), b"unknown"));
         let other_revision = snapshot_chunks(8);
         let duplicate_header = vec![valid[0].clone(), valid[0].clone()];

@@ -19,11 +19,11 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, SnapshotBegin, Snaps
 use crate::raft::wire::raft::{WireSnapshotMeta, WireVote};
 
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Installing includes writing the whole snapshot to the receiver's disk. If it takes longer, the
-/// retry waits for the same installation.
+/// Installing includes writing the whole snapshot to the receiver's disk. If that takes longer than
+/// this timeout, the retried request waits for the installation already in progress.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Consecutive link failures after which the transfer is abandoned. openraft restarts it after its
-/// backoff.
+/// Consecutive network failures after which the transfer is abandoned. openraft restarts the
+/// transfer after a backoff.
 const MAX_ATTEMPTS: u32 = 3;
 
 pub(crate) async fn send(
@@ -96,9 +96,9 @@ fn transfer_id_from_digest(digest: u128) -> u64 {
     u64::try_from(low ^ high).unwrap_or_default()
 }
 
-/// Reports a failed chunk read as `Unreachable`, because a storage error would stop the leader. The
-/// snapshot may just have been replaced, in which case the next attempt sends the new one. The
-/// store reports real disk failures itself.
+/// Reports a failed chunk read as `Unreachable`, because openraft would shut down on a storage
+/// error. The snapshot may just have been replaced, in which case the next attempt sends the new
+/// one. The store reports real disk failures itself.
 fn chunk_read_error(
     error: &quorate_raft_store::StoreError,
 ) -> StreamingError<TypeConfig, Fatal<u64>> {

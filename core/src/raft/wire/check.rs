@@ -37,8 +37,9 @@ pub(crate) fn check_append(from: NodeId, append: &Append) -> Result<(), Refusal>
     }
 }
 
-/// openraft commits the lower of the leader's commit ID and the last log ID sent, comparing terms
-/// first. Their indices must therefore be ordered the same way as their terms.
+/// openraft commits the lower of `committed` (the leader's commit ID) and `last_log_id` (the last
+/// log ID in the append), comparing terms first. If the two terms differ, the ID with the higher
+/// term must therefore also have the higher index.
 fn check_leader_commit(
     committed: WireLogId,
     last_log_id: Option<WireLogId>,
@@ -60,6 +61,8 @@ fn check_leader_commit(
     }
 }
 
+/// A vote request must carry the sender's vote for itself, not yet *committed* (granted by a
+/// quorum).
 pub(crate) fn check_candidate(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     check_term_and_index(vote.term, 0)?;
     if vote.committed || vote.voted_for != Some(from.get()) {
@@ -137,6 +140,8 @@ fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Checks that `id` directly follows `previous`, or starts the log, and that the term does not
+/// decrease.
 fn check_consecutive(previous: Option<WireLogId>, id: WireLogId) -> Result<(), Refusal> {
     check_term_and_index(id.term, id.index)?;
     let expected = match previous {
@@ -161,6 +166,7 @@ fn check_body(entry: &WireEntry) -> Result<(), Refusal> {
     }
 }
 
+/// `configs` holds one voter set, or two during joint consensus. `nodes` lists voters and learners.
 fn check_membership(membership: &WireMembership) -> Result<(), Refusal> {
     let sizes = || membership.configs.iter().map(Vec::len);
     if !(1..=2).contains(&membership.configs.len())

@@ -9,6 +9,7 @@ use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireSnapshotMe
 
 const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
 
+/// `committed` means that a quorum granted the vote, which makes `voted_for` the leader.
 fn vote(committed: bool) -> WireVote {
     WireVote {
         term: 7,
@@ -21,6 +22,7 @@ fn log_id(index: u64) -> WireLogId {
     WireLogId { term: 6, index }
 }
 
+/// A joint configuration: `configs` holds the old and new voters, and node 5 is a learner.
 fn membership() -> WireMembership {
     WireMembership {
         configs: vec![vec![1, 2, 3], vec![2, 3, 4]],
@@ -188,7 +190,7 @@ fn oversized_or_newer_messages_are_rejected() {
     let limit = encoded.len() - 1;
     let refusal = PeerRequest::decode(&encoded, limit).unwrap_err();
     assert!(matches!(refusal, Refusal::TooLarge { .. }));
-    // `QPRQ` is the magic number of a request frame.
+    // `QPRQ` is the magic number of a request frame, and 2 is a future format version.
     let newer_format = quorate_model::protocol::frame::Format::new(*b"QPRQ", 2);
     let newer_frame = quorate_model::protocol::frame::encode_raw(newer_format, &[]);
     let refusal = PeerRequest::decode(&newer_frame, MAX_MESSAGE_BYTES).unwrap_err();

@@ -29,7 +29,8 @@ pub enum PeerRequest {
     SnapshotFinish {
         transfer_id: u64,
     },
-    /// An encoded [`quorate_model::state::command::Request`], for the leader.
+    /// Asks the leader to commit an encoded [`quorate_model::state::command::Request`]: the state
+    /// machine commands of one node.
     Propose {
         request: Vec<u8>,
     },
@@ -84,11 +85,12 @@ pub enum PeerResponse {
     SnapshotNext {
         index: u64,
     },
-    /// The responder's vote. If it is higher than the sender's, the snapshot was not installed.
+    /// The response to `SnapshotFinish`. If the responder's `vote` is higher than the sender's, the
+    /// snapshot was not installed after all.
     SnapshotInstalled {
         vote: WireVote,
     },
-    /// An encoded [`quorate_model::state::reply::RequestOutcome`].
+    /// The result of `Propose`: an encoded [`quorate_model::state::reply::RequestOutcome`].
     Proposed {
         outcome: Vec<u8>,
     },
@@ -107,6 +109,7 @@ pub enum Refusal {
     Malformed { detail: String },
     #[error("{bytes} bytes exceed the limit of {limit}")]
     TooLarge { bytes: u64, limit: u64 },
+    /// `leader` is the ID of the current leader, if the responder knows it.
     #[error("this node is not the leader")]
     NotLeader { leader: Option<u64> },
     #[error("the leader cannot reach a quorum")]

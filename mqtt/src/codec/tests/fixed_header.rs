@@ -1,7 +1,7 @@
 //! Codec tests for the first byte of the fixed header: the packet type and its flags.
 //!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
+//! Packets are written as hex bytes, where `[text]` is a length-prefixed MQTT string: `[a]` stands
+//! for `00 01 61`.
 //!
 //! The high four bits of the first byte are the type, from 1 (CONNECT) to f (AUTH), and the low
 //! four are the flags.
@@ -13,9 +13,11 @@ use crate::packet::Packet;
 use crate::reason::ReasonCode;
 use crate::version::Version;
 
-/// Whether the byte is a valid combination of packet type and flags (Table 2.2 of the standard).
+/// Whether the byte is a valid combination of packet type and flags (MQTT 3.1.1, Table 2.2; MQTT 5,
+/// Table 2-2).
 fn is_valid_first_byte(version: Version, first_byte: u8) -> bool {
     match first_byte {
+        // Outside PUBLISH the flags are fixed: 2 for PUBREL, SUBSCRIBE and UNSUBSCRIBE, else 0.
         0x10 | 0x20 | 0x40 | 0x50 | 0x62 | 0x70 | 0x82 | 0x90 | 0xa2 | 0xb0 => true,
         0xc0 | 0xd0 | 0xe0 => true,
         0xf0 => version == Version::V5,
@@ -45,6 +47,8 @@ fn only_valid_first_bytes_are_accepted() {
     for version in ALL_VERSIONS {
         for first_byte in 0..=255 {
             let packet = [first_byte, 0];
+            // The empty body is invalid for most packet types, so the first byte counts as accepted
+            // unless the error is about that byte.
             let accepted = match decode_one(version, &packet) {
                 Ok(_) => true,
                 Err(error) => !is_first_byte_error(error),
@@ -78,6 +82,7 @@ fn invalid_first_byte_reports_specific_error() {
         assert_rejected(version, "f0 00", error);
         assert_eq!(error.reason(), ReasonCode::ProtocolError);
     }
+    // Only MQTT 3.1 allows DUP on PUBREL and SUBSCRIBE.
     assert_rejected(Version::V3_1_1, "6a 02 0001", Malformed::Flags);
     assert_rejected(Version::V5, "8a 06 0001 [a] 00", Malformed::Flags);
 }
@@ -98,6 +103,7 @@ fn ping_packets_have_empty_body() {
 fn first_packet_must_be_connect() {
     for first_byte in 0..=255 {
         let error = match first_byte {
+            // A valid CONNECT first byte: decoding gets as far as the empty body.
             0x10 => DecodeError::Malformed(Malformed::Truncated),
             0x00..=0x0f => Malformed::ReservedType.into(),
             0x11..=0x1f => Malformed::Flags.into(),

@@ -1,9 +1,12 @@
 //! Tests of the client's Maximum Packet Size and of topic aliases on outbound messages.
 //!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
-//! The topic is blank in the trace if only its alias was sent. `test_message` takes a topic and a
-//! QoS, and `outbox.sizes` lists the sizes of the packets sent.
+//! A `Client` wraps the broker's session for one client. `deliver` gives the session a message to
+//! send to that client, whereas `send` and `puback` give it a packet from the client.
+//!
+//! Each call returns a text trace of the session's reaction, empty if there is none.
+//! `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2. The topic
+//! is blank in the trace if only its alias was sent. `test_message` takes a topic and a QoS, and
+//! `outbox.sizes` lists the sizes of the packets sent.
 //!
 //! `v5` and `v3` return a builder for a client of that MQTT version, and `open` starts its session.
 
@@ -63,6 +66,7 @@ fn properties_count_towards_packet_size() {
     assert_eq!(client.outbox.sizes, [EMPTY_PUBLISH_BYTES + 4]);
 }
 
+/// The quota is MQTT 5's send quota: Receive Maximum allows one unacknowledged message here.
 #[test]
 fn oversized_message_neither_uses_quota_nor_blocks_queue() {
     let mut client = v5()
@@ -231,7 +235,9 @@ fn unsubscribe(client: &mut Client, filter_count: usize) -> String {
     }))
 }
 
-/// The cases straddle the point where the Remaining Length reaches 128 and needs a second byte.
+/// A SUBACK or UNSUBACK takes five bytes plus one per filter. From 125 filters it takes one more,
+/// because its Remaining Length reaches 128 and needs a second byte. Each case pairs a Maximum
+/// Packet Size with the most filters whose acknowledgement fits.
 #[test]
 fn request_whose_ack_would_exceed_packet_size_disconnects() {
     const TOO_LARGE_TRACE: &str = "DISCONNECT (packet too large); close (packet too large)";
@@ -243,6 +249,7 @@ fn request_whose_ack_would_exceed_packet_size_disconnects() {
             assert_eq!(send_request(&mut client, max_filters + 1), TOO_LARGE_TRACE);
         }
     }
+    // A client that sets no Maximum Packet Size can subscribe to far more filters at once.
     for mut client in [v3().open(), v5().open()] {
         let trace = subscribe(&mut client, 1_000);
         assert!(!trace.contains("close"), "{trace}");

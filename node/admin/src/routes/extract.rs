@@ -1,5 +1,9 @@
-//! Wrappers around axum's extractors that reject bad requests with a JSON
-//! [`Problem`](crate::api::Problem) instead of plain text.
+//! Wrappers around axum's extractors that reject bad requests in the admin API's JSON error format
+//! instead of plain text.
+//!
+//! That format is [`Problem`](crate::api::Problem): a message, an optional hint and an error
+//! category. An `HttpError` pairs a `Problem` with an HTTP status, and `HttpError::usage` creates
+//! one in the category for invalid requests.
 
 use std::time::Duration;
 
@@ -35,6 +39,8 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
     }
 }
 
+/// Keeps axum's status and message, except that the message for an oversized body is replaced by
+/// one that states the limit.
 fn body_error(rejection: &JsonRejection) -> HttpError {
     match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => HttpError::body_too_large(),

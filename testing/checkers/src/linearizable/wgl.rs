@@ -1,8 +1,10 @@
 //! The Wing and Gong linearizability search, with Lowe's memoisation.
 //!
 //! The input is a list of *spans*: operations with the times of their call and return. A span
-//! without a return may take effect at any later time, or never. A `Specification` defines the
-//! sequential behaviour that the operations must match.
+//! without a return may take effect at any later time, or never. A span's `step` is the operation
+//! itself, together with the response that its client observed. A `Specification` defines the
+//! sequential behaviour that the operations must match: its `apply` returns the next state, or
+//! `None` if the observed response is impossible in the current state.
 //!
 //! The search walks calls and returns in time order and tries to linearize each pending call. On
 //! reaching the return of a call that is not yet linearized, it backtracks. Each pair of
@@ -19,11 +21,12 @@ pub enum Verdict {
     Linearizable,
     /// No linearization exists. The string describes where the longest attempt failed.
     Violation(String),
-    /// The step budget ran out, so the result is inconclusive.
+    /// The search reached its iteration limit, so the result is inconclusive.
     Exhausted,
 }
 
-/// Searches for a linearization of `spans` in at most `max_steps` steps.
+/// Searches for a linearization of `spans`. `max_steps` limits the iterations of the search, each
+/// of which examines one call or return; it is unrelated to `S::Step`.
 pub fn check<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
@@ -69,13 +72,18 @@ struct Search<'a, S: Specification> {
     calls: Vec<usize>,
     /// Index in `events` of the next event to examine.
     cursor: usize,
+    /// The state after applying the spans on `stack`.
     state: S::State,
     /// Bitset of the spans that are currently linearized.
     linearized: Vec<u64>,
+    /// Number of spans that have a return and are not yet linearized. The search succeeds when it
+    /// reaches zero, because the other spans need not take effect.
     remaining_returns: usize,
     /// The linearized spans in order, each with the state before it.
     stack: Vec<(usize, S::State)>,
+    /// The (`linearized`, `state`) pairs that have already been explored.
     visited: HashSet<(Vec<u64>, S::State), FixedState>,
+    /// Number of spans that the longest failed attempt had linearized.
     max_depth: usize,
     /// The span that blocked the longest attempt, and the state at that point.
     deepest_failure: Option<(usize, S::State)>,
@@ -158,6 +166,8 @@ impl<'a, S: Specification> Search<'a, S> {
         self.backtrack()
     }
 
+    /// Linearizes the call next, if the specification allows it and the result has not been
+    /// explored yet. Otherwise moves on to the next event.
     fn try_call(&mut self, event: Event) {
         let step = &self.spans[event.span].step;
         if let Some(state) = self.specification.apply(&self.state, step) {

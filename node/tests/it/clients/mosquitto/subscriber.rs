@@ -1,4 +1,8 @@
 //! A test subscriber that runs `mosquitto_sub` and parses the messages it prints.
+//!
+//! A `Connector` holds the cluster, transport and MQTT version under test. Its `command` builds the
+//! command line for them and adds `-d`, so `mosquitto_sub` also prints a debug line for each packet
+//! that it sends or receives.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -9,8 +13,9 @@ use std::thread;
 use super::Connector;
 use crate::support::wait::WAIT_TIMEOUT;
 
-/// The `-F` output format: one tab-separated line per message. The leading `message` tells these
-/// lines apart from the `-d` debug output.
+/// The `-F` output format: one tab-separated line per message, with the fields of `Message` in
+/// order and the payload (`%x`) in hex. The leading word `message` tells these lines apart from the
+/// debug lines.
 const OUTPUT_FORMAT: &str = "message\t%t\t%q\t%r\t%x\t%E\t%S\t%C\t%P\t%R\t%D\t%F";
 
 /// A received message. The fields after `payload` are MQTT 5.0 properties as printed, and are empty
@@ -115,6 +120,7 @@ impl Connector {
             child,
             lines,
             messages: VecDeque::new(),
+            // `wait_subscribed` replaces these two placeholders.
             granted_qos: u8::MAX,
             client_id: String::new(),
         };

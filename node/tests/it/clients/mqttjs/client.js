@@ -25,6 +25,8 @@ async function withTimeout(description, promise) {
 
 // Connection settings for the cluster under test, which has one port per node.
 class Broker {
+  // `options` are the parsed command-line arguments. `--port` is given once per node, so
+  // `options.port` is an array.
   constructor(options) {
     const path = options.transport.startsWith("ws") ? "/mqtt" : "";
     const scheme = SCHEMES[options.transport];
@@ -34,12 +36,14 @@ class Broker {
   }
 
   // Connects a client and waits for its CONNACK. `options` may set `clean`, `expiryS`, `will` and
-  // `properties`. The ID's length selects the node, so a client always reconnects to the same one.
+  // `properties`.
   async client(clientId, options = {}) {
     const properties = { ...options.properties };
     if (options.expiryS !== undefined) {
       properties.sessionExpiryInterval = options.expiryS;
     }
+    // The cluster has two nodes. The ID's length selects one, so a client always reconnects to the
+    // same node.
     const client = mqtt.connect(this.urls[clientId.length % 2], {
       clientId,
       clean: options.clean ?? true,
@@ -72,6 +76,8 @@ class Client {
     client.on("disconnect", (packet) => {
       this.disconnectCode = packet.reasonCode;
     });
+    // Record the reason code of the latest PUBACK or PUBREC, for `publish` to return. A packet
+    // without one, as in MQTT 3.1.1, means success (0).
     client.on("packetreceive", (packet) => {
       if (packet.cmd === "puback" || packet.cmd === "pubrec") {
         this.publishCode = packet.reasonCode ?? 0;
@@ -89,6 +95,7 @@ class Client {
     return granted[0].qos;
   }
 
+  // Returns the reason codes of an MQTT 5.0 UNSUBACK, which MQTT.js calls `granted`.
   async unsubscribe(topic) {
     const packet = await withTimeout("UNSUBACK", this.mqtt.unsubscribeAsync(topic));
     return packet.granted;

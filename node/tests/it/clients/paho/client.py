@@ -51,7 +51,8 @@ class Client:
         self._responses = {}
         self._state_changed = threading.Condition()
         self.connack = None
-        # The ID's length selects the node, so a client always reconnects to the same one.
+        # The cluster has two nodes. The ID's length selects one, so a client always reconnects to
+        # the same node.
         port = broker.ports[len(client_id) % 2]
         self.close_code = None
         is_websocket = broker.transport in ("ws", "wss")
@@ -173,6 +174,8 @@ class Client:
 
     def kill(self):
         """Shuts down the TCP socket without a DISCONNECT or a TLS or WebSocket close."""
+        # paho's socket may be a TLS or WebSocket wrapper. A duplicate of its file descriptor is a
+        # plain socket for the same TCP connection, so shutting that down bypasses the wrapper.
         duplicate = socket.fromfd(
             self.paho.socket().fileno(), socket.AF_INET, socket.SOCK_STREAM
         )
