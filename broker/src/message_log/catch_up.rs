@@ -27,7 +27,7 @@ pub(crate) struct CatchUpCursor {
     /// The revision (Raft index) at which the cluster state recorded this node as the session's
     /// *owner*, the one node that serves its client. The node that serves the read must apply this
     /// revision first, because it returns messages only for sessions that the requester owns.
-    pub(crate) claimed_at: Revision,
+    pub(crate) claim_revision: Revision,
 }
 
 /// Numbers the entries in order of arrival.
@@ -101,7 +101,7 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
         for (offset, id) in self.by_offset.range(start..).take(LogRead::MAX_SESSIONS) {
             let (_, cursor) = &self.entries[id];
             self.in_flight.push(*id);
-            read.min_revision = read.min_revision.max(cursor.claimed_at);
+            read.min_revision = read.min_revision.max(cursor.claim_revision);
             read.sessions.push((cursor.client.clone(), *offset));
             bytes += cursor.client.as_str().len();
             if bytes >= MAX_CLIENT_ID_BYTES {
@@ -141,7 +141,7 @@ mod tests {
         CatchUpCursor {
             client: ClientId::new("client").unwrap(),
             offset: Offset::new(offset),
-            claimed_at: Revision::new(offset),
+            claim_revision: Revision::new(offset),
         }
     }
 

@@ -87,9 +87,9 @@ pub(crate) enum FetchOutcome {
 
 impl TailBatch {
     /// Returns whether the batch has no gap for a session that is at offset `next` and that this
-    /// node has owned since revision `claimed_at`.
-    pub(crate) fn covers(&self, next: Offset, claimed_at: Revision) -> bool {
-        self.request.from <= next && self.request.min_revision >= claimed_at
+    /// node has owned since revision `claim_revision`.
+    pub(crate) fn covers(&self, next: Offset, claim_revision: Revision) -> bool {
+        self.request.from <= next && self.request.min_revision >= claim_revision
     }
 
     /// Returns whether the batch has messages or advances the offset.
@@ -123,12 +123,12 @@ impl Tail {
     }
 
     /// Registers a session that wants to join the tail at offset `next`, and that this node has
-    /// owned since revision `claimed_at`. Returns a fetch to send now, or `None` if the session has
-    /// to wait for a later one.
-    pub(crate) fn join(&self, next: Offset, claimed_at: Revision) -> Option<FetchRequest> {
+    /// owned since revision `claim_revision`. Returns a fetch to send now, or `None` if the session
+    /// has to wait for a later one.
+    pub(crate) fn join(&self, next: Offset, claim_revision: Revision) -> Option<FetchRequest> {
         let mut state = self.lock();
         state.request_join_from(next);
-        state.min_revision = state.min_revision.max(claimed_at);
+        state.min_revision = state.min_revision.max(claim_revision);
         let can_fetch = state.next.is_some() && state.in_flight < MAX_IN_FLIGHT;
         (can_fetch && state.is_long_polling()).then(|| state.next_fetch())
     }

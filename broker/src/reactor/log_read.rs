@@ -4,7 +4,7 @@
 //! The *message log* stores the messages of persistent sessions. It is split into shards, which are
 //! replicated on the *cores* (the Raft nodes) and read from one of them. A read serves a session
 //! only if that core has applied the session's *claim*, the command that made this node its owner;
-//! `claimed_at` is the claim's Raft index.
+//! `claim_revision` is the claim's Raft index.
 //!
 //! For each shard, a session either shares the node's reads of the *tail* (the newest messages) or
 //! catches up through separate reads:
@@ -133,7 +133,7 @@ impl Reactor {
     /// if it is close enough, or else enters the catch-up queue.
     fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
         let entry = &mut self.sessions[session];
-        let (session_number, claimed_at) = (entry.session.number(), entry.epoch.revision());
+        let (session_number, claim_revision) = (entry.session.number(), entry.epoch.revision());
         if self.log.delivering_shard == Some(shard) {
             // The session may have skipped a message of the current batch, so it must not join
             // midway.
@@ -155,7 +155,7 @@ impl Reactor {
         if tail.is_near(next) {
             *read_state = ReadState::JoiningTail(next);
             self.log.joining[usize::from(shard)].push((session, session_number));
-            if let Some(request) = tail.join(next, claimed_at) {
+            if let Some(request) = tail.join(next, claim_revision) {
                 self.shared.send_tail_fetch(shard, request);
             }
             return;
@@ -173,7 +173,7 @@ impl Reactor {
         let cursor = CatchUpCursor {
             client: entry.session.client_id().clone(),
             offset: next,
-            claimed_at: entry.epoch.revision(),
+            claim_revision: entry.epoch.revision(),
         };
         self.log.catch_up[usize::from(shard)].push(session, cursor);
     }
@@ -211,7 +211,7 @@ impl Reactor {
             let entry = self.sessions.get_mut(session);
             let entry = entry.filter(|entry| entry.session.number() == session_number);
             let Some(entry) = entry else { continue };
-            let claimed_at = entry.epoch.revision();
+            let claim_revision = entry.epoch.revision();
             let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
@@ -224,9 +224,9 @@ impl Reactor {
                 // The offset up to which the merge has collected this shard, or `next` if it has
                 // not started on it.
                 let next = merge.end_or(shard, next);
-                match batch.covers(next, claimed_at) {
+                match batch.covers(next, claim_revision) {
                     true => merge.set_end(shard, next.max(end)),
-                    false => _ = tail.join(next, claimed_at),
+                    false => _ = tail.join(next, claim_revision),
                 }
                 if merge.is_complete() {
                     completed_merges.push((session, session_number));
@@ -235,9 +235,9 @@ impl Reactor {
                 continue;
             }
             // The batch leaves a gap for this session, so ask for one that covers it.
-            if !batch.covers(next, claimed_at) {
+            if !batch.covers(next, claim_revision) {
                 self.log.joining[shard].push((session, session_number));
-                tail.join(next, claimed_at);
+                tail.join(next, claim_revision);
                 continue;
             }
             let reached = next.max(end);
@@ -313,11 +313,11 @@ impl Reactor {
         let (shard, offset) = (usize::from(batch.shard), logged.stamp.position.offset);
         for target in recipients.targets.drain(..) {
             let entry = &mut self.sessions[target.session];
-            let claimed_at = entry.epoch.revision();
+            let claim_revision = entry.epoch.revision();
             let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
-            let is_due = |next| offset >= next && batch.covers(next, claimed_at);
+            let is_due = |next| offset >= next && batch.covers(next, claim_revision);
             match (persistent.read_states[shard], &mut persistent.resume_merge) {
                 (ReadState::JoiningTail(next), Some(merge)) => {
                     if is_due(merge.end_or(shard, next)) {

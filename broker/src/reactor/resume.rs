@@ -84,7 +84,7 @@ impl Reactor {
         let entry = &mut self.sessions[session];
         // The Raft index at which this node became the session's owner. Fetches for the session
         // must reflect at least that state.
-        let claimed_at = entry.epoch.revision();
+        let claim_revision = entry.epoch.revision();
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
@@ -98,7 +98,7 @@ impl Reactor {
                 let tail = &self.shared.log.shards()[shard].tail;
                 // The tail has moved on in the meantime, so the gap must be fetched.
                 if merged_offset < self.log.dispatched[shard]
-                    && let Some(request) = tail.join(merged_offset, claimed_at)
+                    && let Some(request) = tail.join(merged_offset, claim_revision)
                 {
                     self.shared.send_tail_fetch(shard as u8, request);
                 }

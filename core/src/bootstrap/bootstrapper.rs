@@ -137,7 +137,7 @@ impl CoreNode {
                     node,
                     is_join_only: true,
                     promise,
-                    has_claimed: false,
+                    may_have_claimed: false,
                 });
             }
         });
@@ -165,9 +165,9 @@ impl Bootstrapper {
             }
         };
         // Start answering the probes of other cores, unless the server is already running. Failing
-        // to start it is fatal: `fail` stops the node.
+        // to start it is fatal.
         if let Err(error) = self.inner.start_bootstrap_server().await {
-            self.inner.fail(error.to_string());
+            self.inner.report_fatal_error(error.to_string());
             return IDLE_INTERVAL;
         }
         self.last_duplicate_check = None;
@@ -201,7 +201,7 @@ impl Bootstrapper {
         match self.execute(action, &probes).await {
             Ok(delay) => delay,
             Err(error) => {
-                self.inner.fail(error.to_string());
+                self.inner.report_fatal_error(error.to_string());
                 IDLE_INTERVAL
             }
         }
@@ -338,7 +338,7 @@ impl Bootstrapper {
             // no longer discovered.
             BootstrapAction::ReleasePromise
             | BootstrapAction::Wait(WaitReason::TooFewCores { .. })
-                if self.has_claimed() =>
+                if self.may_have_claimed() =>
             {
                 BootstrapAction::Form
             }
@@ -347,9 +347,9 @@ impl Bootstrapper {
     }
 
     /// Whether this node may already have registered its cluster with the discovery backend.
-    fn has_claimed(&self) -> bool {
+    fn may_have_claimed(&self) -> bool {
         let state = self.inner.identity().state;
-        matches!(state, MembershipState::Bootstrapping(candidacy) if candidacy.has_claimed)
+        matches!(state, MembershipState::Bootstrapping(candidacy) if candidacy.may_have_claimed)
     }
 
     /// Executes `action` and returns the delay before the next round.
@@ -417,7 +417,7 @@ impl Bootstrapper {
         // At each fault point, a test may crash or pause the node: once it has enough promises,
         // once it has claimed the cluster, and once it has persisted its membership.
         let fault_point = |point| self.inner.context.platform.fault_point(point);
-        fault_point(FaultPoint::FormingAgreed);
+        fault_point(FaultPoint::BootstrapAgreed);
         let claim_result = self
             .inner
             .claim_cluster(&*self.discovery, promise.cluster)
@@ -429,7 +429,7 @@ impl Bootstrapper {
             });
             return Ok(CLAIM_RETRY_DELAY);
         }
-        fault_point(FaultPoint::FormingClaimed);
+        fault_point(FaultPoint::BootstrapClaimed);
         let inner = &self.inner;
         let _membership_guard = inner.membership_lock.lock().await;
         let membership = founding_membership(&inner.context, promise.founder, promise.cluster)?;
@@ -444,7 +444,10 @@ impl Bootstrapper {
         });
         update.await?;
         if inner.identity().membership().is_some() && !*inner.is_stopping.borrow() {
-            inner.context.platform.fault_point(FaultPoint::FormingBegun);
+            inner
+                .context
+                .platform
+                .fault_point(FaultPoint::BootstrapStarted);
             // Start running as a member of the new cluster.
             inner.start_incarnation().await?;
         }

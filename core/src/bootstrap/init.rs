@@ -96,7 +96,7 @@ impl CoreNode {
             inner
                 .context
                 .platform
-                .fault_point(FaultPoint::FormingClaimed);
+                .fault_point(FaultPoint::BootstrapClaimed);
         }
         let update = inner
             .update_identity(|identity| identity.state = MembershipState::InCluster(membership));
@@ -143,11 +143,11 @@ impl NodeInner {
         cluster: ClusterId,
     ) -> Result<Result<(), String>, DiskError> {
         // Record the attempt first, because the claim may succeed even if its response is lost.
-        // With `has_claimed` set, this node keeps its promise: the backend may accept no other
+        // With `may_have_claimed` set, this node keeps its promise: the backend may accept no other
         // cluster.
         let update = self.update_identity(|identity| {
             if let MembershipState::Bootstrapping(candidacy) = &mut identity.state {
-                candidacy.has_claimed |= discovery.stores_claims();
+                candidacy.may_have_claimed |= discovery.stores_claims();
             }
         });
         update.await?;
@@ -167,18 +167,22 @@ pub(crate) async fn run(
     match active.core.form(BTreeSet::from([membership.node])).await {
         Ok(()) | Err(FormError::AlreadyFormed) => {}
         Err(FormError::Stopped) => return,
-        Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
+        Err(error @ FormError::NotAMember { .. }) => {
+            return inner.report_fatal_error(error.to_string());
+        }
     }
     let commands = match initial_commands(&inner, &membership, &ca_key) {
         Ok(commands) => commands,
-        Err(error) => return inner.fail(format!("failed to form the cluster: {error}")),
+        Err(error) => {
+            return inner.report_fatal_error(format!("failed to form the cluster: {error}"));
+        }
     };
     loop {
         match active.core.propose_many(commands.clone()).await {
             Ok(committed) => match committed.replies.first() {
                 Some(Reply::Rejected(Rejection::AlreadyFormed)) | Some(Reply::Done) => break,
                 other => {
-                    return inner.fail(format!(
+                    return inner.report_fatal_error(format!(
                         "failed to form the cluster: unexpected reply {other:?}"
                     ));
                 }
@@ -209,7 +213,7 @@ pub(crate) async fn run(
             cluster = %membership.cluster_name, cluster_id = %membership.cluster,
             "formed a cluster with this node as its only member"
         ),
-        Err(error) => inner.fail(error.to_string()),
+        Err(error) => inner.report_fatal_error(error.to_string()),
     }
 }
 

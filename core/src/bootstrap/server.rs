@@ -132,7 +132,7 @@ impl NodeInner {
         // At a fault point, a test may crash or pause the node.
         self.context
             .platform
-            .fault_point(FaultPoint::FormingProposed);
+            .fault_point(FaultPoint::BootstrapProposed);
         Ok(())
     }
 
@@ -177,15 +177,14 @@ impl BootstrapServer {
                 .try_promise(requested_promise, probe.expected_cores)
                 .await
             {
-                // The promise could not be persisted. `fail` reports a fatal error, which stops the
-                // node, so the probe is left unanswered.
-                inner.fail(error.to_string());
+                // The promise could not be persisted. The node stops, leaving the probe unanswered.
+                inner.report_fatal_error(error.to_string());
                 return std::future::pending().await;
             }
             inner
                 .context
                 .platform
-                .fault_point(FaultPoint::FormingPromised);
+                .fault_point(FaultPoint::BootstrapPromised);
         }
         let identity = inner.identity();
         let is_joining = identity.pending_join.is_some();

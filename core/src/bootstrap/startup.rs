@@ -41,12 +41,15 @@ pub(crate) fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, No
             configured: settings.roles,
         });
     }
-    // `cluster_name` is the cluster's actual name, and `configured_name` is the name that was in
-    // this node's configuration when it joined. They can differ, because a node may keep the
+    // `cluster_name` is the cluster's actual name, and `configured_cluster_name` is the name that
+    // was in this node's configuration when it joined. They can differ, because a node may keep the
     // configuration of a cluster that it had formed earlier. Either name is accepted.
     if let Some(membership) = identity.membership()
-        && ![&membership.cluster_name, &membership.configured_name]
-            .contains(&&settings.cluster_name)
+        && ![
+            &membership.cluster_name,
+            &membership.configured_cluster_name,
+        ]
+        .contains(&&settings.cluster_name)
     {
         return Err(NodeError::ClusterNameMismatch {
             stored: membership.cluster_name.clone(),
@@ -119,7 +122,7 @@ pub(crate) fn founding_membership(
     Ok(Membership {
         cluster,
         cluster_name: context.settings.cluster_name.clone(),
-        configured_name: context.settings.cluster_name.clone(),
+        configured_cluster_name: context.settings.cluster_name.clone(),
         node,
         roles: context.settings.roles,
         // Slots stagger the cores' election timeouts; the founder takes the first.

@@ -30,7 +30,7 @@ struct Transfer {
     snapshot: StateSnapshot,
     next_index: u32,
     /// The most recently sent chunk, kept in case the response was lost.
-    last_chunk: Option<Chunk>,
+    previous_chunk: Option<Chunk>,
     last_used: Instant,
 }
 
@@ -97,7 +97,7 @@ impl Transfer {
         Self {
             snapshot,
             next_index: 0,
-            last_chunk: None,
+            previous_chunk: None,
             last_used: Instant::now(),
         }
     }
@@ -107,7 +107,7 @@ impl Transfer {
     fn chunk(&mut self, index: u32) -> Option<Chunk> {
         self.last_used = Instant::now();
         if index + 1 == self.next_index {
-            return self.last_chunk.clone();
+            return self.previous_chunk.clone();
         }
         if index != self.next_index {
             return None;
@@ -115,8 +115,8 @@ impl Transfer {
         let bytes = self.snapshot.next_chunk()?;
         let is_last = self.snapshot.is_finished();
         self.next_index += 1;
-        self.last_chunk = Some(Chunk { bytes, is_last });
-        self.last_chunk.clone()
+        self.previous_chunk = Some(Chunk { bytes, is_last });
+        self.previous_chunk.clone()
     }
 }
 
@@ -143,6 +143,7 @@ mod tests {
             let first = chunk(index);
             assert_eq!(chunk(index), first);
             assert_eq!(chunk(index + 2), refused(index + 2));
+            assert_eq!(chunk(u32::MAX), refused(u32::MAX));
             let FeedResponse::SnapshotChunk { bytes, is_last } = first else {
                 panic!("{first:?}");
             };

@@ -119,8 +119,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         };
         match result {
             Ok(()) => {}
-            // A disk error is fatal: `fail` stops the node.
-            Err(NodeError::Disk(error)) => return inner.fail(error.to_string()),
+            Err(NodeError::Disk(error)) => return inner.report_fatal_error(error.to_string()),
             Err(error) => {
                 tracing::error!(%error, "failed to update this node's TLS credentials; retrying");
             }
@@ -316,7 +315,7 @@ impl CoreNode {
             });
         }
         let platform = &self.inner.context.platform;
-        platform.fault_point(FaultPoint::AuthorityUnneeded);
+        platform.fault_point(FaultPoint::OldCaRetiring);
         let command = Command::RemoveAuthority {
             serial: newest - 1,
             renewed: status.members.iter().map(|member| member.id).collect(),

@@ -14,8 +14,8 @@
 //! given node ID.
 //!
 //! `CoreNode` is the public handle and `NodeInner` the state behind it. `NodeInner::operation`
-//! publishes progress to the operator, and `NodeInner::fail` reports a fatal error, which stops the
-//! node. Each `fault_point` marks a step at which tests can crash the node.
+//! publishes progress to the operator, and `report_fatal_error` stops the node. Each `fault_point`
+//! marks a step at which tests can crash the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -124,7 +124,10 @@ impl CoreNode {
         update
             .await
             .map_err(|error| JoinError::Node(error.to_string()))?;
-        inner.context.platform.fault_point(FaultPoint::JoinIntended);
+        inner
+            .context
+            .platform
+            .fault_point(FaultPoint::JoinIntentPersisted);
         inner.operation.send_replace(Some(MembershipOperation::new(
             OperationStep::RequestingAdmission,
         )));
@@ -146,9 +149,9 @@ impl CoreNode {
         let pending = cancelled.ok_or(JoinError::Busy)?;
         inner.join_updated.notify_one();
         let name = &inner.context.settings.name;
-        // `may_be_admitted` means that an admission request may already have been sent, and so may
-        // have succeeded.
-        let message = if pending.may_be_admitted() {
+        // `may_have_been_admitted` means that an admission request may already have been sent, and
+        // so may have succeeded.
+        let message = if pending.may_have_been_admitted() {
             format!(
                 "join cancelled, but the cluster may already have admitted this node; if so, run on \
                  one of its cores: quorate cluster force-leave {name}"
@@ -217,7 +220,9 @@ pub(crate) async fn run(inner: Arc<NodeInner>, node: NodeId) {
         saw_transient_error |= error.is_transient();
         // If the cluster may already have admitted this node, only a definite refusal ends the
         // join. Giving up earlier could leave the cluster with a member that never starts.
-        let delay = match error.retry_decision(pending.may_be_admitted(), saw_transient_error) {
+        let delay = match error
+            .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
+        {
             RetryDecision::GiveUp => match inner.fail_join(&pending, error).await {
                 true => return,
                 false => continue,
@@ -319,7 +324,7 @@ impl NodeInner {
         }
         if let Err(error) = self.switch_identity(membership).await {
             // A partial switch is not rolled back: the node resumes it after a restart.
-            self.fail(format!("failed to switch to the new cluster: {error}"));
+            self.report_fatal_error(format!("failed to switch to the new cluster: {error}"));
             return Err(JoinError::Stopping);
         }
         Ok(())
@@ -378,7 +383,7 @@ impl NodeInner {
         // This node may have gained data or members since the join started. Unless an earlier
         // attempt may already have been admitted, check for that now: failing after admission would
         // leave a member behind in the target cluster.
-        if !pending.may_be_admitted() {
+        if !pending.may_have_been_admitted() {
             self.check_can_abandon_cluster(pending.may_wipe)?;
         }
         let node = pending.node;
@@ -389,7 +394,7 @@ impl NodeInner {
                 .filter(|pending| pending.node == node);
             if let Some(pending) = pending {
                 pending.cluster = Some(known_cores.cluster);
-                // A non-empty list makes `may_be_admitted` return true.
+                // A non-empty list makes `may_have_been_admitted` return true.
                 pending.cores = known_cores.cores;
             }
         });
@@ -420,7 +425,7 @@ impl NodeInner {
             // The cluster's actual name may differ from the name in this node's configuration, so
             // both are recorded.
             cluster_name: grant.cluster_name,
-            configured_name: settings.cluster_name.clone(),
+            configured_cluster_name: settings.cluster_name.clone(),
             node,
             roles: settings.roles,
             election_slot,
@@ -435,7 +440,9 @@ impl NodeInner {
     async fn switch_identity(self: &Arc<Self>, membership: Membership) -> Result<(), NodeError> {
         self.context.create_store(membership.node).await?;
         // At this point the new, empty Raft store exists, but the old identity is still in force.
-        self.context.platform.fault_point(FaultPoint::JoinStoreMade);
+        self.context
+            .platform
+            .fault_point(FaultPoint::JoinStoreCreated);
         self.update_identity(|identity| {
             identity.pending_join = None;
             identity.state = MembershipState::InCluster(membership);
@@ -456,8 +463,8 @@ impl NodeInner {
         if pending.is_some_and(|pending| !pending.has_same_options(attempted)) {
             return false;
         }
-        if let Err(disk_error) = self.set_pending_join(None).await {
-            self.fail(disk_error.to_string());
+        if let Err(disk_error) = self.clear_pending_join().await {
+            self.report_fatal_error(disk_error.to_string());
         }
         tracing::warn!(%error, "failed to join cluster; giving up");
         self.report_failure(error);
@@ -488,11 +495,8 @@ impl NodeInner {
         });
     }
 
-    async fn set_pending_join(
-        self: &Arc<Self>,
-        pending: Option<PendingJoin>,
-    ) -> Result<(), JoinError> {
-        let update = self.update_identity(|identity| identity.pending_join = pending);
+    async fn clear_pending_join(self: &Arc<Self>) -> Result<(), JoinError> {
+        let update = self.update_identity(|identity| identity.pending_join = None);
         let update = update.await;
         update.map_err(|error| JoinError::Node(error.to_string()))
     }

@@ -60,20 +60,20 @@ impl JoinError {
 
     /// Decides how to continue after this error.
     ///
-    /// `may_be_admitted` means that an admission request may already have succeeded. In that case
-    /// only a definite refusal ends the join. An error such as a wrong cookie is *inconclusive*,
-    /// because a node of another cluster may have taken over the address, so it is retried.
-    /// Inconclusive errors are also retried if `saw_transient_error`, that is, if an earlier
-    /// attempt reached a core that may admit the node later.
+    /// `may_have_been_admitted` means that an admission request may already have succeeded. In that
+    /// case only a definite refusal ends the join. An error such as a wrong cookie is
+    /// *inconclusive*, because a node of another cluster may have taken over the address, so it is
+    /// retried. Inconclusive errors are also retried if `saw_transient_error`, that is, if an
+    /// earlier attempt reached a core that may admit the node later.
     pub(crate) fn retry_decision(
         &self,
-        may_be_admitted: bool,
+        may_have_been_admitted: bool,
         saw_transient_error: bool,
     ) -> RetryDecision {
         // Any other error comes from this node rather than from the admission request, and is not
         // retried automatically.
         let Self::Admission(error) = self else {
-            return match may_be_admitted {
+            return match may_have_been_admitted {
                 true => RetryDecision::WaitForOperator,
                 false => RetryDecision::GiveUp,
             };
@@ -93,12 +93,12 @@ impl JoinError {
             | AdmissionError::Refused { .. }
             | AdmissionError::InvalidCookieProof { .. }
             | AdmissionError::InvalidResponse { .. }
-                if may_be_admitted || saw_transient_error =>
+                if may_have_been_admitted || saw_transient_error =>
             {
                 RetryDecision::Retry
             }
             // Retrying cannot fix the remaining errors, such as having neither token nor cookie.
-            _ if may_be_admitted => RetryDecision::WaitForOperator,
+            _ if may_have_been_admitted => RetryDecision::WaitForOperator,
             _ => RetryDecision::GiveUp,
         }
     }

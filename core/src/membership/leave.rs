@@ -97,7 +97,7 @@ impl CoreNode {
             // `Forming`: this node is still creating the cluster.
             Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
-        // A node that is still joining may leave without a quorum; see `abort_join`.
+        // A node that is still joining may leave without a quorum; see `leave_before_promotion`.
         if !awaits_promotion {
             self.check_quorum().await?;
         }
@@ -123,7 +123,7 @@ impl CoreNode {
         inner.spawn(async move {
             let leave = async {
                 if awaits_promotion {
-                    task_inner.abort_join(&active).await
+                    task_inner.leave_before_promotion(&active).await
                 } else {
                     task_inner.leave_as_member(&active).await
                 }
@@ -239,9 +239,7 @@ impl NodeInner {
                 }
             }
             // Leadership has been handed over, or the leave request is about to be repeated.
-            self.context
-                .platform
-                .fault_point(FaultPoint::LeaveHandedOver);
+            self.context.platform.fault_point(FaultPoint::LeaveRetrying);
         }
         self.context.platform.fault_point(FaultPoint::LeaveRemoved);
         // Record the removal durably, stop Raft and delete the local stores.
@@ -253,7 +251,7 @@ impl NodeInner {
     ///
     /// The node may know no leader, so it asks every core. If no core responds and the node is not
     /// a voter, it leaves unilaterally. To the cluster, it then looks like a failed machine.
-    async fn abort_join(
+    async fn leave_before_promotion(
         self: &Arc<Self>,
         active: &Arc<ActiveMember>,
     ) -> Result<String, LeaveError> {

@@ -85,15 +85,14 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
         publish_progress(&inner, operation);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    inner.context.platform.fault_point(FaultPoint::JoinVoting);
+    inner.context.platform.fault_point(FaultPoint::JoinPromoted);
     let update = inner.update_identity(|identity| {
         if let MembershipState::InCluster(membership) = &mut identity.state {
             membership.stage = MemberStage::Member;
         }
     });
     if let Err(error) = update.await {
-        // Failing to persist the identity is fatal: `fail` stops the node.
-        return inner.fail(error.to_string());
+        return inner.report_fatal_error(error.to_string());
     }
     let identity = inner.identity();
     let cluster = identity

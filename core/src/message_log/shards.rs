@@ -201,8 +201,10 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     let open_task = open(Arc::clone(&inner.context), Arc::clone(&active), layout);
     match crate::spawn(open_task).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => return inner.fail(error.to_string()),
-        Err(error) => return inner.fail(format!("failed to open the message log: {error}")),
+        Ok(Err(error)) => return inner.report_fatal_error(error.to_string()),
+        Err(error) => {
+            return inner.report_fatal_error(format!("failed to open the message log: {error}"));
+        }
     }
     let shards = active.shards.all();
     // The node that founded the cluster initialises each Raft group, as its only voter.
@@ -212,7 +214,9 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
             match membership::form(shard.replica.group(), &voters).await {
                 Ok(()) | Err(FormError::AlreadyFormed) => {}
                 Err(FormError::Stopped) => return,
-                Err(error @ FormError::NotAMember { .. }) => return inner.fail(error.to_string()),
+                Err(error @ FormError::NotAMember { .. }) => {
+                    return inner.report_fatal_error(error.to_string());
+                }
             }
         }
         // Adds and removes the shard's replicas whenever the cluster's members change.
@@ -236,7 +240,7 @@ pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     if !shards.is_empty() {
         let failures = shards.iter().map(|shard| Box::pin(shard.replica.failed()));
         let (failure, ..) = select_all(failures).await;
-        inner.fail(failure.to_string());
+        inner.report_fatal_error(failure.to_string());
     }
 }
 

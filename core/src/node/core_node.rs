@@ -238,7 +238,7 @@ impl CoreNode {
                     // registered (*claimed*) a cluster with the discovery backend, such as etcd.
                     is_join_only: false,
                     promise: None,
-                    has_claimed: false,
+                    may_have_claimed: false,
                 }))
             }
             (
@@ -490,7 +490,7 @@ impl NodeInner {
 
     /// Records a fatal error, which `CoreNode::failed` returns so that its caller stops the node.
     /// Only the first error is kept.
-    pub(crate) fn fail(&self, reason: String) {
+    pub(crate) fn report_fatal_error(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
             if is_first {
@@ -513,7 +513,9 @@ impl NodeInner {
                     drop(result);
                     return;
                 }
-                failure = active.core.failed() => return self.fail(failure.to_string()),
+                failure = active.core.failed() => {
+                    return self.report_fatal_error(failure.to_string());
+                }
                 result = status.changed() => if result.is_err() { return },
             }
             let new_status = status.borrow_and_update().clone();
@@ -550,7 +552,7 @@ impl NodeInner {
             );
         }
         if let Err(error) = self.persist_removal().await {
-            return self.fail(error.to_string());
+            return self.report_fatal_error(error.to_string());
         }
         self.stop_incarnation().await;
         // A join that is still running can no longer succeed.
@@ -563,7 +565,7 @@ impl NodeInner {
                 _ => false,
             });
         if let Err(error) = self.context.discard_stores(&self.identity()).await {
-            self.fail(error.to_string());
+            self.report_fatal_error(error.to_string());
         }
     }
 

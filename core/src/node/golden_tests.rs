@@ -54,7 +54,7 @@ fn sample_identity() -> NodeIdentity {
             // The name of the cluster that the node belongs to.
             cluster_name: ClusterName::new("quorate").unwrap(),
             // The name in the node's own configuration when it entered that cluster.
-            configured_name: ClusterName::new("mine").unwrap(),
+            configured_cluster_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
             // Staggers the election timeouts of the cores.
@@ -195,8 +195,8 @@ fn decoding_round_trips_and_rejects_corrupt_input() {
 fn debug_output_hides_secrets() {
     let debug_output = format!("{:?} {:?}", sample_identity(), admit_request());
     // These are the join token and the private key of `sample_identity`.
-    assert!(
-        !debug_output.contains("qrt1-x") && !debug_output.contains("[4, 5]"),
-        "{debug_output}"
-    );
+    let token_as_bytes = format!("{:?}", b"qrt1-x");
+    for secret in ["qrt1-x", &token_as_bytes, "[4, 5]"] {
+        assert!(!debug_output.contains(secret), "{debug_output}");
+    }
 }

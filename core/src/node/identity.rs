@@ -81,7 +81,7 @@ pub struct Candidacy {
     /// Set once the discovery backend (such as etcd), through which cores find each other, may have
     /// recorded the promised cluster as the only one. The node must then keep its promise, because
     /// no other cluster could be formed.
-    pub has_claimed: bool,
+    pub may_have_claimed: bool,
 }
 
 /// A node's ID, roles and credentials in one cluster.
@@ -93,7 +93,7 @@ pub struct Membership {
     /// This node's `cluster.name` setting when it entered the cluster. It may differ from
     /// `cluster_name`: a node that joined may still be configured with the name of a cluster that
     /// it had formed on its own. At startup, the setting must match one of the two.
-    pub configured_name: ClusterName,
+    pub configured_cluster_name: ClusterName,
     pub node: NodeId,
     /// Whether the node is a core only, or also serves MQTT clients.
     pub roles: Roles,
@@ -158,7 +158,7 @@ impl NodeIdentity {
 
 impl PendingJoin {
     /// Whether an admission request may already have been sent, and so may have succeeded.
-    pub fn may_be_admitted(&self) -> bool {
+    pub fn may_have_been_admitted(&self) -> bool {
         !self.cores.is_empty()
     }
 

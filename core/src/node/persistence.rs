@@ -174,7 +174,7 @@ impl NodeInner {
                     }
                 });
                 if let Err(error) = update.await {
-                    return self.fail(error.to_string());
+                    return self.report_fatal_error(error.to_string());
                 }
             }
             if changed.changed().await.is_err() {

@@ -72,17 +72,17 @@ pub struct DiskError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FaultPoint {
     /// The joining node has persisted its intent to join.
-    JoinIntended,
+    JoinIntentPersisted,
     /// The joining node has been admitted but has not persisted that.
     JoinAdmitted,
     /// The store for the new node ID exists, but the node still has its old identity.
-    JoinStoreMade,
+    JoinStoreCreated,
     /// The joining node has persisted its new identity.
     JoinSwitched,
     /// The cluster has marked the joining node up.
     JoinAnnounced,
     /// The joining node is a voter but has not persisted that the join is complete.
-    JoinVoting,
+    JoinPromoted,
     /// A core has verified a joining node's credentials and is about to propose its admission.
     AdmitProposing,
     /// The admission is committed, but the joining node has not received the response.
@@ -91,7 +91,7 @@ pub enum FaultPoint {
     RaftMembershipChanged,
     /// A leaving core is about to repeat its leave request, after trying to hand over Raft
     /// leadership or after waiting in vain to be removed.
-    LeaveHandedOver,
+    LeaveRetrying,
     /// The leader has marked a node as leaving in the replicated list of members.
     LeaveMarked,
     /// The leaving node has been removed but has not persisted that.
@@ -99,42 +99,42 @@ pub enum FaultPoint {
     /// A core has persisted new trusted CAs or a new certificate, but still uses the old ones.
     CredentialsPersisted,
     /// All members have new certificates, and the old CA is about to be removed.
-    AuthorityUnneeded,
+    OldCaRetiring,
     /// A new core has proposed to form a cluster, which makes it the *founder*.
-    FormingProposed,
+    BootstrapProposed,
     /// Another core has persisted its promise to join that founder's cluster, but has not responded
     /// yet.
-    FormingPromised,
+    BootstrapPromised,
     /// The founder has collected enough promises.
-    FormingAgreed,
+    BootstrapAgreed,
     /// The discovery backend (such as etcd) has recorded the new cluster's ID, but the founder has
     /// not persisted it.
-    FormingClaimed,
+    BootstrapClaimed,
     /// The founder has persisted its membership, but the cluster state is still empty.
-    FormingBegun,
+    BootstrapStarted,
 }
 
 impl FaultPoint {
     pub const MEMBERSHIP: [Self; 12] = [
-        Self::JoinIntended,
+        Self::JoinIntentPersisted,
         Self::JoinAdmitted,
-        Self::JoinStoreMade,
+        Self::JoinStoreCreated,
         Self::JoinSwitched,
         Self::JoinAnnounced,
-        Self::JoinVoting,
+        Self::JoinPromoted,
         Self::AdmitProposing,
         Self::AdmitCommitted,
         Self::RaftMembershipChanged,
-        Self::LeaveHandedOver,
+        Self::LeaveRetrying,
         Self::LeaveMarked,
         Self::LeaveRemoved,
     ];
-    pub const CA_ROTATION: [Self; 2] = [Self::CredentialsPersisted, Self::AuthorityUnneeded];
+    pub const CA_ROTATION: [Self; 2] = [Self::CredentialsPersisted, Self::OldCaRetiring];
     pub const BOOTSTRAP: [Self; 5] = [
-        Self::FormingProposed,
-        Self::FormingPromised,
-        Self::FormingAgreed,
-        Self::FormingClaimed,
-        Self::FormingBegun,
+        Self::BootstrapProposed,
+        Self::BootstrapPromised,
+        Self::BootstrapAgreed,
+        Self::BootstrapClaimed,
+        Self::BootstrapStarted,
     ];
 }

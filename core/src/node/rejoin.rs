@@ -6,8 +6,8 @@
 //! rejoins with the next incarnation. If the cluster already knows a later incarnation, the node's
 //! data is a stale copy and the node stops permanently.
 //!
-//! `NodeInner` is the state shared by all of the node's tasks. Its `fail` method reports a fatal
-//! error, which stops the node.
+//! `NodeInner` is the state shared by all of the node's tasks. Its `report_fatal_error` method
+//! stops the node.
 
 use std::sync::Arc;
 
@@ -35,8 +35,8 @@ impl NodeInner {
             .update_identity(|identity| identity.is_superseded = true)
             .await
         {
-            Ok(()) => self.fail(format!("{reason}; {detail}")),
-            Err(error) => self.fail(format!(
+            Ok(()) => self.report_fatal_error(format!("{reason}; {detail}")),
+            Err(error) => self.report_fatal_error(format!(
                 "{reason}; {detail}; recording this on disk also failed: {error}"
             )),
         }
@@ -65,7 +65,7 @@ impl NodeInner {
             Err(error) => Err(error.into()),
         };
         if let Err(error) = result {
-            self.fail(error.to_string());
+            self.report_fatal_error(error.to_string());
         }
     }
 }

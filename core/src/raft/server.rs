@@ -157,15 +157,15 @@ impl PeerServer {
         let current_vote = self.group.raft.server_metrics().borrow().vote;
         if current_vote > Vote::from(begin.vote) {
             // Reject a stale leader now rather than after the whole transfer. Despite its name,
-            // `SnapshotInstalled` means "not installed" if it carries a vote higher than the
+            // `SnapshotFinished` means "not installed" if it carries a vote higher than the
             // sender's.
             let vote = WireVote::from(&current_vote);
-            return Ok(PeerResponse::SnapshotInstalled { vote });
+            return Ok(PeerResponse::SnapshotFinished { vote });
         }
         // If this is a retry of a transfer that has already been installed, repeat the response.
         let mut snapshot_receiver = self.snapshot_receiver.lock().await;
         match snapshot_receiver.installed_vote(from, begin.transfer_id) {
-            Some(vote) => Ok(PeerResponse::SnapshotInstalled { vote }),
+            Some(vote) => Ok(PeerResponse::SnapshotFinished { vote }),
             None => {
                 let index = snapshot_receiver.begin(from, begin)?;
                 Ok(PeerResponse::SnapshotNext { index })
@@ -182,7 +182,7 @@ impl PeerServer {
     ) -> Result<PeerResponse, Refusal> {
         let mut snapshot_receiver = Arc::clone(&self.snapshot_receiver).lock_owned().await;
         if let Some(vote) = snapshot_receiver.installed_vote(from, transfer_id) {
-            return Ok(PeerResponse::SnapshotInstalled { vote });
+            return Ok(PeerResponse::SnapshotFinished { vote });
         }
         let received = snapshot_receiver.finish(from, transfer_id)?;
         let snapshot = Snapshot::<TypeConfig> {
@@ -202,7 +202,7 @@ impl PeerServer {
                 snapshot_receiver.record_installed(from, transfer_id, WireVote::from(&vote));
             }
             let vote = WireVote::from(&vote);
-            Ok(PeerResponse::SnapshotInstalled { vote })
+            Ok(PeerResponse::SnapshotFinished { vote })
         });
         installation.await.map_err(|_| Refusal::Stopped)?
     }

@@ -101,7 +101,7 @@ const FINISH: PeerRequest = PeerRequest::SnapshotFinish { transfer_id: 1 };
 async fn repeated_finish_reports_snapshot_installed() {
     let core = start_follower().await;
     send_snapshot_without_finish(&core).await;
-    let installed = PeerResponse::SnapshotInstalled { vote: vote(5) };
+    let installed = PeerResponse::SnapshotFinished { vote: vote(5) };
     assert_eq!(call(&core, FINISH).await, installed);
     assert_eq!(call(&core, FINISH).await, installed);
     core.shutdown().await;
@@ -123,7 +123,7 @@ async fn rejected_snapshot_is_not_reported_as_installed() {
     assert_eq!(response, PeerResponse::Appended);
     // Despite its name, this response means "not installed" if its vote is higher than the
     // sender's.
-    let higher_vote_response = PeerResponse::SnapshotInstalled { vote: vote(6) };
+    let higher_vote_response = PeerResponse::SnapshotFinished { vote: vote(6) };
     assert_eq!(call(&core, FINISH).await, higher_vote_response);
     let retry_response = call(&core, FINISH).await;
     let is_unknown_transfer = matches!(
@@ -145,7 +145,7 @@ async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
     send_snapshot_without_finish(&core).await;
     assert!(matches!(
         call(&core, FINISH).await,
-        PeerResponse::SnapshotInstalled { .. }
+        PeerResponse::SnapshotFinished { .. }
     ));
     let vote_request = PeerRequest::Vote {
         vote: WireVote {

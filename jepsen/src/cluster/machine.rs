@@ -116,7 +116,7 @@ impl Machine {
     }
 
     /// Number of writes and syncs that the disk shim's faults have affected so far.
-    pub(crate) fn injected_disk_faults(&self) -> u64 {
+    pub(crate) fn faulted_disk_calls(&self) -> u64 {
         self.disk.as_ref().map_or(0, FaultyDisk::injected_count)
     }
 

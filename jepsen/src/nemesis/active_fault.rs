@@ -196,7 +196,7 @@ impl ActiveFault {
                 }
                 FaultKind::Disk { mode, .. } => {
                     let machine = &mut node.machine;
-                    self.disk_faults_before = machine.injected_disk_faults();
+                    self.disk_faults_before = machine.faulted_disk_calls();
                     // The second argument of `set_disk_fault` says whether the fault can make the
                     // node exit.
                     match mode {
@@ -278,7 +278,7 @@ impl ActiveFault {
                 evidence_if(nodes.all(Node::is_paused), "the process is suspended")
             }
             FaultKind::Disk { .. } => {
-                let total: u64 = nodes.map(|node| node.machine.injected_disk_faults()).sum();
+                let total: u64 = nodes.map(|node| node.machine.faulted_disk_calls()).sum();
                 let delayed_syncs = total - self.disk_faults_before;
                 (delayed_syncs > 0).then(|| format!("{delayed_syncs} syncs were delayed"))
             }

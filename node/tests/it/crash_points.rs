@@ -125,7 +125,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
 
 #[test]
 fn joiner_crashes_after_persisting_its_intent() {
-    join_with_crash(true, "JoinIntended");
+    join_with_crash(true, "JoinIntentPersisted");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn joiner_crashes_after_admission() {
 
 #[test]
 fn joiner_crashes_after_creating_its_store() {
-    join_with_crash(true, "JoinStoreMade");
+    join_with_crash(true, "JoinStoreCreated");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn joiner_crashes_after_being_marked_up() {
 
 #[test]
 fn joiner_crashes_after_becoming_a_voter() {
-    join_with_crash(true, "JoinVoting");
+    join_with_crash(true, "JoinPromoted");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn admitting_core_crashes_after_changing_raft_membership() {
 
 #[test]
 fn leaving_leader_crashes_after_transferring_leadership() {
-    leave_with_crash(true, "LeaveHandedOver");
+    leave_with_crash(true, "LeaveRetrying");
 }
 
 #[test]

@@ -287,7 +287,7 @@ impl Backlog {
         // Dropping gets a time budget of its own, as it may need to reread what was just counted.
         let deadline = deadline + SCAN_TIME_LIMIT;
         while self.exceeds(quota) {
-            let (mut heads, max) = (Vec::new(), self.max_to_drop(quota));
+            let (mut heads, max) = (Vec::new(), self.candidates_per_shard(quota));
             for (shard, counts) in shards.iter().zip(&self.shards) {
                 let limits = (max, deadline);
                 let (messages, scanned_to) = shard
@@ -328,7 +328,7 @@ impl Backlog {
     }
 
     /// How many of each shard's oldest messages to fetch as candidates for dropping.
-    fn max_to_drop(&self, quota: BacklogQuota) -> usize {
+    fn candidates_per_shard(&self, quota: BacklogQuota) -> usize {
         let (messages, bytes) = self.totals();
         let is_too_large = quota.bytes.is_some_and(|max| bytes > max);
         let max_messages = quota.messages.unwrap_or(u64::MAX);

@@ -143,7 +143,7 @@ impl GroupDeliveryState {
 
     /// Records the fetch and returns whether it is the node's latest. A node ignores the response
     /// to a superseded fetch, so no messages may be assigned to one.
-    pub(crate) fn is_latest(&mut self, request: &GroupFetchRequest) -> bool {
+    pub(crate) fn record_if_latest(&mut self, request: &GroupFetchRequest) -> bool {
         let fetch_id = (request.origin.incarnation, request.fetch.sequence);
         let latest = self
             .latest_fetch
@@ -505,12 +505,12 @@ mod tests {
         let mut first = fetch(1, &[], &[], 2);
         let mut second = first.clone();
         (first.fetch.sequence, second.fetch.sequence) = (1, 2);
-        assert!(state.is_latest(&first) && state.is_latest(&first));
-        assert!(state.is_latest(&second) && !state.is_latest(&first));
-        assert!(state.is_latest(&fetch(2, &[], &[], 2)));
+        assert!(state.record_if_latest(&first) && state.record_if_latest(&first));
+        assert!(state.record_if_latest(&second) && !state.record_if_latest(&first));
+        assert!(state.record_if_latest(&fetch(2, &[], &[], 2)));
         // A new incarnation restarts its sequence numbers.
         first.origin.incarnation = Incarnation::new(2);
-        assert!(state.is_latest(&first));
+        assert!(state.record_if_latest(&first));
     }
 
     #[test]

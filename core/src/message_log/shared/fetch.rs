@@ -112,7 +112,7 @@ async fn serve_as_leader(
     let handle = delivery_state(control, shard, term, &request.fetch.group).await?;
     {
         let mut state = handle.lock().await;
-        if !state.is_latest(request) {
+        if !state.record_if_latest(request) {
             return Err(superseded());
         }
         // `apply_report` returns `true` if the node gave up messages without acknowledging them.
@@ -131,7 +131,7 @@ async fn serve_as_leader(
         state_applied.borrow_and_update();
         let redelivery_ready = shard.dispatcher.redelivery_ready.notified();
         let mut state = handle.lock().await;
-        if !state.is_latest(request) {
+        if !state.record_if_latest(request) {
             return Err(superseded());
         }
         // `capacity` is how many more messages the node can accept. If nothing may be assigned, the

@@ -281,7 +281,7 @@ async fn promise_survives_restart() {
         machine.set_discovery(Arc::new(fake_discovery(&machines, Some(2))));
     }
     // Pause the founder once it has collected enough promises.
-    let (reached, resume) = machines[0].pause_at(FaultPoint::FormingAgreed);
+    let (reached, resume) = machines[0].pause_at(FaultPoint::BootstrapAgreed);
     let nodes = start_all(&machines).await;
     reached.await;
     let stored_promise = |machine: &TestMachine| match machine.stored_identity().state {

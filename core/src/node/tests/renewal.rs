@@ -115,7 +115,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let renewed = tokio::time::timeout(WAIT_TIMEOUT, renewed).await;
     renewed.expect("the seed should switch to the new CA");
     // Pause the rotation after it has found the old CA unneeded, but before it removes that CA.
-    let (was_reached, resume) = seed.pause_at(FaultPoint::AuthorityUnneeded);
+    let (was_reached, resume) = seed.pause_at(FaultPoint::OldCaRetiring);
     let finish_task = tokio::spawn({
         let member = member.clone();
         async move { member.finish_ca_rotation().await }

@@ -27,12 +27,10 @@ use crate::membership::reconciler;
 use crate::message_log::Shard;
 use crate::metrics::Role;
 
-type TestShard = Shard;
-
 const SHARD_COUNT: usize = 2;
 
 /// The node's replicas of the shards. Empty unless it is an active member of a cluster.
-fn shards(node: &Node) -> Vec<TestShard> {
+fn shards(node: &Node) -> Vec<Shard> {
     node.inner
         .active_member()
         .map_or_else(Vec::new, |active| active.shards.all())
@@ -42,7 +40,7 @@ fn shards(node: &Node) -> Vec<TestShard> {
 async fn wait_until_settled(nodes: &[&Node]) {
     let is_settled = |node: &&Node| {
         let shards = shards(node);
-        let is_complete = |shard: &TestShard| {
+        let is_complete = |shard: &Shard| {
             let metrics = shard.replica.metrics();
             metrics.voters.len() == nodes.len() && !metrics.is_joint && metrics.leader.is_some()
         };
@@ -91,7 +89,7 @@ fn incompressible_string(seed: u64) -> String {
     (0..5_000).map(next_chunk).collect()
 }
 
-async fn write(shard: &TestShard, topics: &[&str]) {
+async fn write(shard: &Shard, topics: &[&str]) {
     let topics: Vec<_> = topics.iter().map(ToString::to_string).collect();
     let replies = shard
         .replica
@@ -103,7 +101,7 @@ async fn write(shard: &TestShard, topics: &[&str]) {
 
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
 /// one byte make each step return a single message.
-fn read_topics(shard: &TestShard, from: u64) -> Vec<String> {
+fn read_topics(shard: &Shard, from: u64) -> Vec<String> {
     let (mut topics, mut next) = (Vec::new(), Offset::new(from));
     while let Some(chunk) = shard.read(next, 1).unwrap() {
         let batch = chunk.select(Revision::new(5), 1, |topic| topic != "unwanted");
@@ -334,7 +332,7 @@ async fn leave_waits_until_joining_core_has_the_messages() {
     node2.leave().await.unwrap();
     wait_for_outcome(&node2).await.unwrap();
     // By the time node 2 has left, node 3 must have taken its place in every shard.
-    let has_replaced_voter = |shard: &TestShard| {
+    let has_replaced_voter = |shard: &Shard| {
         let metrics = shard.replica.metrics();
         metrics.voters.len() == 2 && metrics.voters.contains(&node3.core().unwrap().node())
     };

@@ -483,7 +483,7 @@ pub(super) async fn admit_then_fail_disk(
     assert!(
         stored_identity
             .pending_join
-            .is_some_and(|pending| pending.may_be_admitted())
+            .is_some_and(|pending| pending.may_have_been_admitted())
     );
     let names = member_names(member);
     assert!(names.contains(&machine.name()), "{names:?}");

@@ -28,7 +28,7 @@ pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYT
 const MAX_IDLE_YIELDS: u32 = 24;
 /// Maximum number of callers that wait for the same request: the original and its retries. A
 /// further retry evicts the oldest caller.
-const MAX_WAITERS: usize = 4;
+const MAX_CALLERS_PER_REQUEST: usize = 4;
 
 pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
 
@@ -124,7 +124,7 @@ impl LeaderQueue {
         }
         if let Some(callers) = state.callers.get_mut(&key) {
             callers.retain(|caller| !caller.is_closed());
-            if callers.len() == MAX_WAITERS {
+            if callers.len() == MAX_CALLERS_PER_REQUEST {
                 callers.remove(0);
             }
             callers.push(sender);

@@ -165,7 +165,9 @@ impl Proposer {
             let outcome = tokio::select! {
                 biased;
                 () = stop.stopped() => {
-                    callers.into_iter().for_each(|caller| caller.respond(Err(ProposeError::Stopped)));
+                    for caller in callers {
+                        caller.respond(Err(ProposeError::Stopped));
+                    }
                     break;
                 }
                 outcome = self.submit(&request) => outcome,

@@ -47,7 +47,7 @@ pub(crate) async fn send(
         let next_index = match response {
             // The index must advance, or a faulty peer could request the same chunk forever.
             PeerResponse::SnapshotNext { index } if index >= min_index => index,
-            PeerResponse::SnapshotInstalled { vote } => {
+            PeerResponse::SnapshotFinished { vote } => {
                 return Ok(SnapshotResponse::new(vote.into()));
             }
             _ => return Err(peer.unexpected_response().into()),

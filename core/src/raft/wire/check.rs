@@ -109,7 +109,7 @@ pub(crate) fn check_snapshot(
 /// Votes and log IDs in responses reach openraft too, so they get the same range check.
 pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
     match response {
-        PeerResponse::HigherVote(vote) | PeerResponse::SnapshotInstalled { vote } => {
+        PeerResponse::HigherVote(vote) | PeerResponse::SnapshotFinished { vote } => {
             check_term_and_index(vote.term, 0)
         }
         PeerResponse::Voted {
@@ -388,7 +388,7 @@ mod tests {
             });
             [
                 PeerResponse::HigherVote(vote(number)),
-                PeerResponse::SnapshotInstalled { vote: vote(number) },
+                PeerResponse::SnapshotFinished { vote: vote(number) },
                 PeerResponse::ReadIndex { read_index: number },
                 PeerResponse::Voted {
                     vote: vote(number),

@@ -112,7 +112,7 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
         ("snapshot_next", PeerResponse::SnapshotNext { index: 2 }),
         (
             "snapshot_installed",
-            PeerResponse::SnapshotInstalled { vote: vote(true) },
+            PeerResponse::SnapshotFinished { vote: vote(true) },
         ),
         (
             "proposed",

@@ -87,7 +87,7 @@ pub enum PeerResponse {
     },
     /// The response to `SnapshotFinish`. If the responder's `vote` is higher than the sender's, the
     /// snapshot was not installed after all.
-    SnapshotInstalled {
+    SnapshotFinished {
         vote: WireVote,
     },
     /// The result of `Propose`: an encoded [`quorate_model::state::reply::RequestOutcome`].

@@ -72,7 +72,7 @@ pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusa
 }
 
 /// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether the
-/// node's lease (its periodically renewed heartbeat) is still valid.
+/// node has just answered a status request.
 pub fn check_force_leave(
     health: &VoterHealth,
     node: NodeId,

@@ -2,8 +2,8 @@
 //! instead of plain text.
 //!
 //! That format is [`Problem`](crate::api::Problem): a message, an optional hint and an error
-//! category. An `HttpError` pairs a `Problem` with an HTTP status, and `HttpError::usage` creates
-//! one in the category for invalid requests.
+//! category. An `HttpError` pairs a `Problem` with an HTTP status, and `HttpError::invalid_request`
+//! creates one in the category for invalid requests.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
         match timeout(BODY_TIMEOUT, read_body).await {
             Ok(Ok(Json(value))) => Ok(Self(value)),
             Ok(Err(rejection)) => Err(body_error(&rejection)),
-            Err(_) => Err(HttpError::usage(
+            Err(_) => Err(HttpError::invalid_request(
                 StatusCode::REQUEST_TIMEOUT,
                 format!("request body not received within {BODY_TIMEOUT:?}"),
             )),
@@ -44,7 +44,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
 fn body_error(rejection: &JsonRejection) -> HttpError {
     match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => HttpError::body_too_large(),
-        status => HttpError::usage(status, rejection.body_text()),
+        status => HttpError::invalid_request(status, rejection.body_text()),
     }
 }
 
@@ -57,7 +57,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T>
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpError> {
         match Query::<T>::from_request_parts(parts, state).await {
             Ok(Query(value)) => Ok(Self(value)),
-            Err(rejection) => Err(HttpError::usage(rejection.status(), rejection.body_text())),
+            Err(rejection) => Err(HttpError::invalid_request(
+                rejection.status(),
+                rejection.body_text(),
+            )),
         }
     }
 }
@@ -71,7 +74,10 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for PathPar
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, HttpError> {
         match Path::<T>::from_request_parts(parts, state).await {
             Ok(Path(value)) => Ok(Self(value)),
-            Err(rejection) => Err(HttpError::usage(rejection.status(), rejection.body_text())),
+            Err(rejection) => Err(HttpError::invalid_request(
+                rejection.status(),
+                rejection.body_text(),
+            )),
         }
     }
 }

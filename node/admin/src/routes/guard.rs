@@ -56,7 +56,7 @@ fn check_request(exposure: Exposure, request: &Request) -> Result<(), HttpError>
         return Err(HttpError::body_too_large());
     }
     if request.method() == Method::POST && !is_json(request.headers()) {
-        return Err(HttpError::usage(
+        return Err(HttpError::invalid_request(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "POST requires `Content-Type: application/json`, even without a body",
         ));

@@ -39,7 +39,7 @@ impl HttpError {
     }
 
     /// An error caused by an invalid request.
-    pub(super) fn usage(status: StatusCode, error: impl Into<String>) -> Self {
+    pub(super) fn invalid_request(status: StatusCode, error: impl Into<String>) -> Self {
         Self::new(status, Code::Usage, error)
     }
 
@@ -49,12 +49,12 @@ impl HttpError {
     }
 
     pub(super) fn unknown_path() -> Self {
-        Self::usage(StatusCode::NOT_FOUND, "unknown path")
+        Self::invalid_request(StatusCode::NOT_FOUND, "unknown path")
             .with_hint("see /api/v1/openapi.json for the available endpoints")
     }
 
     pub(super) fn method_not_allowed() -> Self {
-        Self::usage(
+        Self::invalid_request(
             StatusCode::METHOD_NOT_ALLOWED,
             "method not allowed for this path",
         )
@@ -62,7 +62,7 @@ impl HttpError {
     }
 
     pub(super) fn body_too_large() -> Self {
-        Self::usage(
+        Self::invalid_request(
             StatusCode::PAYLOAD_TOO_LARGE,
             format!("request body exceeds {MAX_BODY_BYTES} bytes"),
         )

@@ -25,15 +25,15 @@ pub enum Verdict {
     Exhausted,
 }
 
-/// Searches for a linearization of `spans`. `max_steps` limits the iterations of the search, each
-/// of which examines one call or return; it is unrelated to `S::Step`.
+/// Searches for a linearization of `spans`. `max_iterations` limits the iterations of the search,
+/// each of which examines one call or return; it is unrelated to `S::Step`.
 pub fn check<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
-    max_steps: usize,
+    max_iterations: usize,
 ) -> Verdict {
     let mut search = Search::new(specification, spans);
-    for _ in 0..max_steps {
+    for _ in 0..max_iterations {
         match search.advance() {
             Progress::Continue => {}
             Progress::Linearized => return Verdict::Linearizable,
