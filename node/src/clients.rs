@@ -4,6 +4,9 @@
 //! Routes (topic filters and the nodes subscribed to them) and bans are read from this node's
 //! replica of the cluster state, its view. Sessions, and which node owns each client, are fetched
 //! from a core. Changes are proposed through Raft.
+//!
+//! Failures are returned as a `Problem`: a message, an optional hint and an error category. `Reply`
+//! is a boxed future that yields a response or a `Problem`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -44,8 +47,8 @@ impl ClientAdmin {
         Self(cluster)
     }
 
-    /// The name of each member. Empty while this node has no view, because `view` then does not
-    /// call its closure.
+    /// Returns the name of each cluster member. The map is empty until this node has a view,
+    /// because `view` does not call its closure before then.
     fn node_names(&self) -> BTreeMap<NodeId, String> {
         let mut names = BTreeMap::new();
         self.0.view(|view| {
@@ -69,6 +72,8 @@ impl ClientAdmin {
         }
     }
 
+    /// Sends a request for persistent sessions to a core. The returned page has no `next`; a caller
+    /// that paginates sets it.
     async fn fetch_sessions(
         &self,
         request: ControlRequest,
@@ -162,6 +167,7 @@ impl ClientAdmin {
         clients.iter().map(to_info).collect()
     }
 
+    /// Takes a copy of the route table, so that a long scan does not keep the view locked.
     fn route_list(&self) -> Result<RouteList, Problem> {
         let mut list = None;
         self.0.view(|view| list = Some(view.route_list()));
@@ -344,6 +350,8 @@ impl ClientService for ClientAdmin {
     fn unban(&self, subject_text: String) -> Reply<'_, ()> {
         async move {
             let subject = parse_subject(&subject_text)?;
+            // The `Unban` command succeeds even if there is no such ban, so check here in order to
+            // tell the operator.
             let mut is_banned = false;
             self.0.view(|view| is_banned = view.ban(&subject).is_some());
             if !is_banned {
@@ -375,6 +383,7 @@ async fn run_blocking<T: Send + 'static>(
 
 fn session_info(report: ClientReport) -> SessionInfo {
     SessionInfo {
+        // Only a connected client has a remote address.
         connected: report.address.is_some(),
         address: report.address,
         user: report.user,
@@ -398,8 +407,8 @@ fn persistent_session_info(
         client: report.client.to_string(),
         node: report.node.map(|node| node_name(names, node)),
         expires: expires.map(|expires| expires.rfc3339()),
-        // `lag` counts all stored messages that the session has yet to read past; `backlog` counts
-        // only those that match its subscriptions.
+        // `lag` counts all stored messages after the session's read position; `backlog` counts only
+        // those that match its subscriptions.
         lag: report.lag,
         backlog: report.backlog.map(|backlog| BacklogInfo {
             messages: backlog.messages,

@@ -6,8 +6,8 @@ use quorate_conf::{LoadedConfig, Sources};
 
 use crate::cli::Failure;
 
-/// Loads and validates the configuration. `overrides` are the `--set` flags. `dir` is `--dir`,
-/// which is shorthand for `--set node.data_dir=..` and takes precedence over it.
+/// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the
+/// `--dir` flag, a shorthand for `--set node.data_dir=..`. If both are given, `--dir` wins.
 pub(crate) fn load(
     config_file: Option<&Path>,
     overrides: &[String],
@@ -25,8 +25,8 @@ pub(crate) fn load(
     quorate_conf::load(&sources).map_err(Failure::from)
 }
 
-/// Formats `dir` as a `KEY=VALUE` override. The path is quoted so that any quotes in it are not
-/// interpreted as TOML.
+/// Formats `dir` as a `KEY=VALUE` override. The path is written as a quoted, escaped string, so
+/// that any quotes in it are not interpreted as TOML syntax.
 fn data_dir_override(dir: &Path) -> Result<String, Failure> {
     let dir = dir.to_str().ok_or_else(|| {
         Failure::usage(
@@ -37,7 +37,7 @@ fn data_dir_override(dir: &Path) -> Result<String, Failure> {
     Ok(format!("node.data_dir={}", serde_json::Value::from(dir)))
 }
 
-/// Returns the environment variables, skipping those that are not UTF-8, which cannot be valid
+/// Returns the environment variables, except those that are not UTF-8 and so cannot be valid
 /// settings.
 fn environment() -> Vec<(String, String)> {
     let vars = std::env::vars_os();

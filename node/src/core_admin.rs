@@ -1,5 +1,8 @@
 //! Implements the admin API for a core (a node that runs Raft), by translating requests into
-//! `CoreNode` calls and their results into API types.
+//! `CoreNode` calls and their results into API types. The `problems` module converts errors into
+//! `Problem`, the body of an error response.
+//!
+//! The other node role is *replicant*: serving MQTT clients. One process can have both roles.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,8 +31,9 @@ use crate::{metrics, problems, status};
 pub(crate) struct CoreAdmin {
     node: CoreNode,
     config: Config,
-    /// The metrics of this process's MQTT broker, once one has started.
+    /// Supplies the metrics and health check of this process's MQTT broker, once one has started.
     broker: BrokerMetricsHandle,
+    /// Implements the part of the API that manages MQTT clients.
     clients: ClientAdmin,
     /// Finds the addresses of other cores. `None` if no discovery strategy is configured.
     discovery: Option<Arc<Discovery>>,
@@ -82,6 +86,7 @@ impl CoreAdmin {
                     None => self.describe_step(operation.step),
                 })
             }
+            // `Idle` means that the node has not formed or joined a cluster yet.
             (Phase::Idle, _) => self.bootstrap_blocker(),
             _ => None,
         };
@@ -99,8 +104,8 @@ impl CoreAdmin {
         }
     }
 
-    /// Describes `step` for the operator. Every leave starts with the leader transfer step, so on a
-    /// node that is not the leader that step is shown as leaving.
+    /// Describes `step` for the operator. A voter starts to leave with `TransferringLeadership`
+    /// even if it is not the leader. In that case, `Leaving` is shown instead.
     fn describe_step(&self, step: OperationStep) -> String {
         let is_leader = || {
             let metrics = self.node.core().map(|core| core.metrics());
@@ -163,6 +168,7 @@ impl AdminService for CoreAdmin {
         .boxed()
     }
 
+    /// Removes the node called `name`, which must be down, from the cluster.
     fn force_leave(&self, name: String) -> Reply<'_, ()> {
         async move {
             let name = NodeName::new(name.as_str())
@@ -173,6 +179,7 @@ impl AdminService for CoreAdmin {
         .boxed()
     }
 
+    /// Creates a new cluster with this node as its only member.
     fn init(&self) -> Reply<'_, ()> {
         async move {
             self.node
@@ -222,6 +229,7 @@ impl AdminService for CoreAdmin {
         .boxed()
     }
 
+    /// Reports the progress or result of the running or most recent join or leave.
     fn operation(&self) -> Reply<'_, Option<api::Operation>> {
         async move {
             let operation = self.node.watch_operation().borrow().clone();
@@ -267,7 +275,8 @@ impl AdminService for CoreAdmin {
             let saved = discovery.set_enabled(enabled);
             saved.map_err(|error| problems::from_node_error(&error.into()))?;
             if enabled {
-                // A node that has left its cluster starts looking for one to join again.
+                // If this node has left its cluster, make it search for a cluster to join. In any
+                // other state, the call does nothing.
                 let restarted = self.node.restart_bootstrap().await;
                 restarted.map_err(|error| problems::from_node_error(&error.into()))?;
             }
@@ -346,6 +355,8 @@ impl AdminService for CoreAdmin {
         let phase = self.node.phase();
         // `core()` is the handle to the Raft group, and is `None` outside a cluster.
         let metrics = self.node.core().map(|core| core.metrics());
+        // Report no leader if Raft has stopped on this node, or if this node is still the leader
+        // but has lost its quorum.
         let leader = metrics.as_ref().and_then(|metrics| {
             let can_commit = metrics.role != Role::Stopped && !metrics.has_lost_quorum();
             metrics.leader.filter(|_| can_commit)
@@ -368,7 +379,8 @@ impl AdminService for CoreAdmin {
                     },
                 ),
             ),
-            // Passes once the cluster has registered this node's latest restart or rejoin.
+            // After every restart or rejoin, a node announces itself to the cluster. `is_up` is
+            // true once the cluster has registered that announcement.
             check(
                 "announced",
                 is_up,
@@ -388,8 +400,8 @@ impl AdminService for CoreAdmin {
                 (!is_log_open).then(|| String::from("not open yet")),
             ),
         ];
-        // A core that also has the replicant role serves MQTT clients, for which it needs a lease
-        // from the leader.
+        // A core that also has the replicant role serves MQTT clients, for which it needs a
+        // lease: a time-limited permission that the leader grants and renews.
         if self.config.node.roles.is_replicant() {
             let deadline = self.node.lease_deadline();
             let remaining =

@@ -73,6 +73,8 @@ impl DataDir {
         &self.path
     }
 
+    /// Returns the directory of the Raft store (log and snapshots) for node ID `node`. A node gets
+    /// a new ID when it joins a cluster, so stores of its earlier IDs may exist too.
     pub(crate) fn store_path(&self, node: NodeId) -> PathBuf {
         self.path.join(format!("{STORE_PREFIX}{node}"))
     }
@@ -110,6 +112,8 @@ impl DataDir {
             Err(cause) => return Err(new_disk_error("read", &file, cause)),
         };
         decode(&bytes).map(Some).map_err(|cause| match cause {
+            // Raft members and other nodes write different kinds of identity file, and the file's
+            // header names a kind other than the one that `decode` expects.
             FrameError::WrongKind { .. } => {
                 let cause = "it belongs to a node with different roles; roles cannot change";
                 new_disk_error("read", &file, cause)
@@ -248,7 +252,7 @@ mod tests {
             incarnation: Incarnation::new(incarnation),
             state: MembershipState::Fresh,
             pending_join: None,
-            // Set only if the cluster has found this data to be a stale copy.
+            // True only if the cluster has found the data directory to be an outdated copy.
             is_superseded: false,
         }
     }

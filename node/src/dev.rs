@@ -69,8 +69,8 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
 
 /// The directory that contains the data directories of all nodes.
 enum ClusterDir {
-    /// Given with `--dir`. Locked, because the nodes of a second `quorate dev` would be mistaken
-    /// for ours.
+    /// The directory given with `--dir`. It is locked so that a second `quorate dev` cannot use it
+    /// and mistake the running nodes for its own.
     Persistent { dir: PathBuf, _lock: File },
     /// Deleted on drop.
     Temporary(TempDir),
@@ -150,15 +150,15 @@ async fn run_cluster(plan: &Plan, cluster_dir: &Path, output: &Output) -> Result
         }
         Err(failure) => Err(failure),
     };
-    // Stop the replicants first, so that they can still notify the cores.
+    // Stop the replicants first, because they need the cores to commit their last changes.
     let core_count = plan.cores.len().min(nodes.len());
     stop(&mut nodes[core_count..], &mut signals, output).await;
     stop(&mut nodes[..core_count], &mut signals, output).await;
     result
 }
 
-/// Forms the cluster from the cores in `nodes`, starts the replicants, then reports warnings and
-/// exits. Returns only on failure.
+/// Forms the cluster from the cores in `nodes` and starts the replicants. It then keeps reporting
+/// the nodes' warnings and any node that exits. Returns only on failure.
 async fn form_and_watch(
     nodes: &mut Vec<NodeProcess>,
     plan: &Plan,
@@ -183,7 +183,7 @@ async fn form_and_watch(
     }
 }
 
-/// Runs `running` until a signal arrives. That is the normal way to stop, so it returns `Ok`.
+/// Runs `running` until a signal arrives. A signal is the normal way to stop, so it yields `Ok`.
 async fn run_until_signal(
     running: impl Future<Output = Result<(), Failure>>,
     signals: &mut Signals,
@@ -194,8 +194,8 @@ async fn run_until_signal(
     }
 }
 
-/// Sends SIGTERM to all `nodes`, then kills those still running after `STOP_TIMEOUT` or another
-/// signal.
+/// Sends SIGTERM to all `nodes`, then kills those that are still running when `STOP_TIMEOUT`
+/// expires or a further signal (such as a second Ctrl-C) arrives.
 async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output) {
     for node in &*nodes {
         node.terminate();

@@ -38,8 +38,10 @@ pub(crate) struct Discovery {
     search: Search,
     /// The number of cores required to form a new cluster; `None` if this node only joins.
     bootstrap_expect: Option<u16>,
+    /// Gives access to the data directory, which stores whether discovery is enabled.
     platform: Arc<OsPlatform>,
-    /// The operator's latest setting, mirrored from the data directory.
+    /// Whether the operator allows discovery; a copy of the setting in the data directory. The
+    /// search has its own flag, which is also off once the node has been removed from its cluster.
     is_enabled: AtomicBool,
 }
 
@@ -72,13 +74,15 @@ impl Discovery {
         self.search.addresses()
     }
 
-    /// Keeps the search in step with the node: lookups are more frequent while it is not in a
-    /// cluster, and stop once it is removed or the operator disables them. Never returns.
+    /// Keeps the search in step with the node's membership. Lookups are more frequent while the
+    /// node is not in a cluster, and stop if the node is removed from its cluster or the operator
+    /// disables discovery. Never returns.
     pub(crate) async fn track_membership(self: Arc<Self>, cluster: ClusterHandle) {
         loop {
             let (is_joined, is_removed) = match &cluster {
                 ClusterHandle::Core(node) => {
                     let phase = node.phase();
+                    // A core counts as joined only while it is a member and knows a Raft leader.
                     let is_joined = phase == Phase::Member
                         && node
                             .core()
@@ -108,6 +112,7 @@ impl Discovery {
         self.search.shutdown().await;
     }
 
+    /// Combines the result of the latest lookup with the progress of bootstrap, for the admin API.
     pub(crate) fn status(&self, bootstrap: &BootstrapStatus) -> DiscoveryStatus {
         let status = self.search.status();
         let (problem, hint) = match status.error {
@@ -138,7 +143,7 @@ impl Discovery {
         }
     }
 
-    /// Explains why discovery is not working: it is disabled or its last lookup failed.
+    /// Returns why discovery is not working, if it is disabled or its last lookup failed.
     pub(crate) fn problem(&self) -> Option<String> {
         let status = self.search.status();
         let disabled_message = (!status.is_enabled).then(|| describe_status(&status));
@@ -177,6 +182,8 @@ fn discovered_address(address: String, probes: &[ProbeOutcome]) -> DiscoveredAdd
             }
         }
         Err(ProbeError::Connection(JoinConnectionError::Unreachable { attempts })) => {
+            // `attempts` describes the failure as `ADDRESS: reason`. Omit the address, which is
+            // reported separately.
             let reason = attempts.strip_prefix(&format!("{address}: "));
             reason.unwrap_or(attempts).to_owned()
         }
@@ -190,13 +197,16 @@ impl BootstrapDiscovery for Discovery {
         self.search.addresses()
     }
 
-    /// Returns `None` if the address list was truncated: a cluster may already exist at an omitted
-    /// address, so this node must not form another.
+    /// Returns the number of cores required to form a cluster, or `None` if this node may only join
+    /// one. That includes the case where the lookup found too many addresses and truncated the
+    /// list: a cluster may already exist at an omitted address, so this node must not form another.
     fn expected_cores(&self) -> Option<u16> {
         self.bootstrap_expect
             .filter(|_| !self.search.is_truncated())
     }
 
+    /// Whether the backend durably records the cluster ID passed to `claim`. A backend that does
+    /// not accepts every claim.
     fn stores_claims(&self) -> bool {
         self.search.stores_claims()
     }
@@ -214,6 +224,8 @@ impl BootstrapDiscovery for Discovery {
 }
 
 fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn Strategy>> {
+    // With multicast and etcd, a core announces its own name and address. A replicant only looks
+    // for cores.
     let local_core = || {
         let is_core = config.node.roles != Roles::Replicant;
         is_core.then(|| LocalCore {

@@ -4,9 +4,12 @@
 //! Most other commands (`cli`) call the admin API of a running node. A node is a core (a Raft
 //! member), a replicant (which serves MQTT clients from a copy of the cluster state), or both.
 //!
-//! - `config`, `data_dir`, `logging`, `pki`, `platform`, `process`: process setup.
+//! - `config`, `data_dir`, `logging`, `pki`: set up the configuration, the data directory, logging
+//!   and the node's certificates.
+//! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
+//! - `process`: tunes the open file limit and the memory allocator.
 //! - `mutant`: selects a deliberate bug for testing, in debug builds.
-//! - `discovery`, `mqtt`: run core discovery and the MQTT broker.
+//! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `core_admin`, `replicant_admin`, `clients`: implement the admin API.
 //! - `status`, `metrics`, `problems`: convert internal state and errors to admin API types.
 

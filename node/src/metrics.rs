@@ -22,7 +22,8 @@ pub(crate) fn core_node_metrics(node: &CoreNode, broker: Option<&BrokerMetrics>)
     // `core` is the handle to the replicated state; `None` while the node is not in a cluster.
     if let Some(core) = node.core() {
         metrics.extend(raft_metrics(&core.metrics()));
-        // Reads the local copy of the state, which may miss recent writes.
+        // The local copy of the state may miss recent writes. That is acceptable for gauges, and
+        // metrics must remain available without a quorum.
         core.read_stale(|state| {
             metrics.extend(cluster_metrics(state.view()));
             metrics.push(Metric::new(
@@ -111,6 +112,7 @@ fn peer_rejections(count: u64) -> Metric {
 }
 
 fn raft_metrics(core: &CoreMetrics) -> [Metric; 8] {
+    // `has_lost_quorum` is true if this core is still the leader but can no longer commit entries.
     let has_leader = core.leader.is_some() && !core.has_lost_quorum();
     let proposals = &core.proposals;
     [
@@ -154,8 +156,8 @@ fn raft_metrics(core: &CoreMetrics) -> [Metric; 8] {
 }
 
 /// Metrics of the message log, which stores messages for persistent sessions and is separate from
-/// the cluster state. `stored` holds the range of stored message offsets and the size in bytes of
-/// each of its shards (partitions).
+/// the cluster state. `stored` has one element per shard (partition) of the log: the range of
+/// message offsets that the shard holds, and its size in bytes.
 fn message_log_metrics(stored: &[(Range<Offset>, u64)]) -> [Metric; 2] {
     let by_shard = |value: fn(&(Range<Offset>, u64)) -> u64| {
         let shards = stored.iter().enumerate();

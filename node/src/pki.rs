@@ -1,5 +1,6 @@
 //! Loads node certificates issued by an external CA from the PEM files named by `transport.cert`,
-//! `transport.key` and `transport.ca`.
+//! `transport.key` and `transport.ca`. These configuration keys secure the connections between
+//! nodes, in place of the cluster's built-in CA.
 
 use std::path::Path;
 
@@ -28,14 +29,16 @@ pub(crate) enum PkiError {
     },
 }
 
+/// Reads the files named by `pki`, and verifies this node's certificate against the trusted CAs.
 pub(crate) fn load(pki: &Pki) -> Result<Credentials, PkiError> {
     let key = PrivateKeyDer::from_pem_file(&pki.key);
     let key = key.map_err(|cause| file_error("transport.key", &pki.key, cause))?;
     let chain = read_certificates("transport.cert", &pki.cert)?;
     let mut trusted_cas = read_certificates("transport.ca", &pki.ca)?;
     let now = SystemClock.now();
-    // Joining nodes are shown only one CA, which must be this node's issuer, so sort it first.
-    // During a CA rotation the file contains both CAs, in any order.
+    // `Credentials` appends the first trusted CA to the chain that it presents to other nodes, so
+    // the CA that issued this node's certificate must be sorted first. During a CA rotation the
+    // file contains both the old and the new CA, in any order.
     let is_issuer = |ca: &CertificateDer<'static>| {
         let candidate = Credentials::new(chain.clone(), key.clone_key(), vec![ca.clone()]);
         candidate.is_ok_and(|candidate| candidate.verify_own_chain(now).is_ok())

@@ -1,6 +1,10 @@
 //! The production implementation of the `Platform` traits, through which cores (Raft members) and
 //! replicants (the other nodes) access the disk, UDP sockets and randomness. The simulator has its
 //! own implementation.
+//!
+//! A node's *identity* is the file that holds its cluster membership and credentials. A *store*
+//! holds the log, vote and snapshot of one Raft group. Stores are keyed by node ID, because a core
+//! gets a new ID whenever it joins a cluster.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -50,17 +54,20 @@ impl Platform for OsPlatform {
         self.dir.save_identity(&identity.encode())
     }
 
+    /// Opens or creates the store of the Raft group that replicates the cluster state.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
         let engine = SledEngine::open(&self.dir.store_path(node))?;
-        // The message log, which stores messages for persistent sessions in one engine per shard,
-        // may be created only alongside a brand-new Raft store (one without metadata). Otherwise a
-        // lost message log would go unnoticed.
+        // A store without metadata is brand new. Only then does `reserve_shards` permit
+        // `open_shards` to create the message log. If it could always do so, a lost message log
+        // would be replaced by an empty one without anyone noticing.
         if engine.last(Tree::Meta)?.is_none() {
             SegmentEngine::reserve_shards(&self.dir.message_log_path(node))?;
         }
         Ok(Arc::new(engine))
     }
 
+    /// Opens the stores of the message log, which holds messages for persistent sessions. Each of
+    /// its shards is a Raft group.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let engines = SegmentEngine::open_shards(&self.dir.message_log_path(node), shards)?;
         let engines = engines
@@ -81,6 +88,7 @@ impl Platform for OsPlatform {
         udp_socket(self.bind_address)
     }
 
+    /// Binds a temporary socket from which to contact cores before this node has joined them.
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         ephemeral_socket(self.bind_address)
     }

@@ -27,11 +27,13 @@ const MATCHING_CA_HINT: &str = "set transport.cert, transport.key and transport.
     see docs/guides/certificates.md";
 const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid certificate \
     issued by a CA in that core's transport.ca, then restart this node";
-/// For a node that has already promised to join the new cluster that another node is to create.
+/// When new cores form a cluster, each durably promises to join the one that a chosen node will
+/// create. This hint is for a core that is bound by such a promise; "that node" is the chosen one.
 const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it is permanently \
     lost, stop this node, delete its data directory (it holds no data yet) and start it again";
 const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
 
+/// Converts the error of a join or leave that ran in the background.
 pub(crate) fn from_operation_error(error: &OperationError) -> Problem {
     match error {
         OperationError::Join(error) => from_join_error(error),
@@ -64,6 +66,7 @@ pub(crate) fn from_join_error(error: &JoinError) -> Problem {
 pub(crate) fn from_admission_error(error: &AdmissionError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
+        // This node has no credential with which to prove that it may join.
         AdmissionError::NoProof => problem(Code::Usage).with_hint(
             "create a token on a core of that cluster: quorate token create --role core",
         ),
@@ -159,7 +162,8 @@ pub(crate) fn from_leave_error(error: &LeaveError) -> Problem {
     }
 }
 
-/// The leader sends its refusal as a string, so it is identified by comparing messages.
+/// Returns the hint for a refused leave. The leader sends only the text of its `LeaveRefusal`, so
+/// the variant is identified by comparing messages.
 fn leave_refusal_hint(detail: &str) -> &'static str {
     let matches_refusal = |refusal: LeaveRefusal| refusal.to_string() == detail;
     if matches_refusal(LeaveRefusal::LastCore) {
@@ -178,18 +182,21 @@ pub(crate) fn discovery_not_configured() -> Problem {
         .with_hint("change cluster.discovery_strategy and restart; see docs/guides/discovery.md")
 }
 
+/// Converts an error from `quorate node init`, which creates a new cluster.
 pub(crate) fn from_init_error(error: &InitError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
         InitError::InCluster { .. } => problem(Code::NotAllowed).with_hint(STATUS_HINT),
         InitError::Joining | InitError::Stopping => problem(Code::TryAgain),
-        // The discovery backend refused to register the new cluster.
+        // The discovery backend, such as etcd, did not register the new cluster.
         InitError::ClaimFailed(_) => problem(Code::NotAllowed),
         InitError::Promised { .. } => problem(Code::NotAllowed).with_hint(PROMISED_HINT),
         InitError::Node(_) => problem(Code::Internal),
     }
 }
 
+/// Converts an error from an admin request that reads or changes the cluster state, such as
+/// creating a join token or rotating the certificate authority (CA).
 pub(crate) fn from_query_error(error: &QueryError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {
@@ -237,6 +244,7 @@ pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
     }
 }
 
+/// Converts an error from loading the certificate, key and CA files that the operator configured.
 pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
     let problem = Problem::new(Code::Configuration, error.to_string());
     match error {
@@ -271,6 +279,8 @@ fn cluster_name_hint(stored: &ClusterName) -> String {
     format!("set cluster.name back to {stored}, or use a different node.data_dir")
 }
 
+/// Converts an error from starting a core. In the mismatch errors, `stored` is the value in the
+/// data directory, which differs from the configured one.
 pub(crate) fn from_node_error(error: &NodeError) -> Problem {
     let problem = |code| Problem::new(code, error.to_string());
     match error {

@@ -27,7 +27,9 @@ use crate::{metrics, problems, status};
 pub(crate) struct ReplicantAdmin {
     node: Replicant,
     config: Config,
+    /// Supplies the metrics and health check of this process's MQTT broker, once it has started.
     broker: BrokerMetricsHandle,
+    /// Implements the part of the API that manages MQTT clients.
     clients: ClientAdmin,
     /// Finds the addresses of cores. `None` if discovery is not configured.
     discovery: Option<Arc<Discovery>>,
@@ -49,8 +51,8 @@ impl ReplicantAdmin {
         }
     }
 
-    /// Explains why this node has not joined yet or cannot reach its cluster, if either is the
-    /// case.
+    /// Explains why this node's latest attempt to join or rejoin the cluster failed. Returns `None`
+    /// once a core has admitted the node.
     fn join_error(&self) -> Option<String> {
         match self.node.last_join_error()? {
             JoinError::NoCore => {
@@ -165,6 +167,7 @@ impl AdminService for ReplicantAdmin {
         std::future::ready(Err(problem)).boxed()
     }
 
+    /// Only cores run join and leave operations, so there is never any progress to report.
     fn operation(&self) -> Reply<'_, Option<api::Operation>> {
         std::future::ready(Ok(None)).boxed()
     }
@@ -236,8 +239,8 @@ impl AdminService for ReplicantAdmin {
                     _ => String::from("this node is a member"),
                 },
             ),
-            // Passes while this node's copy of the cluster state is at most 2,000 Raft entries
-            // behind.
+            // The limit matches the one for readiness: a replicant stops being ready when it is
+            // more than 2,000 Raft entries behind its core.
             check(
                 "view",
                 lag <= 2_000,

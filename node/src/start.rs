@@ -3,6 +3,9 @@
 //! Wires the data directory, discovery, cluster role, admin API and MQTT broker together, and shuts
 //! them down in order. The role is either core (a Raft member) or replicant (a node that replicates
 //! the cluster state from a core without taking part in Raft).
+//!
+//! A `Problem` is an error for the operator: a message, an optional hint, and a `Code` that
+//! determines the exit code.
 
 use std::future::Future;
 use std::io::Read;
@@ -50,7 +53,8 @@ pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
     // Fail on bad certificate or user files now, before a cluster is formed or joined.
     mqtt::check_files(&config)?;
     set_private_umask();
-    // Stop glibc from raising its mmap and trim thresholds, so that freed memory is returned.
+    // Stop glibc from raising its mmap and trim thresholds, so that it returns freed memory to the
+    // operating system.
     process::pin_malloc_thresholds();
     let open_files = process::raise_open_file_limit();
     tracing::debug!(?open_files, "open file limit set");
@@ -84,8 +88,11 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         })?;
     let pki = config.transport.pki.as_ref().map(pki::load).transpose();
     let pki = pki.map_err(|error| problems::from_pki_error(&error))?;
+    // The broker starts last, but other components already need its metrics and its links to other
+    // nodes (`peers`). Both handles start empty and are passed to the broker later.
     let metrics = BrokerMetricsHandle::default();
     let peers = Peers::default();
+    // Gives the core or replicant its data directory, UDP socket and random numbers.
     let platform = Arc::new(OsPlatform::new(dir, config.transport.bind));
     let cookie = derive_cookie_key(&config);
     let discovery = Discovery::start(&config, cookie.as_ref(), &platform);
@@ -109,7 +116,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         wait_for_stop(admin_stopping.clone()),
     );
     let tcp = serve_tcp(listener, admin_service, wait_for_stop(admin_stopping));
-    // Only the TCP server returns a result.
+    // `serve_unix` returns `()`, so the task yields only the result of `serve_tcp`.
     let admin = tokio::spawn(async { tokio::join!(unix, tcp).1 });
     tracing::info!(
         name = %config.node.name,
@@ -146,6 +153,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
     let mut mqtt = tokio::spawn(mqtt);
     let result = tokio::select! {
         () = stop => Ok(()),
+        // Completes only if the core or replicant hits a fatal error.
         failure = cluster.failed() => Err(Problem::new(Code::Internal, failure)),
         exit = &mut mqtt => Err(mqtt::exit_problem(exit)),
     };
@@ -185,7 +193,8 @@ async fn start_role(
     components: Components,
 ) -> Result<(ClusterHandle, Arc<dyn AdminService>), Problem> {
     let platform = Arc::clone(&components.platform);
-    // Detect a port conflict before a first start persists the node's name.
+    // Bind the transport's UDP port and release it at once. A port conflict then fails the start
+    // before a new node has written its name to the data directory.
     let port_check = platform.bind().map(drop);
     port_check.map_err(|error| problems::from_node_error(&NodeError::Socket(error)))?;
     let (admin_config, metrics) = (config.clone(), components.metrics.clone());
@@ -279,6 +288,7 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         bootstrap_mode: match components.discovery {
             Some(discovery) => BootstrapMode::Discovery(discovery),
+            // Without discovery, a core that is not in a cluster forms one of its own.
             None => BootstrapMode::SingleNode,
         },
         shards: MESSAGE_LOG_SHARDS,
@@ -286,10 +296,12 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         transport: transport_config(config),
         // The transport's async runtime, DNS resolver and random seed.
         environment: Environment::system(random_seed(&platform)),
+        // Receives the MQTT messages that other nodes forward to this one.
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
         // A deliberate bug for the test harness to detect; debug builds only.
         mutant: crate::mutant::from_env(),
+        // Overrides the core's defaults with the limits that the operator configured.
         adjust_config: Box::new(move |core| CoreConfig {
             max_log_bytes: Some(max_log_bytes),
             max_message_age,

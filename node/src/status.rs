@@ -18,7 +18,8 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_replicant::Readiness;
 
-/// Builds the status as seen by a core.
+/// Builds the status as seen by a core. `cluster_report` holds that core's own Raft metrics, the
+/// member list, and the reports of the members that responded.
 pub(crate) fn from_core_report(
     cluster_report: &ClusterReport,
     this_node: ThisNode,
@@ -74,8 +75,8 @@ pub(crate) fn from_core_report(
     }
 }
 
-/// Builds the status as seen by a replicant. It has no Raft metrics, so voters are derived from the
-/// member list and everything else from the nodes' own reports.
+/// Builds the status as seen by a replicant. A replicant has no Raft metrics, so the voters are
+/// derived from the member list and everything else from the nodes' own reports.
 pub(crate) fn from_replicant_view(
     cluster: &Cluster,
     members: &[Member],
@@ -83,7 +84,7 @@ pub(crate) fn from_replicant_view(
     this_node: ThisNode,
 ) -> ClusterStatus {
     let leader = reports.values().find(|report| report.role == Role::Leader);
-    // Every core that is not leaving is, or is about to become, a voter.
+    // A *staying* core is one that is not leaving the cluster. It is a voter, or soon will be.
     let voters = members.iter().filter(|member| member.is_staying_core());
     let alive = voters
         .clone()

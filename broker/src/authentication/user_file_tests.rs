@@ -18,6 +18,7 @@ fn parse(text: &str) -> Result<UserFile, UserFileError> {
     UserFile::parse(Path::new("users"), text)
 }
 
+/// Returns a valid user file line with a random salt.
 fn line(name: &str, password: &str) -> String {
     user_line(name, password, ITERATIONS).unwrap()
 }
@@ -42,6 +43,7 @@ fn parses_users_and_verifies_passwords() {
 #[test]
 fn errors_report_line_number_without_secrets() {
     let valid_line = line_with_salt("good", "secret", ITERATIONS, &[1; 16]).unwrap();
+    // Unlike `line`, this lets a case choose the iteration count and the salt.
     let make_line = |name: &str, iterations: u32, salt: &[u8]| {
         line_with_salt(name, "secret", iterations, salt).unwrap()
     };
@@ -83,6 +85,8 @@ fn errors_report_line_number_without_secrets() {
                 found: 0,
             },
         ),
+        // All lines must have the same iteration count and salt length. Clients see both, so a user
+        // whose values differed from those of the decoys would be known to exist.
         (
             make_line("slow", 5000, &[1; 16]),
             LineError::IterationsMismatch {
@@ -135,7 +139,8 @@ fn decoy_salt_is_stable_across_reloads_and_unique_per_name_and_file() {
     let (original, reloaded) = (parse(&text).unwrap(), parse(&text).unwrap());
     assert_eq!(salt_of(&original, "nobody"), salt_of(&reloaded, "nobody"));
     assert_ne!(salt_of(&original, "nobody"), salt_of(&original, "nobody2"));
-    // The new line has a fresh salt and so different keys, from which the decoys are derived.
+    // Decoys are derived from the keys in the file. Generating Alice's line again picks another
+    // random salt, which changes her keys and therefore the decoys.
     let other_file = parse(&line("alice", "secret")).unwrap();
     assert_ne!(salt_of(&original, "nobody"), salt_of(&other_file, "nobody"));
 }

@@ -1,6 +1,6 @@
-//! Enforces bans and kicks issued by operators on the clients of one reactor (broker thread). Bans
-//! are read from the view (this node's copy of the cluster state) and match a client ID, an IP
-//! address or a user name.
+//! Enforces operators' bans and kicks for the clients of one reactor (broker thread). Bans are read
+//! from the view (this node's copy of the cluster state) and match a client ID, an IP address or a
+//! user name.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;
@@ -24,6 +24,7 @@ impl Reactor {
         // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
         let address = connection.map(|connection| connection.peer.ip().to_canonical());
         let mut is_banned = false;
+        // `control` is the broker's interface to the cluster state.
         self.shared.control.view(&mut |view| {
             if view.ban_count() == 0 {
                 return;
@@ -43,7 +44,8 @@ impl Reactor {
         is_banned
     }
 
-    /// Disconnects the connected clients that match newly added bans.
+    /// Disconnects the connected clients that match `banned`, the newly added bans that were
+    /// announced to this reactor.
     pub(super) fn disconnect_banned(&mut self, banned: &BanSet) {
         for session in self.sessions.keys() {
             let Some(entry) = self.sessions.get(session) else {
@@ -55,7 +57,7 @@ impl Reactor {
             let (client, user) = (entry.session.client_id(), entry.user.as_deref());
             let connection = self.connections.get(key.slot);
             let address = connection.map(|connection| connection.peer.ip().to_canonical());
-            // Check the view too: the ban may have expired or been lifted since the event was sent.
+            // Check the view too: the ban may have expired or been lifted since it was announced.
             if banned.matches(client, user, address) && self.is_banned(key, client, user) {
                 // The Banned reason code is valid only in CONNACK.
                 let disconnect = DisconnectReason::new(ReasonCode::AdministrativeAction);
@@ -65,8 +67,9 @@ impl Reactor {
         }
     }
 
-    /// Ends the session of a kicked client, unless it has reconnected since the kick was issued.
-    /// `epoch` identifies the connection that was kicked; each later one has a higher epoch.
+    /// Disconnects a kicked client and discards its session, even a persistent one, unless the
+    /// client has reconnected since the kick was issued. `epoch` identifies the connection that was
+    /// kicked; each later one has a higher epoch.
     pub(super) fn on_kicked(&mut self, client: &ClientId, epoch: Epoch) {
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch <= epoch

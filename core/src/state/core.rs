@@ -76,6 +76,10 @@ impl Core {
         let (batch_cache, applied) = (machine.batch_cache(), machine.watch_applied());
         let machine = Arc::new(RwLock::new(machine));
         let machine_for_time = Arc::clone(&machine);
+        // The replica's hooks into the state machine. `batch_cache` holds the entries that this
+        // node wrote, so that the machine need not decode them again. `state_time` returns the
+        // latest timestamp of any applied entry. `new_validator` creates the validator for a
+        // snapshot received from the leader.
         let replica_state = ReplicaState {
             machine: Arc::clone(&machine),
             batch_cache,
@@ -86,11 +90,12 @@ impl Core {
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let group = Arc::clone(builder.group());
+        // The meter reports the sizes of the log and the snapshot, which decide when to compact.
         let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied);
         builder.spawn("compaction", compactor.run());
-        // Linearizable reads are batched into rounds, each of which fetches one read index from the
-        // leader. `local_reads` holds the reads of this node's own callers; `leader_reads` holds
-        // the read-index requests that this node answers as leader.
+        // A linearizable read needs a read index from the leader. Reads made on this node queue in
+        // `local_reads`, and each round fetches one index for all that are waiting. `leader_reads`
+        // is a separate queue, for the read-index requests that this node answers as leader.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
         let (read_group, leader_reads) = (Arc::clone(&group), builder.leader_reads());
         let fetch_read_index =
@@ -129,7 +134,9 @@ impl Core {
         });
     }
 
-    /// Commits and applies the command exactly once, using the configured timeout.
+    /// Commits and applies the command, waiting up to the configured timeout. The command is never
+    /// applied twice. After `ProposeError::Timeout` its outcome is unknown: it may have been
+    /// applied, or may be applied later.
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
         let timeout = self.config().propose_timeout;
         self.propose_with_timeout(command, timeout).await
@@ -167,7 +174,8 @@ impl Core {
     }
 
     /// Forwards the request of a replicant (a node outside the Raft group) to the leader and
-    /// returns the encoded outcome. `encoded` is the request as received.
+    /// returns the encoded outcome. `encoded` is the request as received. The error type belongs to
+    /// the *feed*, the protocol that replicants use to follow the state and to send requests.
     pub(crate) async fn relay(
         &self,
         request: Request,
@@ -203,7 +211,7 @@ impl Core {
         &self.replica.group().config
     }
 
-    /// The deliberate bug, if any, that is enabled to verify that the tests detect it.
+    /// The deliberate bug that is enabled, if any. Such bugs show whether the tests detect errors.
     pub(crate) fn mutant(&self) -> ActiveMutant {
         self.config().mutant
     }
@@ -212,7 +220,9 @@ impl Core {
         &self.replica
     }
 
-    /// The timestamp that the state would have if an entry were applied now.
+    /// The timestamp that an entry would get if it were written now. The leader puts a timestamp in
+    /// every entry, and the state machine uses these as its clock, so that all cores agree on when
+    /// something expires.
     pub(crate) fn entry_time(&self) -> Timestamp {
         self.replica.entry_time()
     }
@@ -238,7 +248,8 @@ impl Core {
         membership::remove(self.replica.group(), node).await
     }
 
-    /// Starts campaigning in the background until a node other than `from` is leader.
+    /// Asks a background task to campaign for leadership. The task keeps starting elections until a
+    /// node other than `from` is leader, or gives up after a few seconds.
     pub(crate) fn take_leadership_from(&self, from: NodeId) {
         self.replica.take_leadership_from(from);
     }

@@ -1,6 +1,7 @@
 //! Encodes requests, batches and request outcomes as checksummed frames, and enforces size limits
 //! when decoding them. A node sends commands to the Raft leader in a *request*, and the leader
-//! writes several requests as one *batch*, which is one Raft entry.
+//! writes several requests as one *batch*, which is one Raft entry. A request's *outcome* is the
+//! leader's response to it.
 
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use crate::protocol::frame::{Format, FrameError};
@@ -17,7 +18,7 @@ pub fn encode_batch(batch: &Batch) -> Vec<u8> {
     frame::encode(BATCH, batch)
 }
 
-/// Compresses an encoded batch, if that makes it sufficiently smaller.
+/// Compresses an encoded batch, unless it is short or would shrink by less than an eighth.
 pub fn compress_batch(encoded: Vec<u8>) -> Vec<u8> {
     compression::compress(encoded)
 }
@@ -35,6 +36,7 @@ pub fn decode_batch(bytes: &[u8]) -> Result<Batch, FrameError> {
 pub fn check_batch(bytes: &[u8]) -> Result<(), FrameError> {
     frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
     let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
+    // `with_archived` validates the frame and reads it in place with rkyv, without deserialising.
     let request_count =
         frame::with_archived::<Batch, _>(BATCH, &bytes, |batch| batch.requests.len())?;
     check_request_count(request_count)

@@ -1,5 +1,5 @@
-//! MQTT control packets, in one representation for all protocol versions, with a submodule per
-//! packet type.
+//! MQTT control packets, in one representation for all protocol versions. Each submodule defines
+//! one packet type or a few similar ones.
 //!
 //! Packets borrow from the buffer they were decoded from. Fields that exist only in MQTT 5 hold
 //! their default values in MQTT 3 packets.

@@ -13,7 +13,8 @@ use crate::service::Reply;
 /// Selects one page of a sorted list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageRequest {
-    /// Key of the first item, inclusive. `None` starts at the beginning.
+    /// Sort key (such as a client ID) at which the page starts, inclusive. `None` starts at the
+    /// beginning of the list.
     pub from: Option<String>,
     /// Maximum number of items.
     pub limit: u32,

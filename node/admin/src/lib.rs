@@ -2,8 +2,8 @@
 //!
 //! The node implements [`AdminService`]. [`serve_unix`] and [`serve_tcp`] expose it over HTTP, and
 //! [`AdminClient`] calls it. [`api`] defines the JSON types; `/api/v1/openapi.json` is generated
-//! from them and from the handlers in `routes`. `ClientService` has the node's operations on
-//! MQTT clients.
+//! from them and from the handlers in `routes`. The node also implements `ClientService`, the part
+//! of the API that manages MQTT clients.
 //!
 //! ```text
 //! quorate cluster status -> AdminClient -> admin.sock -> serve_unix -> routes -> AdminService

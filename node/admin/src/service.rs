@@ -11,14 +11,15 @@ use crate::api::{
 use crate::client_service::ClientService;
 use crate::metric::Metric;
 
-/// The future returned by a service method.
+/// The future returned by a service method. `Problem` is the API's error type.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Problem>>;
 
 /// The operations behind the admin API.
 ///
 /// Each method must enforce its own timeout: the HTTP server waits for as long as the client does.
 pub trait AdminService: Send + Sync + 'static {
-    /// Returns the cluster status. Without a quorum it still succeeds, but is marked stale.
+    /// Returns the cluster status. Without a quorum the call still succeeds, but the status is
+    /// marked stale.
     fn status(&self) -> Reply<'_, ClusterStatus>;
 
     /// Returns the last `limit` membership events, oldest first.
@@ -40,8 +41,8 @@ pub trait AdminService: Send + Sync + 'static {
     /// Returns the running or most recent join, leave or init, or `None` if there has been none.
     fn operation(&self) -> Reply<'_, Option<Operation>>;
 
-    /// Returns the status of core discovery, or `None` if the configured strategy is `manual`, in
-    /// which an operator joins each core by hand.
+    /// Returns the status of core discovery, or `None` if the configured strategy is `manual`,
+    /// which means that an operator joins each core by hand.
     fn discovery(&self) -> Reply<'_, Option<DiscoveryStatus>>;
 
     /// Enables or disables core discovery. The setting survives restarts.
@@ -58,7 +59,8 @@ pub trait AdminService: Send + Sync + 'static {
     /// the old one.
     fn rotate_ca(&self) -> Reply<'_, ()>;
 
-    /// Stops trusting the old CA. Fails while a node's certificate still depends on it.
+    /// Stops trusting the old CA. Fails while any node is unreachable or has no certificate from
+    /// the new CA yet.
     fn finish_ca_rotation(&self) -> Reply<'_, ()>;
 
     /// Returns the operations that concern MQTT clients.

@@ -21,8 +21,8 @@ const MAX_DEV_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
 /// Limit for `quorate dev`, which runs all nodes on one machine.
 const MAX_DEV_REPLICANTS: i64 = 100;
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
-/// The suffix marks builds in which deliberate bugs (mutants) can be enabled. The `jepsen` test
-/// harness checks for it.
+/// The text of `--version`. The suffix marks builds in which deliberate bugs (mutants) can be
+/// enabled for testing. The `jepsen` fault-injection harness checks for the suffix.
 const VERSION: &str = if ActiveMutant::SUPPORTED {
     concat!(env!("CARGO_PKG_VERSION"), " (debug build)")
 } else {

@@ -160,8 +160,8 @@ fn client_table(clients: &[ClientInfo]) -> Table {
     table
 }
 
-/// Returns the client's state and the tone in which to print it. The state is unknown if the
-/// client's node did not report its session.
+/// Returns the client's state and the colour in which to print it. The state is unknown if the
+/// client's node did not report the session.
 fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     match &client.session {
         Some(session) if session.connected => ("connected", Tone::Good),
@@ -170,6 +170,8 @@ fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     }
 }
 
+/// Renders one `name value` line per field, then the client's topic filters. `one_line` removes
+/// control characters, so that a client cannot inject terminal escape sequences.
 fn render_details(client: &ClientInfo) -> String {
     let mut lines = vec![
         ("client", client.id.clone()),

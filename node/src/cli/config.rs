@@ -25,6 +25,7 @@ pub(super) fn run(
         ConfigCommand::Check { sources } => {
             let loaded = load(sources.config.as_deref(), &sources.set, dir)?;
             output.configuration_warnings(&loaded.warnings);
+            // Also validate the certificate and user files that the configuration refers to.
             mqtt::check_files(&loaded.config)?;
             output.line("configuration ok")
         }

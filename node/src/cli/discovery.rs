@@ -10,6 +10,7 @@ use super::table::{Align, Cell, Table};
 use super::text::one_line;
 use super::{Failure, Output};
 
+/// Shown if the node returns no discovery status, which means that its strategy is `manual`.
 const MANUAL_STRATEGY_MESSAGE: &str =
     "discovery is not configured: cluster.discovery_strategy is \"manual\"";
 
@@ -47,6 +48,8 @@ pub(super) async fn run(
     })
 }
 
+/// Renders a summary line, the addresses found with the result of probing each, and what the node
+/// is waiting for before it can form or join a cluster.
 fn render(status: &DiscoveryStatus, palette: Palette) -> String {
     let label = |label| palette.paint(Tone::Strong, label);
     let last_success = match status.last_success_s {

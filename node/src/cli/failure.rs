@@ -49,6 +49,8 @@ impl Failure {
     }
 }
 
+/// Converts the configuration crate's `Problem` into the admin API's type of the same name, which
+/// also has a `Code`: the error category that determines the exit code.
 fn from_config_problem(problem: &quorate_conf::Problem) -> Problem {
     Problem {
         error: problem.message().to_owned(),
@@ -75,7 +77,8 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// For errors writing to stdout. Other I/O errors should be given context by the caller.
+/// Assumes that the error came from writing to stdout. Callers must convert other I/O errors
+/// themselves, with a message that says what failed.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         match error.kind() {

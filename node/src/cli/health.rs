@@ -19,7 +19,8 @@ pub(super) async fn run(
         };
     }
     let (is_ready, report) = client.readiness().await?;
-    // Sanitise each line: it may quote an error from an external discovery server.
+    // The report has one line per health check. `one_line` strips control characters, because a
+    // line may quote an error from an external server (such as etcd) used to discover other nodes.
     report
         .lines()
         .try_for_each(|line| output.line(&one_line(line)))?;

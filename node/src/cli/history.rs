@@ -22,7 +22,8 @@ pub(super) async fn run(
     output.text(&table(&events).render(output.palette))
 }
 
-/// REVISION is the event's Raft log index, and BY the node that requested the change, if known.
+/// The `REVISION` column is the event's Raft log index. The `BY` column names the node that
+/// requested the change, if known.
 fn table(events: &[HistoryEvent]) -> Table {
     let mut table = Table::new(&[
         ("REVISION", Align::Right),

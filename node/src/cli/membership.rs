@@ -1,5 +1,8 @@
 //! CLI commands that change the cluster: `node init`, `node join`, `node leave`, `cluster
 //! force-leave` and `cluster rotate-ca`. A node joins through an existing core (Raft member).
+//!
+//! The commands call the admin API of a running node. A join or leave continues in the background
+//! on that node, so `wait_for_operation` polls it and shows its progress.
 
 use std::io::{self, Read};
 
@@ -17,7 +20,7 @@ use super::{Failure, Output};
 const JOIN_HINT: &str = "use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a \
                          core listed by `quorate cluster status` on the cluster to join";
 
-/// Limit on the input read from stdin. A real token is a few hundred bytes at most.
+/// Limit on the input read from stdin. A real join token is a few hundred bytes at most.
 const MAX_TOKEN_BYTES: u64 = 64 * 1024;
 
 pub(super) async fn init(client: AdminClient, output: &Output) -> Result<(), Failure> {
@@ -89,7 +92,8 @@ fn parse_core(arg: Option<&str>) -> Result<CoreAddress, Failure> {
         .map_err(|error| Failure::usage(format!("--core {arg}: {error}"), JOIN_HINT))
 }
 
-/// Returns the `--token` value, reading it from stdin if it is `-`.
+/// Returns the join token, the credential that admits this node to the cluster. `arg` is the value
+/// of `--token`: either the token itself, or `-` to read it from stdin.
 fn resolve_token(arg: String) -> Result<Secret, Failure> {
     let token = if arg == "-" { read_token()? } else { arg };
     let token = token.trim();

@@ -133,7 +133,8 @@ fn run_cluster(
     }
 }
 
-/// Runs `action` with a client for the node selected by `--admin` or `--dir`.
+/// Runs `action` with an admin API client, which connects to the `--admin` URL if one is given, and
+/// otherwise to the Unix socket in the node's data directory (`--dir`).
 fn with_client<F>(global: &GlobalArgs, action: impl FnOnce(AdminClient) -> F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,

@@ -1,5 +1,8 @@
-//! All printing of the CLI goes through `Output`: results to stdout, and errors, warnings, notes
-//! and hints to stderr.
+//! The CLI prints everything through `Output`: results to stdout, and errors, warnings, notes and
+//! hints to stderr.
+//!
+//! Messages may contain text from other nodes, so `one_line` strips their control characters to
+//! keep escape sequences from reaching the terminal.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -66,6 +69,7 @@ impl Output {
         let _ = io::stderr().lock().write_all(text.as_bytes());
     }
 
+    /// Prints an error, followed by its hint if it has one.
     pub(super) fn problem(&self, problem: &Problem) {
         self.write_labelled(Tone::Bad, "error", &problem.error);
         if let Some(hint) = &problem.hint {

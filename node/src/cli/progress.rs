@@ -21,7 +21,8 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SPINNER_TEMPLATE: &str = "{spinner} {msg}";
 const BAR_TEMPLATE: &str = "{spinner} {msg} [{bar:30}] {percent}%";
 
-/// Shows the current operation until it finishes or Ctrl-C is pressed. `kind` is `join` or `leave`.
+/// Shows the progress of the node's current operation until it finishes or Ctrl-C is pressed.
+/// `kind` names the operation that the caller has started: `"join"` or `"leave"`.
 pub(super) async fn wait_for_operation(
     client: &AdminClient,
     kind: &str,
@@ -49,6 +50,7 @@ pub(super) async fn wait_for_operation(
         .into())
 }
 
+/// Polls the node and updates `display` until the operation has a result.
 async fn poll(
     client: &AdminClient,
     kind: &str,
@@ -57,6 +59,7 @@ async fn poll(
     let mut last_response = Instant::now();
     loop {
         match client.operation().await {
+            // The node reports only its latest operation, and a leave replaces a running join.
             Ok(Some(operation)) if kind == "join" && operation.kind == OperationKind::Leave => {
                 let error = "the join was cancelled by a request to leave";
                 return Err(Problem::new(Code::TryAgain, error)
@@ -77,6 +80,8 @@ async fn poll(
                     .into());
             }
             Err(error) => {
+                // An error that the node itself returned is final. Other failures, such as
+                // timeouts, are retried.
                 let is_error_response = matches!(error, ClientError::Problem(_));
                 if is_error_response || last_response.elapsed() > UNREACHABLE_TIMEOUT {
                     return Err(error.into());

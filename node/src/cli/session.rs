@@ -82,7 +82,8 @@ fn table(sessions: &[PersistentSessionInfo]) -> Table {
     table
 }
 
-/// A session that is connected to a node, and a shared subscription group, have no expiry to show.
+/// Formats when the session expires. Expiry does not apply to a connected client or to a shared
+/// subscription group, so those are shown as `-`.
 fn format_expiry(session: &PersistentSessionInfo) -> &str {
     match (&session.expires, &session.node) {
         (Some(expires), _) => expires,
@@ -97,7 +98,8 @@ fn is_group(session: &PersistentSessionInfo) -> bool {
     session.client.starts_with("$share/")
 }
 
-/// Formats the number of backlog messages, with a `+` if the count is a lower bound.
+/// Formats the number of backlog messages: with a `+` if the count is a lower bound, or as `-` if
+/// they were not counted.
 fn format_backlog(session: &PersistentSessionInfo) -> String {
     match &session.backlog {
         Some(backlog) if backlog.complete => backlog.messages.to_string(),
@@ -106,6 +108,8 @@ fn format_backlog(session: &PersistentSessionInfo) -> String {
     }
 }
 
+/// Renders the output of `session show`: one labelled line per field, then the topic filters.
+/// `one_line` strips control characters, since clients choose their own IDs and filters.
 fn render_details(session: &PersistentSessionInfo) -> String {
     let node = session.node.as_deref();
     let backlog = session

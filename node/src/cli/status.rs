@@ -1,5 +1,7 @@
 //! `quorate cluster status`: renders the cluster summary, the node table and the state of the
 //! responding node. The quorum counts only cores, the nodes that are Raft members.
+//!
+//! Text received from nodes goes through `one_line`, which strips control characters.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, Phase};
@@ -45,7 +47,8 @@ pub(super) fn render(status: &ClusterStatus, palette: Palette) -> String {
     text
 }
 
-/// Returns a warning that explains why the status is stale, if it is.
+/// Returns a warning if the status is stale, which means that the responding node could not reach a
+/// leader or a quorum.
 pub(super) fn stale_warning(status: &ClusterStatus) -> Option<String> {
     // `describe_this_node` already covers a node that is not in a cluster.
     if !status.stale || status.cluster_id.is_none() {
@@ -136,8 +139,9 @@ fn table(nodes: &[NodeStatus]) -> Table {
     table
 }
 
-/// The first four states are the Raft states of cores. `Fenced` means that a node has been out of
-/// contact for too long and acknowledges nothing until it rejoins.
+/// Returns the text and colour of the `STATE` column. The first four states are the Raft states of
+/// cores, and the next three apply to nodes that are not Raft members. `Fenced` means that a node
+/// has been out of contact with the leader for too long and acknowledges nothing until it rejoins.
 fn state_label(node_state: NodeState) -> (&'static str, Tone) {
     match node_state {
         NodeState::Leader => ("leader", Tone::Good),

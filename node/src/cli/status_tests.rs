@@ -2,7 +2,7 @@
 //!
 //! A node is a core (a Raft member) or a replicant, which serves MQTT clients from a copy of the
 //! cluster state. Its revision is the last Raft index that it has applied, and its lag is how far
-//! that is behind the leader's, here 16,726.
+//! that is behind the leader's revision, which is 16,726 in these tests.
 
 use quorate_admin::api::{Quorum, ThisNode};
 

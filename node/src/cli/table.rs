@@ -9,10 +9,11 @@ pub(crate) enum Align {
     Right,
 }
 
-/// One line of sanitised text. An empty cell is shown as `-`.
+/// One line of text, with control characters replaced by spaces. An empty cell is shown as `-`.
 #[derive(Debug)]
 pub(crate) struct Cell {
     text: String,
+    /// Selects the colour or emphasis that the `Palette` applies to the text.
     tone: Tone,
 }
 
@@ -134,6 +135,7 @@ mod tests {
         table.push_row(vec![Cell::with_tone("x", Tone::Bad), Cell::new("y")]);
         let painted = table.render(Palette { enabled: true });
         let mut plain = painted;
+        // Strip the ANSI escape sequences, each of which runs from ESC to `m`.
         while let Some(start) = plain.find('\u{1b}') {
             let end = start + plain[start..].find('m').unwrap();
             plain.replace_range(start..=end, "");

@@ -39,6 +39,7 @@ impl FromStr for Ttl {
         // `number` contains only digits, so parsing can fail only by overflow.
         let number: u64 = number.parse().map_err(|_| TtlError::OutOfRange)?;
         let seconds = number.saturating_mul(unit_s);
+        // The command line applies the limits for join tokens to bans too.
         let range = MIN_TOKEN_LIFETIME_MS..=MAX_TOKEN_LIFETIME_MS;
         if range.contains(&seconds.saturating_mul(1000)) {
             Ok(Self { seconds })

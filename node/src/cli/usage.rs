@@ -50,7 +50,7 @@ fn error_summary(error: &clap::Error) -> String {
 }
 
 fn hint(error: &clap::Error, args: &[String]) -> Option<String> {
-    // Best suggestions first. A similarity of 1.0 is an exact match.
+    // Try the most reliable kinds of suggestion first. A similarity of 1.0 is an exact match.
     let suggestion = misplaced_subcommand(error, 1.0)
         .or_else(|| nearest_command(error, args))
         .or_else(|| clap_suggestion(error))
@@ -82,11 +82,13 @@ fn clap_suggestion(error: &clap::Error) -> Option<String> {
 
 /// Corrects typos in a two-word command: `quorate clutser stauts` gives `quorate cluster status`.
 fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
+    // Return `None` unless the error is about an unknown subcommand.
     error.get(ContextKind::InvalidSubcommand)?;
     let [first, second, ..] = args else {
         return None;
     };
     let typed = format!("quorate {first} {second}");
+    // A command is only as similar as its least similar word.
     let similarity = |path: &str| {
         let (path, typed_words) = (path.split(' '), typed.split(' '));
         let similarities = path
@@ -94,6 +96,7 @@ fn nearest_command(error: &clap::Error, args: &[String]) -> Option<String> {
             .map(|(word, typed_word)| strsim::jaro_winkler(word, typed_word));
         similarities.fold(1.0, f64::min)
     };
+    // Paths start with `quorate`, so a two-word command has a path of three words.
     let two_word_commands = command_paths()
         .into_iter()
         .filter(|path| path.split(' ').count() == 3);
@@ -125,6 +128,7 @@ fn best_match(scored: impl Iterator<Item = (f64, String)>, min_similarity: f64) 
         .map(|(_, path)| path)
 }
 
+/// Returns the full name (path) of every command, such as `quorate cluster status`.
 fn command_paths() -> Vec<String> {
     let mut paths = Vec::new();
     collect_commands(&Cli::command(), String::new(), &mut paths);

@@ -41,7 +41,8 @@ async fn refresh_loop(client: &AdminClient, json: bool, output: &Output) -> Resu
     }
     let mut last_printed = None;
     loop {
-        // Unlike a `ClientError`, a `Problem` (the API's error body) can be compared.
+        // Convert errors to `Problem` (the API's error body), which implements `PartialEq`, so that
+        // a repeated error is printed only once.
         let current = latest.map_err(Problem::from);
         if last_printed.as_ref() != Some(&current) {
             let is_first = last_printed.is_none();

@@ -2,8 +2,9 @@
 //! cluster. Then waits for the replicants (the nodes that serve MQTT clients), which join by
 //! themselves. Nodes are driven and polled through their admin API.
 //!
-//! The seed is the first core that is already in a cluster: core1, unless it has left. Every core
-//! outside that cluster joins it in turn, with a token created on the seed.
+//! A new core starts as a single-node cluster of its own. The *seed* is the first core that is in a
+//! cluster: core1, unless it has left. Every core outside the seed's cluster joins it in turn, with
+//! a join token created on the seed.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use crate::cli::{Failure, Output};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Generous, so that it catches a hung node but not a slow one.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Short, because each token is used immediately.
+/// Lifetime of the join tokens. It is short because each token is used immediately.
 const TOKEN_TTL_S: u64 = 600;
 
 /// Returns once all `nodes` are members of the seed's cluster.
@@ -186,6 +187,8 @@ fn join_failure(node: &NodeProcess, mut problem: Problem) -> Failure {
     problem.into()
 }
 
+/// Prints the end of the node's log and builds the error for exceeding `STARTUP_TIMEOUT`.
+/// `last_detail` is the last status detail, join step or error that polling the node returned.
 fn timeout_failure(
     node: &NodeProcess,
     symptom: &str,
@@ -204,8 +207,8 @@ fn timeout_failure(
     Problem::new(Code::TryAgain, error).into()
 }
 
-/// Fails if any node has exited. Logs are consumed without being shown, because startup warnings
-/// are mostly about nodes that are not up yet.
+/// Fails if any node has exited. Also skips past each node's new log lines so that they are not
+/// printed later: startup warnings are mostly about nodes that are not up yet.
 fn check_alive(nodes: &mut [NodeProcess], output: &Output) -> Result<(), Failure> {
     for node in nodes {
         read_log(node)?;

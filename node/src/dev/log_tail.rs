@@ -1,4 +1,4 @@
-//! Follows the log file of a `quorate dev` node, like `tail -f`.
+//! Follows a node's log file, like `tail -f`, for `quorate dev`, which runs a local cluster.
 //!
 //! Nodes write to a file rather than a pipe, so that a stalled terminal cannot block them.
 
@@ -62,8 +62,8 @@ impl LogTail {
     }
 }
 
-/// Returns whether `line` is a warning, error or panic. Log lines look like `2030-01-01T00:00:00Z
-/// WARN target: message`.
+/// Returns whether `line` is a warning, error or panic. Log lines look like
+/// `2030-01-01T00:00:00Z WARN target: message`.
 pub(super) fn is_warning_or_error(line: &str) -> bool {
     let level = line.split_whitespace().nth(1);
     matches!(level, Some("WARN" | "ERROR")) || line.contains("panicked at")

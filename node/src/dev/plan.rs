@@ -20,7 +20,8 @@ const PLAN_FILE: &str = "dev.json";
 const HOST: &str = "127.0.0.1";
 const DEFAULT_CORES: u16 = 3;
 const DEFAULT_REPLICANTS: u16 = 2;
-/// Port offset of the first replicant, which leaves room for the maximum number of cores.
+/// Each node prefers the transport and admin ports at its own offset from fixed base ports. Cores
+/// count from 0 and replicants from this offset, which leaves room for the maximum number of cores.
 const REPLICANT_PORT_OFFSET: u16 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(super) struct Plan {
     pub(super) cores: Vec<PlannedNode>,
     #[serde(default)]
     pub(super) replicants: Vec<PlannedNode>,
-    /// `--set` overrides that are passed to every node in this run.
+    /// The `--set KEY=VALUE` configuration overrides, which every node receives in this run.
     #[serde(skip)]
     pub(super) overrides: Vec<String>,
 }
@@ -73,8 +74,9 @@ pub(super) enum PlanError {
 }
 
 impl Plan {
-    /// Loads the plan saved in `dir`, if any, and adds nodes up to the requested counts. Replicants
-    /// prefer consecutive MQTT ports starting at `first_mqtt_port`.
+    /// Loads the plan saved in `dir`, if any, and adds nodes up to the requested counts. A count of
+    /// `None` keeps the saved number, or selects the default for a new cluster. Replicants prefer
+    /// consecutive MQTT ports starting at `first_mqtt_port`.
     pub(super) fn load_or_create(
         dir: &Path,
         cores: Option<u16>,
@@ -133,8 +135,8 @@ impl Plan {
         self.cores.iter().chain(&self.replicants)
     }
 
-    /// Checks that all planned ports are free. A node's own error would refer to configuration keys
-    /// that the user of `quorate dev` never set.
+    /// Checks that all planned ports are free, by briefly binding them. A node would also report a
+    /// busy port, but its error would name configuration keys that the user never set.
     pub(super) fn check_ports(&self) -> Result<(), PlanError> {
         for node in self.nodes() {
             let mqtt = node

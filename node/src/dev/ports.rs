@@ -1,6 +1,6 @@
 //! Allocates free loopback ports for the nodes of `quorate dev`, the command that runs a local
 //! cluster. Each node needs a UDP port for the transport between nodes and a TCP port for its admin
-//! API.
+//! API. A node that serves MQTT clients also needs a TCP port for its MQTT listener.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,8 +9,8 @@ use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 const BASE_TRANSPORT_PORT: u16 = 4370;
 const BASE_ADMIN_PORT: u16 = 18083;
 
-/// The ports to try first for a node. They depend only on its index, so that the same commands work
-/// from one run to the next.
+/// The ports to try first for a node. They depend only on its index, so that the addresses in a
+/// user's commands and scripts stay valid from one run to the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PreferredPorts {
     pub(super) transport: u16,
@@ -27,7 +27,7 @@ impl PreferredPorts {
 }
 
 pub(super) struct PortAllocator {
-    /// Ports already assigned to a node, which may not have bound them yet.
+    /// Ports already assigned to a node, which might not have bound them yet.
     assigned: BTreeSet<u16>,
 }
 
@@ -45,6 +45,7 @@ impl PortAllocator {
         Ok((transport, admin))
     }
 
+    /// Allocates a single TCP port, for an MQTT listener.
     pub(super) fn allocate_tcp(&mut self, preferred: u16) -> io::Result<u16> {
         self.allocate(preferred, probe_tcp)
     }

@@ -37,7 +37,8 @@ pub(super) struct NodeProcess {
     /// Reads the lines that the node appends to its log file.
     pub(super) log: LogTail,
     pub(super) client: AdminClient,
-    /// Also holds the write end of the node's stdin, so the node stops if this process dies.
+    /// Holds the write end of the node's stdin. The node runs with `--until-stdin-closes`, so it
+    /// stops if `quorate dev` dies.
     child: Child,
     exit_status: Option<ExitStatus>,
 }
@@ -66,6 +67,7 @@ impl NodeProcess {
         })
     }
 
+    /// Whether `poll_exit` or `wait` has seen the process exit. Does not check the process itself.
     pub(super) fn has_exited(&self) -> bool {
         self.exit_status.is_some()
     }
@@ -152,6 +154,7 @@ fn node_settings(
         ("log.format", "text".to_owned()),
     ];
     match node.mqtt_address() {
+        // In a development cluster, only replicants have an MQTT listener.
         None => settings.push(("node.roles", "core".to_owned())),
         Some(mqtt) => {
             let seeds: Vec<_> = plan.cores.iter().map(PlannedNode::core_address).collect();
@@ -166,7 +169,8 @@ fn node_settings(
     settings
 }
 
-/// Validates the `--set` overrides once, instead of letting every node fail on them.
+/// Validates the user's `--set` overrides once, instead of letting every node fail on them. Also
+/// rejects overrides of the keys that `quorate dev` sets itself.
 pub(super) fn check_overrides(plan: &Plan, cluster_dir: &Path) -> Result<(), Failure> {
     for setting in &plan.overrides {
         let key = setting.split('=').next().unwrap_or_default().trim();

@@ -59,11 +59,13 @@ pub(super) fn startup_failure(
     status: ExitStatus,
     output: &Output,
 ) -> Failure {
+    // Read the rest of the log, so that `last_lines` includes what the node printed as it exited.
     if let Err(failure) = read_log(node) {
         return failure;
     }
     let name = node.plan.node_name();
     let lines = node.log.last_lines();
+    // A node that cannot start prints an `error: ` line and, optionally, a `hint: ` line.
     let find_prefixed = |prefix: &str| lines.iter().find_map(|line| line.strip_prefix(prefix));
     let problem = match (find_prefixed("error: "), find_prefixed("hint: ")) {
         (Some(error), hint) => {
@@ -87,6 +89,7 @@ pub(super) fn startup_failure(
     problem.into()
 }
 
+/// Returns the error category (`Code`) that has the process's exit code, or `Internal` if none has.
 fn code_from_exit_status(status: ExitStatus) -> Code {
     let matches_status = |code: &Code| status.code() == Some(i32::from(code.exit_code()));
     Code::ALL

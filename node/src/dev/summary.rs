@@ -62,7 +62,8 @@ fn example_commands(nodes: &[NodeProcess]) -> Vec<String> {
     let on_node = |node: &NodeProcess, command: &str| {
         format!("{command} --dir {}", shell_quote(node.dir.as_os_str()))
     };
-    // The third example changes the membership in a way that suits the cluster's size and roles.
+    // The third example is about membership: a token to add a core if there is a single node, a
+    // leave if there are only cores, and otherwise a token to add a replicant.
     let third = match (cores.len(), nodes.len()) {
         (1, 1) => on_node(first, "token create --role core"),
         (core_count, node_count) if core_count == node_count => on_node(last, "node leave"),

@@ -24,7 +24,8 @@ impl BrokerMetricsHandle {
         self.broker.get().map(|metrics| &**metrics)
     }
 
-    /// Returns the `serving` health check, which fails while the broker is draining its clients.
+    /// Returns the `serving` health check, which fails once the broker starts disconnecting its
+    /// clients to shut down. Returns `None` if no broker has started.
     pub(crate) fn health_check(&self) -> Option<HealthCheck> {
         let is_draining = self.get()?.is_draining.load(Ordering::Relaxed);
         Some(HealthCheck {

@@ -11,7 +11,8 @@ use quorate_conf::{Config, MqttConfig};
 use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_mqtt::limits::Limits;
 
-/// `hash_seed` seeds the broker's hash tables, so that clients cannot choose colliding keys.
+/// Builds the broker's configuration. `hash_seed` seeds its hash tables, so that clients cannot
+/// choose colliding keys.
 pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
     let mqtt = &config.mqtt;
     BrokerConfig {
@@ -122,6 +123,8 @@ fn limits(mqtt: &MqttConfig) -> Limits {
     let defaults = Limits::default();
     Limits {
         max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
+        // `max_inflight` limits the unacknowledged messages sent to a client, and `receive_maximum`
+        // those received from it. Converting them fails only for 0, which validation rejects.
         max_inflight: mqtt
             .max_inflight
             .try_into()
@@ -133,8 +136,9 @@ fn limits(mqtt: &MqttConfig) -> Limits {
         max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
         max_queue_messages: mqtt.max_queue_messages as usize,
         session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
-        // For MQTT 3 clients, which cannot request a session expiry interval.
+        // The session expiry interval of MQTT 3 clients, which cannot request one.
         session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
+        // How long a client may stay silent, as a percentage of its keep-alive interval.
         keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
         server_keep_alive_s: mqtt.server_keepalive,
         topic_alias_maximum: mqtt.max_topic_alias,

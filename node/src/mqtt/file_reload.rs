@@ -1,4 +1,5 @@
-//! Reloads the MQTT listeners' certificates and the SCRAM user file when they change on disk.
+//! Reloads the MQTT listeners' certificates and the SCRAM user file (the MQTT users' credentials)
+//! when they change on disk.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ pub(super) async fn watch(config: &Config, broker: &Broker) -> Infallible {
         modification_times(&users),
     );
     loop {
+        // `file_reload` is the polling interval.
         tokio::time::sleep(config.cluster.timing.values().file_reload).await;
         let mtimes = (
             modification_times(&certificates),
@@ -38,7 +40,8 @@ pub(super) async fn watch(config: &Config, broker: &Broker) -> Infallible {
 fn reload_certificates(broker: &Broker) {
     match broker.reload_certificates() {
         Ok(()) => tracing::info!("reloaded listener certificates"),
-        // If the files are being replaced one by one, the next change triggers another attempt.
+        // A reload can fail while the files are being replaced one by one, for example if the key
+        // does not yet match the certificate. The next file to change triggers another attempt.
         Err(error) => tracing::warn!(%error, "certificate reload failed; keeping the old ones"),
     }
 }
@@ -50,6 +53,8 @@ fn reload_users(broker: &Broker) {
     }
 }
 
+/// Returns each TLS listener's certificate and key files, and its CA file for verifying client
+/// certificates, if it has one.
 fn certificate_files(config: &Config) -> impl Iterator<Item = &Path> {
     let listeners = config.listeners.enabled.iter();
     listeners

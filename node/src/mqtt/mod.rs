@@ -70,7 +70,7 @@ pub(crate) async fn serve(
     }
     let drain_result = tokio::task::spawn_blocking(move || broker.drain()).await;
     // Dropping the broker dropped the control plane, so the proposer exits after its last proposal.
-    // Without a quorum that would never happen, hence the timeout.
+    // Without a quorum the proposals never commit and it would not exit, hence the timeout.
     if tokio::time::timeout(PROPOSAL_FLUSH_TIMEOUT, &mut proposer)
         .await
         .is_err()
@@ -91,6 +91,8 @@ async fn wait_for_broker_exit(broker: &Broker) {
     }
 }
 
+/// Converts a startup error into a `Problem`: a message for the operator, with a category and,
+/// where possible, a hint.
 fn start_problem(error: &StartError) -> Problem {
     let problem = |code| Problem::new(code, format!("cannot start the MQTT broker: {error}"));
     match error {
@@ -126,7 +128,7 @@ pub(crate) fn exit_problem(task_result: Result<Result<(), Problem>, JoinError>) 
     }
 }
 
-/// Returns a random hash seed, so that clients cannot craft colliding keys.
+/// Returns a random seed for the broker's hashing, so that clients cannot craft colliding keys.
 fn hash_seed() -> Result<u64, Problem> {
     let mut seed = [0; 8];
     let filled = SystemRandom::new().fill(&mut seed);

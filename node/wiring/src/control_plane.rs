@@ -1,9 +1,21 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! The broker uses it to read this node's copy of the cluster state (the *view*), and to propose
-//! changes to that state to the *cores*, the Raft members. Proposals are batched and committed in
-//! the order they were submitted. The broker also writes and reads the message log, which stores
-//! messages for persistent sessions and is split into shards.
+//! Through this trait, the MQTT broker:
+//!
+//! - Reads this node's copy of the cluster state (the *view*).
+//! - Proposes changes to that state to the *cores*, the Raft members. Proposals are batched and
+//!   committed in the order they were submitted. The Raft log index of a change is its *revision*.
+//! - Waits until a revision is *visible*, that is, applied by every node that serves clients. For
+//!   example, the broker delays a SUBACK until the other nodes know of the subscription, so that
+//!   the subscriber does not miss messages published on them.
+//! - Writes and reads the *message log*, which stores messages for persistent sessions on the cores
+//!   and is split into *shards*.
+//! - Fetches messages from that log for a *group*, the subscribers of one shared subscription. A
+//!   group can span nodes, so a shard's leader assigns each message to one of those nodes. The
+//!   response to a fetch is an *assignment*: the messages that this node is to deliver.
+//!
+//! Fetches, and reads at the end of the log, are long polls: if there are no new messages, the core
+//! holds the request until some arrive or a short timeout passes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,27 +39,30 @@ use crate::handle::{ClusterHandle, unavailable};
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
 /// time and batches the rest itself.
 const PROPOSAL_QUEUE_CAPACITY: usize = 256;
-/// Limits for merging proposals, below those of a request to the cores. A larger single proposal is
-/// sent on its own.
+/// The most commands and bytes that are merged into one batch. Both limits are well below what the
+/// cores accept in one request. A single proposal that exceeds them is sent on its own.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum number of long polls in flight for shared subscriptions (groups); further ones queue in
-/// order. The polls share an RPC channel of 1,024 calls with the message log's appends and reads.
-/// Without this limit, the polls would starve those calls, and would themselves time out and retry
-/// while waiting for the channel.
+/// Maximum number of group fetches in flight; further ones queue in order. The RPC channel to a
+/// core carries at most 1,024 concurrent calls, including the message log's writes and reads.
+/// Without this limit, the long-polling fetches could fill the channel and starve those calls, and
+/// further fetches would time out and retry while waiting for the channel.
 const MAX_GROUP_POLLS: usize = 768;
 
 /// The control plane that a broker uses when it runs in a cluster node.
 pub struct ClusterControlPlane {
     cluster: ClusterHandle,
+    /// The queue that `run_proposer` drains.
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
+    /// Entered to spawn tasks, because the broker calls from its own threads, outside the runtime.
     runtime: Handle,
+    /// Backoff for failed `read_log` calls.
     read_backoff: ShardBackoff,
-    /// Backoff for the fetches of shared subscriptions (groups).
+    /// Backoff for failed `fetch_for_group` calls.
     group_backoff: ShardBackoff,
+    /// Holds one permit for each group fetch that may be in flight.
     group_polls: Arc<Semaphore>,
-    /// Timeout of `VisibilityWait::Brief`: how long to wait for the other nodes to apply a revision
-    /// (a Raft log index).
+    /// The configured time to wait for a revision to become visible.
     visibility_wait: Duration,
 }
 
@@ -79,7 +94,8 @@ impl ClusterControlPlane {
         visibility_wait: Duration,
     ) -> (Arc<Self>, BoxFuture<'static, ()>) {
         let (proposals, receiver) = mpsc::channel(PROPOSAL_QUEUE_CAPACITY);
-        // Boxed, so that the task is compiled with this crate's optimization level.
+        // An unboxed future would be compiled as part of the crate that spawns it. Release builds
+        // do not optimise the server binary's crate, so box the future to have it compiled here.
         let task = Box::pin(run_proposer(cluster.clone(), receiver));
         let plane = Self {
             cluster,
@@ -111,9 +127,12 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
-    /// Calls `callback` with `true` once all live nodes have applied `revision`, or with `false` on
-    /// timeout. `UntilLeaseExpiry` waits long enough for the leader to mark an unresponsive node
-    /// down.
+    /// Calls `callback` with `true` once `revision` is visible, or with `false` on timeout.
+    ///
+    /// `Brief` waits for the configured time. `UntilLeaseExpiry` outlasts an unresponsive node: a
+    /// node may serve clients only while it holds a *lease*, a time-limited permission from the
+    /// Raft leader. Within `failover_timeout`, an unresponsive node's lease has expired and the
+    /// leader has marked the node down, after which visibility no longer depends on it.
     fn when_visible(
         &self,
         revision: Revision,
@@ -127,7 +146,6 @@ impl ControlPlane for ClusterControlPlane {
                 .visibility_wait
                 .max(self.cluster.timing().failover_timeout),
         };
-        // The caller may be on a thread outside the runtime.
         let _entered = self.runtime.enter();
         // Detached: the timeout bounds the task.
         drop(quorate_core::spawn(async move {
@@ -139,7 +157,7 @@ impl ControlPlane for ClusterControlPlane {
     fn write_log(&self, shard: u8, commands: Vec<Command>, callback: ProposalCallback) {
         let cluster = self.cluster.clone();
         let _entered = self.runtime.enter();
-        // Detached: the task ends with the node at the latest.
+        // Detached: the write is retried until it commits, or fails when the node stops.
         drop(quorate_core::spawn(async move {
             let result = cluster.write_log(shard, commands).await;
             callback(result.map(|committed| Committed {
@@ -161,13 +179,17 @@ impl ControlPlane for ClusterControlPlane {
         }));
     }
 
+    /// Asks a shard's leader for more messages to deliver to this node's subscribers in a group.
+    /// `callback` receives the assignment, or `None` if the log stores nothing for that group.
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
         let (backoff, shard) = (self.group_backoff.clone(), fetch.shard);
         let (cluster, polls) = (self.cluster.clone(), Arc::clone(&self.group_polls));
         let _entered = self.runtime.enter();
-        // The broker has at most one poll per group and shard, which bounds these tasks.
+        // Detached: the broker has at most one fetch outstanding per group and shard, which bounds
+        // the number of these tasks.
         drop(quorate_core::spawn(async move {
-            // Held during the backoff too, which bounds the retry rate. Never closed.
+            // The permit is held during the backoff too, which bounds the retry rate. `acquire`
+            // cannot fail, because the semaphore is never closed.
             let _permit = polls.acquire().await;
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;
@@ -182,6 +204,7 @@ async fn run_proposer(
     cluster: ClusterHandle,
     mut proposals: mpsc::Receiver<(Vec<Command>, ProposalCallback)>,
 ) {
+    // The proposal that starts the next batch.
     let mut next = proposals.recv().await;
     while let Some((mut commands, callback)) = next.take() {
         let mut callers = vec![(commands.len(), callback)];

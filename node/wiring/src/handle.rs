@@ -1,11 +1,8 @@
-//! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
-//! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
-//! *upstream*).
+//! Besides the cluster state, the handle gives access to the *message log*, which stores messages
+//! for persistent sessions in *shards* that are each a Raft group.
 //!
-//! Besides the cluster state, the handle reaches the *message log*, which stores messages for
-//! persistent sessions in *shards* that are each a Raft group. A node may serve clients only while
-//! it holds a *lease* from the leader. Its *incarnation* (current run) ends when it stops or loses
-//! that lease.
+//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
+//! leader. The node's *incarnation* (current run) ends when the node stops or loses that lease.
 
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
@@ -20,7 +17,8 @@ use quorate_model::state::view::ClusterView;
 use quorate_model::timing::Timing;
 use quorate_replicant::Replicant;
 
-/// Enough peers to tell an isolated node from a cluster-wide outage.
+/// The most nodes that `is_isolated` asks for their status. This many are enough to tell an
+/// isolated node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
 
 pub enum ClusterHandle {
@@ -42,6 +40,7 @@ impl ClusterHandle {
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
         match self {
             Self::Core(node) => {
+                // The handle to the node's Raft state machine, which exists only in a cluster.
                 let core = node.core();
                 let core = core.ok_or_else(|| unavailable("this node is not in a cluster"))?;
                 let committed = core.propose_many(commands).await.map_err(unavailable)?;
@@ -72,7 +71,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Long-polls a message log shard for messages that may match this node's persistent sessions.
+    /// Reads the messages of a shard that may match this node's persistent sessions. If there are
+    /// no new ones, the core may hold the request for a short time (a long poll).
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
@@ -80,8 +80,9 @@ impl ClusterHandle {
         }
     }
 
-    /// Fetches messages for this node's members of a shared subscription. Returns `None` if the
-    /// message log does not serve that subscription.
+    /// Fetches messages from the log for this node's subscribers in a shared subscription (a
+    /// *group*). The shard's leader assigns each message to one node, and the `Assignment` holds
+    /// this node's share. Returns `None` if the log stores nothing for that group.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Option<Assignment>, Unavailable> {
         let assignment = match self {
             Self::Core(node) => node.fetch_group(fetch).await,
@@ -89,6 +90,7 @@ impl ClusterHandle {
         };
         match assignment {
             Ok(assignment) => Ok(Some(assignment)),
+            // This is how a core refuses a group for which the log keeps no read position.
             Err(FeedRefusal::NotAllowed { .. }) => Ok(None),
             Err(refusal) => Err(unavailable(refusal)),
         }
@@ -108,7 +110,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Sends one control request to a member, which may be this node.
+    /// Sends one control request, such as a status query, to a cluster member, which may be this
+    /// node.
     pub async fn call(
         &self,
         node: NodeId,
@@ -125,6 +128,7 @@ impl ClusterHandle {
     pub fn cores(&self) -> Vec<NodeId> {
         let node = match self {
             Self::Core(node) => {
+                // The membership holds this node's ID, and is `None` outside a cluster.
                 let identity = node.identity();
                 let membership = identity.membership();
                 return membership
@@ -148,9 +152,11 @@ impl ClusterHandle {
         cores
     }
 
-    /// For a node that has lost its lease, whether its clients would be better served elsewhere:
-    /// another node is ready, or no majority of the probed nodes responds. Cores that serve no
-    /// clients are not probed, because losing them affects all nodes equally.
+    /// Whether this node, having lost its lease, is cut off from a cluster that could serve its
+    /// clients. Probes some of the other nodes, and returns `true` if one of them is ready to serve
+    /// or if this node and those that respond are not a majority.
+    ///
+    /// Cores that serve no clients are not probed, because losing them affects all nodes equally.
     pub async fn is_isolated(&self) -> bool {
         let mut others = Vec::new();
         self.view(|view| {
@@ -172,8 +178,8 @@ impl ClusterHandle {
         let mut reached = 0;
         for response in join_all(calls).await {
             if let Ok(ControlResponse::Report(report)) = response {
-                // Only replicants report readiness. A core's Raft role proves nothing, as it may be
-                // a leader without a quorum.
+                // Only replicants report `Ready`. A core reports its Raft role, which does not show
+                // whether it can serve: even a leader may have lost its quorum.
                 if report.role == Role::Ready {
                     return true;
                 }
@@ -193,7 +199,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Waits for a fatal error and returns its description. Never returns otherwise.
+    /// Waits for an error that is fatal to the node and returns its description. Stays pending if
+    /// there is none.
     pub async fn failed(&self) -> String {
         match self {
             Self::Core(node) => node.failed().await,

@@ -1,11 +1,11 @@
-//! Passes cluster events to this node's MQTT broker, through the broker's `Peers` handle: member
-//! changes, bans and *notices*, which are instructions for one node, such as to close a client that
-//! has connected elsewhere.
+//! Passes cluster events to this node's MQTT broker, through the broker's `Peers` handle. The
+//! events are changes to the cluster's members, client bans, and *notices*. A notice is an
+//! instruction for one node, for example to disconnect a client that has connected elsewhere.
 //!
-//! Cores (Raft members) report events as an `ApplyObserver`. Replicants, which only hold a copy of
-//! part of the cluster state (the *view*), report them as a `ViewObserver`. When events may have
-//! been missed, the broker *resyncs*: it registers its clients and topic filters with the cluster
-//! again.
+//! `BrokerObserver` receives the events through one of two traits. Cores (Raft members) call
+//! `ApplyObserver`. Replicants, which only hold a copy of part of the cluster state (the *view*),
+//! call `ViewObserver`. When events may have been missed, the broker *resyncs*: it registers its
+//! clients and topic filters with the cluster again.
 //!
 //! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
 //! leader. Without one, this module *fences* the broker, so that it acknowledges nothing. A fenced
@@ -55,8 +55,9 @@ pub struct BrokerObserver {
 struct LastObserved(Option<(ClusterId, Revision)>);
 
 impl LastObserved {
-    /// Records `revision` and returns whether the broker should see it. A core that restarts within
-    /// the same process replays its log, and the broker must not see the outdated members in it.
+    /// Returns whether the broker should see `revision`, and records it if so. A core that restarts
+    /// within the same process replays its Raft log to the same broker, which must not be taken
+    /// back to the outdated member lists of those entries.
     fn observe(&mut self, cluster: ClusterId, revision: Revision) -> bool {
         let last_observed = self
             .0
@@ -90,7 +91,8 @@ impl BrokerObserver {
 
 impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        // `applied` is `None` for blank and membership entries, which do not concern the broker.
+        // `applied` is `None` for Raft's blank and membership entries, which do not concern the
+        // broker.
         let Some(applied) = applied.filter(|_| self.observe(state)) else {
             return;
         };
@@ -114,28 +116,33 @@ impl ApplyObserver for BrokerObserver {
         }
     }
 
+    /// Resolves once the broker has finished the work for the entries applied so far. The core
+    /// awaits this before it reports its progress to the Raft leader.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
         let pending = std::mem::take(&mut *lock(&self.pending));
         join_all(pending).map(drop).boxed()
     }
 
+    /// Called after a snapshot has replaced the core's state.
     fn restored(&self, state: &ClusterState) {
         if !self.observe(state) {
             return;
         }
         self.peers.members_changed(state.view());
         self.banned(state.view().banned().cloned().collect());
-        // A snapshot lacks the notices for this node in the entries it replaces, so resync.
+        // The entries that the snapshot replaces may have held notices for this node. Those are
+        // lost, so the broker must resync.
         let resync = self.peers.resync();
         let local_member = state
             .view()
             .local_node()
             .and_then(|node_id| state.view().member(node_id));
-        // A core serves clients only if it also has the replicant role.
+        // Progress reports wait for the resync only if this core serves clients, which it does if
+        // it also has the replicant role.
         if local_member.is_some_and(|local_member| local_member.roles.is_replicant()) {
             let resync = async move {
-                // The resync cannot finish without a leader, but then nothing waits for this node's
-                // progress either.
+                // The resync cannot finish without a Raft leader. Giving up is harmless then,
+                // because without a leader nothing waits for this node's progress reports.
                 let _ = tokio::time::timeout(RESYNC_TIMEOUT, resync).await;
             };
             lock(&self.pending).push(resync.boxed());
@@ -168,10 +175,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps the broker fenced whenever the node lacks a valid lease or is out of sync, since other
+/// Keeps the broker fenced whenever the node lacks a valid lease or has yet to resync, since other
 /// nodes may have taken over its clients. Runs until the node stops.
 ///
-/// With `serve_when_isolated`, a node that has served once is never fenced again.
+/// With `serve_when_isolated`, a node is never fenced again once it has served clients. This
+/// favours availability, at the risk of losing acknowledged messages.
 pub async fn run_fencing(cluster: ClusterHandle, peers: Peers, serve_when_isolated: bool) {
     let fence = Fence {
         peers,
@@ -192,8 +200,8 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
     loop {
         tokio::time::sleep(ISOLATION_CHECK_INTERVAL).await;
         let now = Instant::now();
-        // The grace period also covers recovery from a cluster-wide outage, when some nodes are
-        // ready slightly earlier.
+        // After a cluster-wide outage, some nodes are ready slightly before the others, which then
+        // appear isolated. The grace period keeps those from disconnecting their clients.
         if !peers.is_fenced() || !cluster.is_isolated().await {
             isolated_since = None;
             continue;
@@ -205,10 +213,11 @@ pub async fn evict_clients_when_isolated(cluster: ClusterHandle, peers: Peers, g
     }
 }
 
-/// Passes the node's lease deadline to the broker, which is fenced once that has passed.
+/// Passes the node's lease deadline to the broker, which is fenced once the deadline is reached.
 struct Fence {
     peers: Peers,
     serve_when_isolated: bool,
+    /// Whether the broker has ever been given a lease.
     has_served: bool,
 }
 
@@ -222,12 +231,14 @@ impl Fence {
         });
     }
 
+    /// Keeps the broker's lease up to date, withholding it unless the replicant is ready to serve.
     async fn run_replicant(mut self, replicant: &Replicant) {
         let mut readiness = replicant.watch_readiness();
         loop {
             let is_ready = *readiness.borrow_and_update() == Readiness::Ready;
             self.set_lease(replicant.lease_deadline().filter(|_| is_ready));
-            // Lease renewals are not signalled, so poll.
+            // Lease renewals are not signalled, so poll for them. The channel closes when the
+            // replicant is dropped.
             let changed = tokio::time::timeout(LEASE_CHECK_INTERVAL, readiness.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
@@ -241,6 +252,7 @@ impl Fence {
         let mut synced_generation = None;
         loop {
             let generation = node.sync_generation();
+            // The lease counts only once the cluster has registered this run of the node as up.
             let lease = node.lease_deadline().filter(|_| node.is_up());
             let lease = lease.filter(|deadline| Instant::now() < *deadline);
             if lease.is_some() && synced_generation != generation {

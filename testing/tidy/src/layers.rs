@@ -1,14 +1,16 @@
 //! Checks that each workspace crate depends only on the workspace crates that `LAYERS` allows, and
 //! that *pure* crates (those without clocks, randomness, I/O or tasks) use only approved external
-//! crates. Arrows point from a crate to its dependency:
+//! crates. The main layers, from the bottom up, are:
 //!
-//! ```text
-//! model <- raft-store <- core <- sim      model <- mqtt <- broker
-//! model <- transport <- core, broker, replicant      node -> all but sim
-//! ```
+//! 1. `model`: the replicated state, as plain data types and deterministic functions.
+//! 2. `mqtt`, `raft-store` and `transport`: the MQTT protocol, storage and node-to-node networking.
+//! 3. `broker` (MQTT server), `core` (Raft member) and `replicant` (replica outside Raft), which
+//!    never depend on each other.
+//! 4. `wiring`, which connects those three.
+//! 5. `node` (the `quorate` binary) and `sim` (a deterministic simulator of a cluster).
 //!
-//! The crates `broker` (MQTT), `core` (Raft member) and `replicant` (replica outside Raft) never
-//! depend on each other; `wiring` connects them.
+//! Two more crates support testing: `faults` injects faults such as disk errors and clock skew, and
+//! `checkers` verifies the recorded history of a test run.
 
 use crate::finding::Finding;
 use crate::manifest::{self, Dependency};
@@ -17,7 +19,7 @@ use crate::tree::Tree;
 /// A crate and the workspace crates it may depend on.
 #[derive(Debug)]
 pub struct Layer {
-    /// The crate's directory, relative to the repository root.
+    /// The crate's folder, relative to the repository root.
     pub folder: &'static str,
     /// Allowed dependencies, by [`Layer::name`].
     pub may_use: &'static [&'static str],
@@ -29,7 +31,7 @@ pub struct Layer {
 }
 
 impl Layer {
-    /// The last component of the directory. The package is named `quorate-<name>`.
+    /// The last component of `folder`. The package is named `quorate-<name>`.
     pub fn name(&self) -> &'static str {
         self.folder
             .rsplit_once('/')
@@ -290,6 +292,7 @@ mod tests {
         assert_eq!(reported, ["the pure crate `model` uses `tokio`"]);
     }
 
+    /// `node/admin` is nested in the sense that its folder is inside that of another crate.
     #[test]
     fn nested_crate_may_use_faults_only_in_tests() {
         let text =

@@ -1,16 +1,18 @@
 //! Admission: how a node that is not a member yet authenticates to a core (a node that runs Raft)
 //! and joins its cluster.
 //!
-//! This module holds the messages, the proofs and the joining side. The `quorate-core` crate
-//! decides on the requests.
+//! This module holds the messages, the joining node's logic, and the proofs by which a node shows
+//! that it has a credential. The `quorate-core` crate accepts or refuses the requests.
 //!
-//! - `client`: the joining node's side of the exchange.
-//! - `connection`: the QUIC connection, without a client certificate, that carries it.
-//! - `cookie`, `token`: the credentials that admit a node, a shared secret or an expiring token.
-//! - `probe`: requests with which cores find each other before a cluster exists.
+//! - `client`: the joining node's side of the exchange. It turns the core's `Admitted` response
+//!   into an `AdmissionGrant`, which includes the credentials to store.
+//! - `connection`: the QUIC connection, without a client certificate, that carries the exchange.
+//! - `cookie`: admission with the cookie, a secret that all nodes share.
+//! - `token`: admission with a join token, an expiring credential that an operator creates.
+//! - `probe`: the requests that cores send to find each other before a cluster exists.
 //! - `slots`: the server's limit on concurrent join connections.
 //! - `stored_credentials`: the key and certificates that an admitted node persists.
-//! - `wire`: request and response types.
+//! - `wire`: request and response types, including `PeerHint`, a core's last known addresses.
 
 mod client;
 pub(crate) mod connection;

@@ -1,5 +1,10 @@
 //! Tests of the SCRAM-SHA-256 server: the RFC 7677 example, malformed messages, replay and user
 //! enumeration.
+//!
+//! The client's first message starts with a *GS2 header* (RFC 5802): a channel binding flag and,
+//! optionally, a user to act as (`a=`). The flag is `n` if the client does not support channel
+//! binding, `y` if it does but thinks that the server does not, and `p` if it requires it. The
+//! client's final message repeats the header in base64, so `n,,` becomes `c=biws`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -106,6 +111,7 @@ fn only_correct_password_authenticates() {
     }
 }
 
+/// The server challenges an unknown user with a made-up (decoy) salt that looks like a real one.
 #[test]
 fn unknown_users_are_indistinguishable_from_known_ones() {
     let scram = scram();
@@ -133,6 +139,7 @@ fn unknown_users_are_indistinguishable_from_known_ones() {
 #[test]
 fn refuses_invalid_client_first() {
     use Refusal::{Malformed, Unsupported};
+    // The refusal for a field that is absent, out of order or lacks its prefix, such as `r=`.
     let missing = Malformed("expected `n,,n=user,r=nonce`");
     let cases: &[(&[u8], Refusal)] = &[
         (b"", missing),
@@ -224,6 +231,7 @@ fn refuses_invalid_client_final() {
     let nonce = format!("{CLIENT_NONCE}{SERVER_NONCE}");
     let proof = BASE64.encode(&[7; 32]);
     let short_proof = BASE64.encode(&[7; 31]);
+    // The refusal for a field that is absent or out of order.
     let missing = Malformed("expected `c=biws,r=nonce,p=proof`");
     let nonce_mismatch = Malformed("nonce differs from server-first");
     let binding_mismatch = Malformed("channel binding differs from client-first");
@@ -246,8 +254,7 @@ fn refuses_invalid_client_final() {
             format!("c=biws,r={nonce},p={short_proof}"),
             Malformed("proof is not 32 bytes long"),
         ),
-        // `biws` is the base64 of the GS2 header `n,,` that the client sent; `eSws` is that of
-        // `y,,`.
+        // `eSws` decodes to the GS2 header `y,,`, but the client's first message had `n,,`.
         (format!("c=eSws,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=,r={nonce},p={proof}"), binding_mismatch),
         (format!("c=biws,r={CLIENT_NONCE},p={proof}"), nonce_mismatch),

@@ -3,7 +3,7 @@
 //! A client's first stream is its control stream, which carries CONNECT. Further streams are data
 //! streams, which carry publishes and subscriptions.
 //!
-//! - `single_stream`: clients that use only the control stream, and the TLS handshake.
+//! - `single_stream`: the TLS handshake, and clients that use only the control stream.
 //! - `multi_stream`: clients that also use data streams.
 //! - `closing`: closing connections and streams.
 //! - `limits`: timeouts, and limits on connections, streams, rates and memory.
@@ -27,6 +27,7 @@ use crate::support::{Client, QuicClient, TestBroker, TestCa, listener};
 /// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
 struct QuicFixture {
     ca: TestCa,
+    /// Wraps the running broker, which its `broker()` method returns.
     broker: TestBroker,
 }
 
@@ -55,6 +56,7 @@ impl QuicFixture {
         let tls = self
             .ca
             .client_config_with(&[&rustls::version::TLS13], None, alpn);
+        // `address` belongs to the first listener, which is the QUIC one.
         QuicClient::open(self.broker.address, &tls, transport)
     }
 
@@ -72,6 +74,7 @@ impl QuicFixture {
 
     /// Connects an MQTT 5 client through the TCP listener.
     fn tcp_client(&self, id: &str) -> Client {
+        // The TCP listener is the second one.
         let address = self.broker.broker().addresses()[1];
         let mut client = Client::open(address, Version::V5);
         client.connect(&Connect::new(Version::V5, id));

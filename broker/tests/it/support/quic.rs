@@ -1,4 +1,5 @@
-//! A blocking QUIC test client built on quinn, whose streams implement `Read` and `Write`.
+//! A blocking QUIC test client, built on quinn. Its streams implement `Read` and `Write`, so that
+//! `Client`, the tests' MQTT client, can run over them.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -14,7 +15,8 @@ use tokio::sync::oneshot;
 
 use super::Client;
 
-/// Limit on every blocking operation. Only a failing test reaches it.
+/// Limit on an operation that is expected to complete; only a failing test reaches it. Waits that
+/// may also time out in a passing test use a fraction of it.
 const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct QuicClient {
@@ -71,7 +73,8 @@ impl QuicClient {
             .expect("timed out opening a stream")
     }
 
-    /// Returns `None` if the broker's stream limit is reached.
+    /// Returns `None` if no stream opens within half a second. At the broker's stream limit, quinn
+    /// waits instead of failing, so a timeout is how a test detects that limit.
     pub(crate) fn try_open_stream(&self) -> Option<QuicStream> {
         self.open_stream_within(IO_TIMEOUT / 40)
     }
@@ -116,6 +119,7 @@ impl Drop for QuicClient {
     fn drop(&mut self) {
         if let Some(driver_stop) = self.driver_stop.take() {
             self.connection.close(VarInt::from_u32(0), b"");
+            // Give the driver up to a second to send the CONNECTION_CLOSE before stopping it.
             let endpoint = self.endpoint.clone();
             let idle =
                 async move { tokio::time::timeout(IO_TIMEOUT / 20, endpoint.wait_idle()).await };

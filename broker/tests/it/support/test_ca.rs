@@ -59,7 +59,8 @@ impl TestCa {
         }
     }
 
-    /// Returns a new certificate for `name` and its private key, both PEM-encoded.
+    /// Returns a new certificate for `name` and its private key, both PEM-encoded. The CA signs it
+    /// directly, so this one certificate is the whole chain.
     fn issue(&self, name: &str) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();

@@ -1,5 +1,6 @@
 //! Forwards write requests from replicants (broker nodes that are not Raft members) to the current
-//! leader.
+//! leader. The requests arrive over the *feed* protocol, which replicants also use to poll a Raft
+//! member for changes.
 
 use bytes::Bytes;
 use quorate_model::protocol::feed::FeedRefusal;
@@ -10,9 +11,9 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Sends `request` to the leader of the Raft group `group` and returns the encoded outcome. Retries
-/// without a time limit, unless the request is too large or this node is stopping. If this node is
-/// the leader, the request goes straight into `leader_queue`.
+/// Sends `request` to the Raft leader and returns the encoded outcome. Retries without a time
+/// limit, unless the request is too large or this node is stopping. If this node is the leader, the
+/// request goes straight into `leader_queue`.
 ///
 /// `encoded` is `request` as received. The request keeps the sequence number that the replicant
 /// gave it, so it is applied once however often it arrives. A `FeedRefusal` is the error that is
@@ -30,7 +31,7 @@ pub(crate) async fn relay(
         // Waits until a leader is known, and backs off first if the previous attempt failed.
         let leader = search.next().await;
         let attempt = if leader == group.node() {
-            // Passing the size on the wire saves the queue from estimating it.
+            // The encoded size is already known, so the queue need not estimate it.
             let outcome = leader_queue
                 .submit(request.clone(), Some(encoded.len()))
                 .await;

@@ -5,8 +5,9 @@ use hashbrown::HashTable;
 
 use super::shrink::shrink_if_sparse;
 
-/// Must be a power of two. Resizing one shard is quick, whereas resizing a single table of a
-/// million entries would block for tens of milliseconds.
+/// Resizing one shard is quick, whereas resizing a single table of a million entries would block
+/// for tens of milliseconds. The count is a power of two so that the `%` in `shard_index` is a bit
+/// mask, which leaves out the highest bits of the hash.
 pub(super) const SHARD_COUNT: usize = 64;
 
 pub(super) struct ShardedTable<T> {
@@ -50,8 +51,9 @@ impl<T> ShardedTable<T> {
     }
 }
 
-/// Selects a shard from bits that the inner tables barely use: they take the lowest bits for the
-/// bucket and the highest seven for the tag.
+/// Selects a shard from bits 50 to 55 of the hash. All entries of a shard agree in these bits, so
+/// they must be bits that hashbrown does not rely on. It uses the lowest bits to choose a bucket,
+/// and stores the highest seven to rule out most entries without comparing keys.
 pub(super) fn shard_index(hash: u64) -> usize {
     (hash >> 50) as usize % SHARD_COUNT
 }

@@ -1,4 +1,7 @@
 //! Admin API types for MQTT clients, routes and bans.
+//!
+//! Lists are paginated. A request's `from` query parameter names the entry at which its page
+//! starts.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

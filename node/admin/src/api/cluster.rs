@@ -1,7 +1,8 @@
 //! Admin API types for cluster status and membership.
 //!
 //! Cores are the members that run Raft. Replicants copy the cluster state from a core and serve
-//! MQTT clients for as long as they hold a lease from the leader.
+//! MQTT clients for as long as they hold a lease: a time-limited permission from the leader, which
+//! they keep renewing.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

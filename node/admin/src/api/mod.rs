@@ -1,7 +1,9 @@
 //! JSON request and response types of the admin API, with one submodule per resource.
 //!
-//! Among the resources, `operation` is a node's running or latest membership change, and `history`
-//! lists past ones. `problem` is the body of every error response.
+//! `operation` describes a node's running or latest membership change, and `history` the cluster's
+//! past changes. `discovery` describes a node's automatic search for a cluster, and `token` the
+//! credentials with which nodes join one. `problem` is the body of every error response, and
+//! `secret` keeps tokens out of debug output.
 //!
 //! The types' doc comments become the descriptions in the OpenAPI document.
 

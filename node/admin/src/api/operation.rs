@@ -1,5 +1,5 @@
 //! Admin API types for long-running membership operations, such as a join, which callers start with
-//! one request and then poll.
+//! one request and then poll. A *core* is a node that runs Raft.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

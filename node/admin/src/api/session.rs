@@ -3,6 +3,9 @@
 //!
 //! Their messages are kept in a replicated message log, and a session's cursors mark how far it has
 //! consumed that log.
+//!
+//! Lists are paginated. A request's `from` query parameter names the client ID at which its page
+//! starts.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

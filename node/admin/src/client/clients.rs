@@ -21,7 +21,7 @@ impl AdminClient {
             .await
     }
 
-    /// Disconnects the client and ends its session.
+    /// Disconnects the client and discards its session, even a persistent one.
     pub async fn kick_client(&self, id: &str) -> Result<(), ClientError> {
         self.delete(&format!("/api/v1/clients/{}", percent_encode(id)))
             .await
@@ -86,7 +86,8 @@ impl AdminClient {
     }
 }
 
-/// Builds the path and query that request one page of `resource`.
+/// Builds the path and query that request one page of `resource`: at most `page.limit` items,
+/// starting at the key `page.from`.
 fn page_path(resource: &str, page: &PageRequest) -> String {
     let from = page.from.as_deref().map(percent_encode);
     let from = from.map_or_else(String::new, |from| format!("&from={from}"));

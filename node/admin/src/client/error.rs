@@ -26,12 +26,14 @@ pub enum ClientError {
     /// The server's response was not valid HTTP or not the expected JSON.
     #[error("invalid response from {target}: {reason}")]
     InvalidResponse { target: String, reason: String },
-    /// An error response from the server.
+    /// An error that already has a message, code and optional hint: an error response from the
+    /// server, or a request that the client rejected without sending it.
     #[error(transparent)]
     Problem(Problem),
 }
 
 impl ClientError {
+    /// The error's category, which determines the CLI's exit code.
     fn code(&self) -> Code {
         match self {
             Self::NotRunning { .. } | Self::ConnectionRefused { .. } | Self::Unreachable { .. } => {

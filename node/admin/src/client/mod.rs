@@ -108,7 +108,7 @@ impl AdminClient {
         self.post("/api/v1/node/leave", &EmptyBody {}).await
     }
 
-    /// Returns the running or most recent join or leave, if any.
+    /// Returns the running or most recent `init`, `join` or `leave`, if any.
     pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
         self.get("/api/v1/node/operation").await
     }
@@ -154,7 +154,7 @@ impl AdminClient {
         self.post("/api/v1/cluster/ca/rotate", &EmptyBody {}).await
     }
 
-    /// Makes the cluster stop trusting the old CA.
+    /// Completes the replacement that `rotate_ca` started: the cluster stops trusting the old CA.
     pub async fn finish_ca_rotation(&self) -> Result<(), ClientError> {
         self.post("/api/v1/cluster/ca/finish", &EmptyBody {}).await
     }

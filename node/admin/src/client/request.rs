@@ -19,11 +19,13 @@ use super::{AdminClient, ClientError, Target};
 use crate::api::{Code, Problem};
 use crate::socket_path;
 
-/// Large enough for 1,000 history events or tens of thousands of nodes.
+/// Large enough for the longest membership history (1,000 events), or for the status of a cluster
+/// with tens of thousands of nodes.
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 
 struct RawResponse {
     status: StatusCode,
+    /// Whether there was a `Retry-After` header, which marks a 503 as retryable.
     has_retry_after: bool,
     body: Bytes,
 }
@@ -142,7 +144,8 @@ impl AdminClient {
         }
     }
 
-    /// Decodes an error response, falling back to its status if the body is not a `Problem`.
+    /// Decodes the body of an error response as a `Problem`, the API's JSON error type. If the body
+    /// is something else, such as a proxy's error page, builds a `Problem` from the HTTP status.
     fn parse_problem(&self, response: &RawResponse) -> Problem {
         serde_json::from_slice(&response.body).unwrap_or_else(|_| {
             let code = Code::from_status(response.status, response.has_retry_after);
@@ -156,6 +159,8 @@ impl AdminClient {
 }
 
 impl Target {
+    /// Classifies a failure to connect. A socket file that is missing, or that nothing listens on,
+    /// means that the node is not running.
     fn connect_error(&self, source: io::Error) -> ClientError {
         match (self, source.kind()) {
             (Self::Unix(path), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => {

@@ -1,5 +1,8 @@
 //! Admin API handlers for MQTT clients (`/api/v1/clients`), routes (`/api/v1/routes`) and bans
-//! (`/api/v1/bans`).
+//! (`/api/v1/bans`). A route is a topic filter and a node that has subscribers for it.
+//!
+//! The handlers delegate to the node's `ClientService`. A `Problem` is the JSON body of an error
+//! response.
 
 use axum::Json;
 use axum::extract::State;
@@ -105,10 +108,11 @@ pub(super) async fn list_routes(
     app.service.clients().list_routes(page).await.map(Json)
 }
 
+/// Query parameters of `match_routes`.
 #[derive(Debug, Deserialize)]
 pub(super) struct TopicQuery {
     topic: String,
-    // Not a flattened `PageQuery`: with `serde(flatten)`, `limit` would be read as a string.
+    // These fields repeat `PageQuery` because `serde(flatten)` would read `limit` as a string.
     from: Option<String>,
     limit: Option<u32>,
 }

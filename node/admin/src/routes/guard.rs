@@ -2,8 +2,9 @@
 //! from administering the node.
 //!
 //! A page can make the browser send requests to `127.0.0.1`. To block CSRF, a POST must have a JSON
-//! content type, which requires a CORS permission that is never granted. To block DNS rebinding,
-//! the `Host` header must name a loopback address.
+//! content type. A browser sends that cross-origin only with the server's CORS permission, which
+//! this server never grants. To block DNS rebinding, the `Host` header must name a loopback
+//! address.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -64,6 +65,7 @@ fn check_request(exposure: Exposure, request: &Request) -> Result<(), HttpError>
     Ok(())
 }
 
+/// Returns whether the request has exactly one `Host` header and names only loopback hosts.
 fn targets_loopback(request: &Request) -> bool {
     let mut hosts = request.headers().get_all(HOST).iter();
     let host = match (hosts.next(), hosts.next()) {
@@ -84,6 +86,7 @@ fn is_loopback(authority: &str) -> bool {
     let Ok(authority) = Authority::from_str(authority) else {
         return false;
     };
+    // Reject user information (`user@host`), which `host()` would silently strip.
     if authority.as_str().contains('@') {
         return false;
     }

@@ -1,8 +1,8 @@
 //! The admin API's router, which maps HTTP requests to [`AdminService`] calls and generates the
 //! OpenAPI document from the handlers.
 //!
-//! `guard` checks every request, `extract` parses its parts and `http_error` renders failures. The
-//! other submodules hold the handlers, one per resource.
+//! `guard` blocks cross-site requests from browsers, `extract` parses paths, queries and bodies,
+//! and `http_error` renders failures. The other submodules hold the handlers, grouped by resource.
 
 mod clients;
 mod cluster;

@@ -23,6 +23,7 @@ pub(super) async fn livez() -> &'static str {
 
 #[derive(Debug, Deserialize)]
 pub(super) struct ReadyQuery {
+    /// Only its presence matters, as in `/readyz?verbose`.
     verbose: Option<String>,
 }
 

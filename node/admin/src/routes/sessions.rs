@@ -1,5 +1,8 @@
 //! Admin API handlers for persistent sessions (`/api/v1/sessions`).
 //!
+//! A persistent session outlives its client's connection. Its backlog consists of the stored
+//! messages that it has not yet consumed. A `Problem` is the JSON body of an error response.
+//!
 //! There is no delete endpoint here: `DELETE /api/v1/clients/{id}` discards a session.
 
 use axum::Json;

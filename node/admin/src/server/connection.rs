@@ -15,7 +15,7 @@ use tracing::debug;
 /// Time allowed for receiving a request's headers. Also closes idle connections.
 const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Bounds connections whose client reads the response slowly or never.
+/// Stops a client that reads its response slowly, or never, from holding a connection for ever.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(300);
 
 /// Time that an in-flight request has to finish once its connection is shutting down.
@@ -24,8 +24,8 @@ pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Must fit a request's headers and a chunk of its body.
 const MAX_BUFFER_BYTES: usize = 16 * 1024;
 
-/// Serves requests until the client disconnects, `draining` becomes true or the connection reaches
-/// its maximum age.
+/// Serves requests until the client disconnects, the connection reaches its maximum age, or
+/// `draining` becomes true because the server is shutting down.
 pub(super) async fn run_connection<S>(
     stream: S,
     service: TowerToHyperService<Router>,

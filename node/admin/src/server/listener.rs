@@ -36,6 +36,7 @@ impl Listener for UnixListener {
     type Stream = UnixStream;
 
     async fn accept(&self) -> io::Result<UnixStream> {
+        // This is not recursion: tokio's inherent `accept` takes precedence over the trait's.
         self.accept().await.map(|(stream, _)| stream)
     }
 }

@@ -31,10 +31,11 @@ use crate::routes::{Exposure, router};
 use crate::service::AdminService;
 use crate::socket_path::PathTooLong;
 
-/// Further connections wait in the kernel's listen backlog.
+/// Limit on open connections per server. Further connections wait in the kernel's listen backlog.
 const MAX_CONNECTIONS: usize = 256;
 
-/// Extra time, after the connections' own drain timeout, before their tasks are aborted.
+/// On shutdown, each connection has `DRAIN_TIMEOUT` to finish its request. Its task is aborted if
+/// it has still not exited this much later.
 const JOIN_GRACE: Duration = Duration::from_secs(1);
 
 /// Why an admin server could not start listening.
@@ -85,6 +86,7 @@ pub async fn serve_tcp(
     if !address.ip().is_loopback() {
         return Err(BindError::NotLoopback(address));
     }
+    // Browsers can reach loopback TCP, so `Exposure::Loopback` also checks the `Host` header.
     let mut connections = Connections::new(router(admin_service, Exposure::Loopback));
     connections.accept_until(&listener, shutdown).await;
     drop(listener);

@@ -13,8 +13,9 @@ use tokio::net::{UnixListener, UnixStream};
 use super::BindError;
 use crate::socket_path;
 
-/// A new socket has the umask's permissions until it is changed to mode 0600, so it is bound in
-/// this private directory and then renamed. The name is short because socket paths are limited.
+/// The socket is bound in this private directory and moved into place once its mode is 0600,
+/// because until then the umask decides who can open it. The directory's name, and the socket's
+/// temporary name `s`, are short because the length of a socket path is limited.
 const STAGING_DIR: &str = ".sock";
 
 #[derive(Debug)]
@@ -60,9 +61,10 @@ async fn check_not_in_use(path: &Path) -> Result<(), BindError> {
         Ok(_) => {}
     }
     match UnixStream::connect(path).await {
+        // No process is listening, so the socket is stale and can be replaced.
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(()),
-        // `WouldBlock` means that the listen backlog is full, so the socket is in use too.
         Ok(_) => Err(BindError::InUse(path.to_owned())),
+        // `WouldBlock` means that the listen backlog is full, so the socket is in use too.
         Err(error) if error.kind() == ErrorKind::WouldBlock => {
             Err(BindError::InUse(path.to_owned()))
         }

@@ -12,6 +12,8 @@ use quorate_faults::ports::free_port;
 use crate::common::scripted_node::{ScriptedNode, status};
 use crate::common::{TestServer, http, sample_event, sample_operation, sample_token};
 
+/// Calls the endpoints for cluster membership, discovery of other nodes, join tokens and the
+/// certificate authority (CA), and checks the fake node's responses.
 async fn call_endpoints(client: &AdminClient) {
     assert_eq!(client.status().await.unwrap(), status());
     // Asks for at most 7 cluster events.
@@ -92,6 +94,7 @@ async fn problems_round_trip_unchanged() {
 #[tokio::test]
 async fn out_of_range_limit_is_rejected() {
     let mut server = TestServer::start().await;
+    // A history request may ask for 1 to 1,000 events.
     for limit in [0, 1_001] {
         let problem = Problem::from(server.unix_client().history(limit).await.unwrap_err());
         assert_eq!(problem.code, Code::Usage, "{problem:?}");
@@ -103,6 +106,7 @@ async fn out_of_range_limit_is_rejected() {
 #[tokio::test]
 async fn invalid_token_id_is_not_sent() {
     let mut server = TestServer::start().await;
+    // The ID becomes part of the URL path, so the client accepts only letters, digits, `-` and `_`.
     for id in ["", "../cluster", "a/b", "qt1.hush"] {
         let error = server.unix_client().revoke_token(id).await.unwrap_err();
         assert_eq!(Problem::from(error).code, Code::Usage, "{id}");

@@ -138,6 +138,7 @@ async fn bad_requests_return_a_problem_body() {
 async fn retry_after_is_set_only_for_try_again() {
     let mut server = TestServer::start().await;
     for (code, has_retry_after) in [(Code::TryAgain, true), (Code::Unavailable, false)] {
+        // Make the fake node fail every call with `code`.
         server.node.script.lock().unwrap().problem = Some(Problem::new(code, "busy"));
         let response = http::get(&server, "/api/v1/cluster/status").await;
         assert_eq!(response.status, 503);

@@ -16,6 +16,7 @@ use crate::common::{TestServer, permission_bits};
 
 #[tokio::test]
 async fn socket_is_private_and_removed_on_shutdown() {
+    // The socket is the only file that the server should create in its temporary directory, `dir`.
     let mut server = TestServer::start().await;
     assert_eq!(permission_bits(&server.socket), 0o600);
     let count_entries = |server: &TestServer| std::fs::read_dir(server.dir.path()).unwrap().count();

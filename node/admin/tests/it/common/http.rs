@@ -1,4 +1,5 @@
-//! A raw HTTP client, for testing requests that `AdminClient` would never send.
+//! A raw HTTP client, for testing the admin API server with requests that its regular client
+//! (`AdminClient`) would never send.
 
 use std::time::Duration;
 
@@ -8,11 +9,13 @@ use tokio::time::timeout;
 
 use crate::common::TestServer;
 
-/// Longer than the server's header and body timeouts.
+/// How long to wait for the server to close a connection. This exceeds the server's header and body
+/// timeouts, so that tests can observe them.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct RawResponse {
+    /// The status code, or 0 if the response has no valid status line.
     pub(crate) status: u16,
     /// The status line and headers, in lower case.
     pub(crate) head: String,
@@ -59,6 +62,7 @@ pub(crate) async fn send_raw(server: &TestServer, bytes: &[u8]) -> String {
 pub(crate) async fn read_to_end(stream: &mut TcpStream) -> String {
     let mut response = Vec::new();
     let result = timeout(READ_TIMEOUT, stream.read_to_end(&mut response)).await;
+    // Only the timeout is a failure. A read error, such as a reset, counts as the server closing.
     let _ = result.expect("server did not close the connection in time");
     String::from_utf8_lossy(&response).into_owned()
 }

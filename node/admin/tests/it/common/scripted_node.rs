@@ -1,5 +1,9 @@
 //! A fake `AdminService` that returns scripted responses and records every call. Shared by the
 //! admin API tests and the CLI tests.
+//!
+//! `AdminService` is the interface through which the admin API's HTTP server calls a node, and
+//! `ClientService` is its part for MQTT clients. Their methods return a `Reply`: a boxed future
+//! that yields the response or a `Problem`.
 
 use std::collections::VecDeque;
 use std::future::ready;
@@ -31,6 +35,7 @@ pub(crate) struct Script {
 #[derive(Default)]
 pub(crate) struct ScriptedNode {
     pub(crate) script: Mutex<Script>,
+    /// One string per call, oldest first: the method name followed by its arguments.
     calls: Mutex<Vec<String>>,
 }
 
@@ -62,6 +67,7 @@ impl ScriptedNode {
         self.calls().into_iter().filter(is_mutating).collect()
     }
 
+    /// Like `respond`, for a response that does not depend on the script.
     fn respond_with<T: Send + 'static>(
         &self,
         call: impl Into<String>,
@@ -223,7 +229,8 @@ pub(crate) fn status() -> ClusterStatus {
     }
 }
 
-/// Returns fixed pages with one item each. The client and session pages have a next page.
+/// Returns fixed pages with one item each. The client and session pages set `next`, as if more
+/// pages followed.
 impl ClientService for ScriptedNode {
     fn list_clients(&self, page: PageRequest) -> Reply<'_, ClientPage> {
         self.respond(format!("list_clients {}", format_page(&page)), |_| {
