@@ -106,7 +106,7 @@ impl Transfer {
     /// or past the end of the snapshot.
     fn chunk(&mut self, index: u32) -> Option<Chunk> {
         self.last_used = Instant::now();
-        if index + 1 == self.next_index {
+        if index.checked_add(1) == Some(self.next_index) {
             return self.previous_chunk.clone();
         }
         if index != self.next_index {
