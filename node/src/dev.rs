@@ -50,7 +50,7 @@ pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {
     plan.overrides.clone_from(&args.set);
     check_overrides(&plan, cluster_dir.path())?;
     plan.check_ports().map_err(Problem::from)?;
-    for (replicant, requested_port) in plan.replicants.iter().zip(args.port..) {
+    for (replicant, requested_port) in plan.replicants.iter().zip(args.port..=u16::MAX) {
         if let Some(port) = replicant.mqtt_port.filter(|port| *port != requested_port) {
             let name = replicant.node_name();
             output.note(&format!(
