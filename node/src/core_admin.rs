@@ -322,7 +322,8 @@ impl AdminService for CoreAdmin {
     fn revoke_token(&self, id: String) -> Reply<'_, ()> {
         async move {
             let parsed = u64::from_str_radix(&id, 16).map_err(|_| {
-                Problem::new(Code::Usage, format!("invalid token ID {id:?}"))
+                // Do not echo the value: it may be the secret token, pasted by mistake.
+                Problem::new(Code::Usage, "invalid token ID")
                     .with_hint("run `quorate token list` to see the IDs")
             })?;
             let result = self.node.revoke_token(TokenId::new(parsed)).await;

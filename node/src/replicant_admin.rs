@@ -235,8 +235,9 @@ impl AdminService for ReplicantAdmin {
                 "joined",
                 is_member,
                 match self.join_error() {
-                    Some(error) if !is_member => error,
-                    _ => String::from("this node is a member"),
+                    _ if is_member => String::from("this node is a member"),
+                    Some(error) => error,
+                    None => String::from("this node has not joined a cluster yet"),
                 },
             ),
             // The limit matches the one for readiness: a replicant stops being ready when it is

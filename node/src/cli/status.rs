@@ -62,8 +62,10 @@ pub(super) fn stale_warning(status: &ClusterStatus) -> Option<String> {
     } else {
         format!("; down: {}", down.join(", "))
     };
+    let has_quorum = quorum.alive >= quorum.needed;
+    let cause = if has_quorum { "no leader" } else { "no quorum" };
     Some(format!(
-        "no quorum, so this status may be stale: {} of {} cores responding, {} required{down_list}",
+        "{cause}, so this status may be stale: {} of {} cores responding, {} required{down_list}",
         quorum.alive, quorum.voters, quorum.needed
     ))
 }

@@ -134,8 +134,7 @@ impl AdminClient {
     }
 
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
-        // The ID goes into the URL path, so it must not contain separators. This also keeps a
-        // secret token that was pasted by mistake out of logs.
+        // The ID goes into the URL path, so it must not contain separators.
         let is_id_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
         if id.is_empty() || !id.bytes().all(is_id_byte) {
             let problem = Problem::new(Code::Usage, "invalid token ID")

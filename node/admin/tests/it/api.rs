@@ -107,7 +107,7 @@ async fn out_of_range_limit_is_rejected() {
 async fn invalid_token_id_is_not_sent() {
     let mut server = TestServer::start().await;
     // The ID becomes part of the URL path, so the client accepts only letters, digits, `-` and `_`.
-    for id in ["", "../cluster", "a/b", "qt1.hush"] {
+    for id in ["", "../cluster", "a/b", "a.b"] {
         let error = server.unix_client().revoke_token(id).await.unwrap_err();
         assert_eq!(Problem::from(error).code, Code::Usage, "{id}");
     }
