@@ -122,7 +122,7 @@ impl AdminService for ReplicantAdmin {
             let this_node = self.this_node();
             Ok(match cluster {
                 Some(cluster) => {
-                    status::from_replicant_view(&cluster, &members, &reports, this_node)
+                    status::from_replicant_reports(&cluster, &members, &reports, this_node)
                 }
                 None => status::without_cluster(&self.config, this_node),
             })

@@ -77,7 +77,7 @@ pub(crate) fn from_core_report(
 
 /// Builds the status as seen by a replicant. A replicant has no Raft metrics, so the voters are
 /// derived from the member list and everything else from the nodes' own reports.
-pub(crate) fn from_replicant_view(
+pub(crate) fn from_replicant_reports(
     cluster: &Cluster,
     members: &[Member],
     reports: &BTreeMap<NodeId, NodeReport>,

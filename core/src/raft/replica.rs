@@ -359,7 +359,8 @@ impl Replica {
         self.inner.applied.clone()
     }
 
-    /// Starts campaigning in the background until a node other than `from` is leader.
+    /// Starts campaigning in the background until a node other than `from` is leader, for at most
+    /// a few seconds.
     pub(crate) fn take_leadership_from(&self, from: NodeId) {
         // A full channel means that a transfer is already pending.
         let _ = self.inner.leader_transfer_tx.try_send(from);

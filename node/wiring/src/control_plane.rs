@@ -47,7 +47,7 @@ const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// core carries at most 1,024 concurrent calls, including the message log's writes and reads.
 /// Without this limit, the long-polling fetches could fill the channel and starve those calls, and
 /// further fetches would time out and retry while waiting for the channel.
-const MAX_GROUP_POLLS: usize = 768;
+const MAX_GROUP_FETCHES: usize = 768;
 
 /// The control plane that a broker uses when it runs in a cluster node.
 pub struct ClusterControlPlane {
@@ -59,9 +59,9 @@ pub struct ClusterControlPlane {
     /// Backoff for failed `read_log` calls.
     read_backoff: ShardBackoff,
     /// Backoff for failed `fetch_for_group` calls.
-    group_backoff: ShardBackoff,
+    fetch_backoff: ShardBackoff,
     /// Holds one permit for each group fetch that may be in flight.
-    group_polls: Arc<Semaphore>,
+    fetch_permits: Arc<Semaphore>,
     /// The configured time to wait for a revision to become visible.
     visibility_wait: Duration,
 }
@@ -102,8 +102,8 @@ impl ClusterControlPlane {
             proposals,
             runtime: Handle::current(),
             read_backoff: ShardBackoff::default(),
-            group_backoff: ShardBackoff::default(),
-            group_polls: Arc::new(Semaphore::new(MAX_GROUP_POLLS)),
+            fetch_backoff: ShardBackoff::default(),
+            fetch_permits: Arc::new(Semaphore::new(MAX_GROUP_FETCHES)),
             visibility_wait,
         };
         (Arc::new(plane), task)
@@ -182,15 +182,15 @@ impl ControlPlane for ClusterControlPlane {
     /// Asks a shard's leader for more messages to deliver to this node's subscribers in a group.
     /// `callback` receives the assignment, or `None` if the log stores nothing for that group.
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
-        let (backoff, shard) = (self.group_backoff.clone(), fetch.shard);
-        let (cluster, polls) = (self.cluster.clone(), Arc::clone(&self.group_polls));
+        let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
+        let (cluster, permits) = (self.cluster.clone(), Arc::clone(&self.fetch_permits));
         let _entered = self.runtime.enter();
         // Detached: the broker has at most one fetch outstanding per group and shard, which bounds
         // the number of these tasks.
         drop(quorate_core::spawn(async move {
             // The permit is held during the backoff too, which bounds the retry rate. `acquire`
             // cannot fail, because the semaphore is never closed.
-            let _permit = polls.acquire().await;
+            let _permit = permits.acquire().await;
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);

@@ -18,7 +18,11 @@ pub struct Problem {
     pub code: Code,
 }
 
-/// Category of an error. Each maps to one CLI exit code.
+/// Category of an error: an invalid request (`usage`), an unreachable node or cluster
+/// (`unavailable`), an unexpected failure (`internal`), a timeout or a conflict with a running
+/// operation (`try_again`), an operation that is not permitted in the current state
+/// (`not_allowed`), or one that the configuration prevents (`configuration`). Each maps to one CLI
+/// exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Code {

@@ -210,6 +210,11 @@ has no authentication, so `admin.bind` must be a loopback address. Request and r
 JSON unless noted. Every POST needs `Content-Type: application/json`, even without a body. The
 OpenAPI description is at `/api/v1/openapi.json`.
 
+A *core* is a Raft member that stores the cluster state and the *message log*, which holds messages
+for persistent sessions and is separate from the Raft log of the cluster state. A session's
+*cursors* are its positions in the message log. A *replicant* serves MQTT clients. It is *fenced*,
+and acknowledges no publishes, while it cannot confirm with the cores that it is still a member.
+
 ```sh
 curl http://127.0.0.1:18083/api/v1/cluster/status
 ```
