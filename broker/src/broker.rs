@@ -29,7 +29,7 @@ pub struct Broker {
     /// State shared by all broker threads.
     shared: Arc<Shared>,
     reactor_threads: Vec<JoinHandle<io::Result<()>>>,
-    /// The thread that verifies passwords.
+    /// The thread that verifies passwords. `None` if no user file is configured.
     password_thread: Option<JoinHandle<()>>,
     /// Each QUIC listener, with its index in the configuration.
     quic_listeners: Vec<(usize, QuicListener)>,
@@ -131,6 +131,7 @@ impl Broker {
                 QuicListener::start(socket, &shared, listener_index)?,
             ));
         }
+        // `peers` was created before the broker; from now on it can deliver to it.
         peers.attach(&shared);
         let reactor_threads = reactors.into_iter().map(Reactor::spawn);
         let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
@@ -168,6 +169,7 @@ impl Broker {
         for (tls, reloaded) in replacements {
             tls.replace(reloaded);
         }
+        // A QUIC endpoint keeps its own copy of the TLS configuration, so it must be updated too.
         for (listener_index, quic) in &self.quic_listeners {
             let listener = &self.shared.listeners[*listener_index];
             if let Some(tls) = listener.tls() {
@@ -228,6 +230,7 @@ impl Broker {
         for thread in quic_threads {
             result = result.and(join(thread));
         }
+        // Tells the password thread to exit.
         self.shared.authenticator.close();
         if let Some(password_thread) = self.password_thread {
             join(password_thread);
@@ -274,10 +277,12 @@ impl BoundSocket {
 
 fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = TcpListener::bind(address)?;
+    // The socket is already listening; calling `listen` again only sets the queue length.
     SockRef::from(&socket).listen(LISTEN_BACKLOG)?;
     Ok(socket)
 }
 
+/// Waits for a thread to exit. If it panicked, the panic continues on the calling thread.
 fn join<T>(thread: JoinHandle<T>) -> T {
     match thread.join() {
         Ok(result) => result,

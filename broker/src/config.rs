@@ -16,9 +16,10 @@ use crate::listener_transport::ListenerTransport;
 pub struct BrokerConfig {
     pub listeners: Vec<ListenerConfig>,
     pub authentication: AuthenticationConfig,
+    /// The MQTT limits for each client, such as packet and queue sizes.
     pub limits: Limits,
-    /// The total memory for partially received packets of all connected clients. Above it, the
-    /// client that buffers the most is disconnected.
+    /// The total memory for partially received packets of all connected clients. Above this limit,
+    /// the client that buffers the most is disconnected.
     pub max_partial_packet_bytes: usize,
     /// The maximum number of sessions on this node, online or offline. At the limit, a client that
     /// needs a new session with a non-zero expiry interval is refused.
@@ -38,7 +39,7 @@ pub struct BrokerConfig {
     pub hash_seed: u64,
     /// How long clients get to receive their remaining packets when the broker stops.
     pub drain_timeout: Duration,
-    /// A deliberate bug to inject, for testing the consistency checkers. Debug builds only.
+    /// A deliberate bug to inject, to prove that the tests detect it. Debug builds only.
     pub mutant: ActiveMutant,
 }
 
@@ -101,7 +102,8 @@ impl SharedStrategy {
         self.affinity().is_some()
     }
 
-    /// Returns the key by which messages are tied to a member, if the strategy has one.
+    /// Returns which messages must go to the same member: those of one publisher, those on one
+    /// topic, or all messages of the group. `None` if any member may receive any message.
     pub(crate) const fn affinity(self) -> Option<Affinity> {
         match self {
             Self::HashClientId => Some(Affinity::Publisher),

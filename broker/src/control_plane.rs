@@ -10,7 +10,8 @@ use quorate_model::state::reply::Reply;
 use quorate_model::state::view::ClusterView;
 use thiserror::Error;
 
-/// Access to the replicated cluster state and the message log.
+/// Access to the replicated cluster state and the message log. The log methods fail by default,
+/// which suits an implementation without a message log.
 pub trait ControlPlane: Send + Sync + 'static {
     /// Commits and applies `commands` in order, after everything the same caller proposed before,
     /// then calls `done` from any thread. `done` is called exactly once per call, in call order.
@@ -31,8 +32,8 @@ pub trait ControlPlane: Send + Sync + 'static {
     );
 
     /// Commits `commands` to a shard of the message log, then calls `done` from any thread. At most
-    /// one call per shard may be in flight. Must not be called until the view has the log's shard
-    /// layout.
+    /// one call per shard may be in flight. Must not be called until the view shows that the log
+    /// has been created.
     fn write_log(&self, _shard: u8, _commands: Vec<Command>, done: ProposalCallback) {
         done(Err(no_log_error()));
     }

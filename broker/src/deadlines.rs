@@ -25,8 +25,8 @@ pub(crate) enum Timer {
     /// A session's timeout. Keys are reused but session numbers are not, so the `u32` holds the low
     /// 32 bits of the number to detect reuse. A rare collision only causes a harmless extra check.
     Session(SessionKey, u32),
-    /// Ends a resumed session's wait for its offline messages from all log shards. The fields are
-    /// as for `Session`.
+    /// Ends a resumed session's wait for all log shards to return its offline messages, which it
+    /// merges before sending them. The fields are as for `Session`.
     ResumeMerge(SessionKey, u32),
     /// Resumes reading from a connection that exceeded its rate limit.
     RateLimit(ConnectionKey),
@@ -44,8 +44,8 @@ pub(crate) enum Timer {
     ResyncRetry,
     /// Commits the message log cursors of persistent sessions that have received messages.
     Checkpoint,
-    /// Commits the cursors of persistent sessions that have received nothing, which happens less
-    /// often.
+    /// Commits the cursors of persistent sessions that have received nothing. Fires less often than
+    /// `Checkpoint`.
     IdleCheckpoint,
     /// Polls the message log for shared subscriptions.
     GroupFetch,

@@ -8,8 +8,8 @@ use quorate_model::topic::filter::TopicFilter;
 /// Above this many filters the set switches to a B-tree, for fast insertion. The tree needs about
 /// 50% more memory, because nodes filled in order stay half empty.
 const MAX_VEC_LEN: usize = 1_024;
-/// The vector grows by its length divided by this. The default doubling would leave up to half of
-/// it unused.
+/// A full vector grows by its length divided by this number. The default doubling would leave up to
+/// half of the vector unused.
 const GROWTH_DIVISOR: usize = 16;
 /// The prefix of shared subscription filters.
 const SHARE_PREFIX: &str = "$share/";
@@ -21,8 +21,8 @@ pub(crate) struct FilterSet {
     bytes: usize,
 }
 
-/// The filters in lexicographic order. Most sessions have only a few, for which even one B-tree
-/// node would take many times the memory.
+/// The filters in lexicographic order. Most sessions have only a few filters, and a vector holds
+/// those in far less memory than even one B-tree node.
 #[derive(Debug)]
 enum Filters {
     Sorted(Vec<TopicFilter>),

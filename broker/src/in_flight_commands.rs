@@ -31,6 +31,7 @@ impl<K: Eq + Hash + Clone> InFlightCommands<K> {
         self.total.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Records that one command for `key` has completed. Any others for that key remain counted.
     pub(crate) fn remove(&self, key: &K) {
         let mut by_key = self.lock();
         if let Some(count) = by_key.get_mut(key) {

@@ -9,7 +9,7 @@ pub enum ListenerTransport {
     /// TCP with optional layers, listed outermost first.
     Stream {
         /// Whether each connection starts with a PROXY protocol header giving the client's address.
-        /// The header is trusted, so only the proxy must be able to reach the listener.
+        /// The header is trusted, so the listener must be reachable only through the proxy.
         proxy_protocol: bool,
         tls: Option<TlsConfig>,
         websocket: Option<WebSocketConfig>,

@@ -62,7 +62,8 @@ pub(crate) enum ReactorEvent {
         waiters: Vec<LogWaiter>,
         is_written: bool,
     },
-    /// The end offset of a log shard has been fetched; clients that waited for it can proceed.
+    /// The end offset of a log shard has been fetched. A new persistent session starts reading
+    /// there, so the CONNECTs that waited for the offset can proceed.
     LogEndKnown,
     /// New messages from a log shard, for the sessions that are up to date with it.
     TailBatch(Arc<TailBatch>),
@@ -80,8 +81,8 @@ pub(crate) enum ReactorEvent {
     },
     /// A member of this shared subscription has subscribed or reconnected.
     GroupMemberJoined(TopicFilter),
-    /// The backlog on a link to another node or of writes to a log shard has changed, so paused
-    /// publishers may be able to resume.
+    /// Congestion has changed on a link to another node or in the queue of writes to a log shard,
+    /// so paused publishers may be able to resume.
     BackpressureChanged,
     /// Another node has taken over the client ID at `epoch`. Dropping `done` signals that the event
     /// has been handled.
@@ -115,7 +116,8 @@ pub(crate) enum ReactorEvent {
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
     /// example after the node has rejoined. The sender is dropped when that is done.
     Resync(mpsc::Sender<()>),
-    /// This node's lease, which allows it to serve clients, may have expired or been renewed.
+    /// This node's lease (its time-limited permission to serve clients) may have expired or been
+    /// renewed.
     LeaseChanged,
     /// Disconnect all clients and tell them to use another server.
     RedirectClients,

@@ -7,9 +7,11 @@ use quorate_mqtt::session::DropReason;
 
 #[derive(Debug, Default)]
 pub struct Metrics {
+    /// Open client connections, including those that have not completed a CONNECT.
     pub connections: AtomicUsize,
     /// Connections whose CONNECT has been accepted.
     pub clients: AtomicUsize,
+    /// Sessions in this node's memory, whether or not their client is connected.
     pub sessions: AtomicUsize,
     /// The broker is shutting down: it refuses new clients and disconnects the existing ones.
     pub is_draining: AtomicBool,
@@ -96,7 +98,8 @@ impl Metrics {
             DropReason::QueueFull => &self.dropped_queue_full,
             DropReason::Expired => &self.dropped_expired,
             DropReason::TooLarge => &self.dropped_too_large,
-            // Not counted: an offline subscriber does not expect these messages.
+            // Not counted as a loss: the subscriber was offline, and either the message was QoS 0
+            // or the session ends with its connection.
             DropReason::Offline => return,
         };
         counter.fetch_add(messages, Ordering::Relaxed);

@@ -1,9 +1,10 @@
 //! Limits the total memory used by partially received MQTT packets.
 //!
-//! The size of each packet is limited, but very many connections may each send part of one. So all
-//! reactors (broker threads) share a budget, and a reactor that finds it exceeded closes its own
-//! connection with the largest buffer. Connections that have not completed CONNECT are
-//! unauthenticated and have a separate budget; a legitimate one buffers little, and only briefly.
+//! The size of each packet is limited, but a large number of connections may each send part of one.
+//! All reactors (broker threads) therefore share a budget. A reactor that finds the budget exceeded
+//! closes whichever of its own connections has the largest buffer. Connections that have not
+//! completed CONNECT are unauthenticated and have a separate budget; a legitimate client buffers
+//! little at that stage, and only briefly.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -16,9 +17,10 @@ pub(crate) const PRE_CONNECT_LIMIT_BYTES: usize = 64 * 1024 * 1024;
 /// A connection's index in its reactor's table.
 type ConnectionIndex = u32;
 
-/// One reactor's share of a budget.
+/// One reactor's view of a shared budget.
 #[derive(Debug)]
 pub(crate) struct PartialPacketBudget {
+    /// The limit on `total_bytes`.
     limit: usize,
     /// Bytes buffered on all reactors.
     total_bytes: Arc<AtomicUsize>,

@@ -56,8 +56,10 @@ struct PendingMessage {
     seq: u64,
     /// `None` for an empty payload, which deletes the retained message.
     payload_hash: Option<u64>,
-    /// The revision (Raft index) of the topic's retained message in the view when this one arrived.
+    /// The revision (Raft index) of the retained message that the view held for the topic when this
+    /// message arrived.
     prev_revision: Option<Revision>,
+    /// When to stop waiting for the message to appear in the view.
     deadline: MonotonicTime,
 }
 
@@ -122,8 +124,8 @@ impl PendingRetained {
             .store(index.by_seq.len(), Ordering::SeqCst);
     }
 
-    /// Records a retained message from a local client, but only if its topic is pending: it
-    /// supersedes the pending message.
+    /// Records a retained message from a local client, but only if its topic already has a pending
+    /// message. The new message supersedes that one, which may now never appear in the view.
     pub(crate) fn record_local(
         &self,
         message: &MessageRef<'_>,
@@ -147,8 +149,8 @@ impl PendingRetained {
     /// there is none. Removes the resolved messages before it.
     pub(crate) fn oldest_pending_seq(&self, control: &dyn ControlPlane, now: MonotonicTime) -> u64 {
         while self.pending_count.load(Ordering::SeqCst) > 0 {
-            // Release the lock before reading the view: other threads take it while they hold the
-            // view's lock.
+            // Release the index lock before reading the view. Other threads take the index lock
+            // while they hold the view's lock, so holding both here could deadlock.
             let oldest = self.lock().oldest();
             let Some((topic, pending)) = oldest else {
                 break;
@@ -158,6 +160,7 @@ impl PendingRetained {
                 return pending.seq;
             }
             let mut index = self.lock();
+            // Another thread may have removed or replaced the message while the index was unlocked.
             if index.by_seq.contains_key(&pending.seq) {
                 index.remove_oldest();
                 self.pending_count
@@ -167,7 +170,7 @@ impl PendingRetained {
         u64::MAX
     }
 
-    /// Returns the sequence number of a pending message, `up_to_seq` or lower, that may match
+    /// Returns the sequence number, at most `up_to_seq`, of a pending message that may match
     /// `filter`. A scan for retained messages must wait until that message is resolved (it is in
     /// the view or has timed out), then call this again.
     pub(crate) fn find_blocking(

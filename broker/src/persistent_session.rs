@@ -28,10 +28,11 @@ pub(crate) struct PersistentSession {
     /// The read position in each shard of the message log.
     pub(crate) read_states: Vec<ReadState>,
     /// Per shard, the offset below which another node may have sent messages to the client. When
-    /// the session reaches the tail, this offset is lowered to the end of the shard, as reported by
-    /// the core node that served the read.
+    /// the session reaches the tail, this offset is capped at the end of the shard, as reported by
+    /// the core node that served the read, because later messages cannot have been sent yet.
     pub(crate) maybe_sent: Vec<Offset>,
-    /// The initial value of `maybe_sent`, from the checkpoint in the cluster state.
+    /// The initial value of `maybe_sent`, from the checkpoint in the cluster state. It is never
+    /// lowered.
     checkpointed_sent: Vec<Offset>,
     /// No previous node has sent the client a message published after this time.
     last_served_at: Timestamp,
@@ -138,8 +139,9 @@ impl PersistentSession {
             let maybe_sent = maybe_sent.get(usize::from(position.shard));
             maybe_sent.is_some_and(|maybe_sent| position.offset < *maybe_sent)
         };
-        // `maybe_sent` may have been lowered too far by a lagging core node, so the checkpointed
-        // offset still applies, but without the allowance for clock skew.
+        // A lagging core node may have lowered `maybe_sent` too far, so a message below
+        // `checkpointed_sent` counts too, but only if its timestamp is early enough without any
+        // allowance for clock skew.
         is_before(&self.checkpointed_sent) && published_at <= self.last_served_at
             || is_before(&self.maybe_sent)
                 && published_at <= self.last_served_at.plus_millis(MAX_CLOCK_SKEW_MS)
@@ -149,13 +151,15 @@ impl PersistentSession {
     /// next node to serve the session also learns what earlier nodes may have sent.
     pub(crate) fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {
         for (cursor, maybe_sent) in cursors.iter_mut().zip(&self.maybe_sent) {
+            // Once the client has consumed everything below `maybe_sent`, none of it is resent.
             if cursor.next < *maybe_sent {
                 cursor.sent = cursor.sent.max(*maybe_sent);
             }
         }
     }
 
-    /// Returns the offset of the next message to read in each shard.
+    /// Returns the offset of the next message to read in each shard. `dispatched` holds, per shard,
+    /// the offset up to which the reactor has dispatched the tail.
     pub(crate) fn next_offsets(&self, dispatched: &[Offset]) -> Vec<Offset> {
         let shards = self.read_states.iter().zip(dispatched);
         shards

@@ -62,12 +62,15 @@ pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     queue: Mutex<Queue>,
+    /// The number of proposals that have been submitted and have not completed.
     in_flight: AtomicUsize,
+    /// A copy of `Queue::is_full` that can be read without the lock.
     is_full: AtomicBool,
     /// Topics with an uncommitted command that sets or clears their retained message.
     pending_retains: InFlightCommands<TopicName>,
-    /// Routes being added, until the requester has handled the reply. Stored as hashes because
-    /// there can be very many; a collision only causes a harmless repeated request.
+    /// Routes that have been requested and whose reply the requester has not yet handled. They are
+    /// stored as hashes because there can be very many; a collision only causes a harmless repeated
+    /// request.
     pending_routes: InFlightCommands<RouteHash>,
     hasher: RandomState,
 }
@@ -114,7 +117,7 @@ pub(crate) enum Continuation {
     Reclaim {
         session: SessionKey,
         session_number: SessionNumber,
-        /// Whether the cluster is expected to hold a will for the client.
+        /// Whether this node had stored a will for the client in the cluster before this claim.
         had_stored_will: bool,
         /// Whether the cluster had dropped this node's previous claim.
         was_lost: bool,
@@ -148,8 +151,8 @@ pub(crate) enum Continuation {
     Checkpoint {
         session: SessionKey,
         session_number: SessionNumber,
-        /// Numbers the session's checkpoints, so that the reply releases the PUBCOMPs that were
-        /// waiting for this one.
+        /// Identifies this checkpoint among the session's. A PUBCOMP can be held back until a
+        /// particular checkpoint has committed.
         checkpoint_seq: u32,
     },
     /// A retained message is set or cleared.
@@ -163,8 +166,8 @@ pub(crate) enum Continuation {
     },
 }
 
-/// The nodes to which a message was forwarded before it was committed as retained. Nodes that have
-/// subscribed in the meantime are sent it after the commit.
+/// The nodes to which a message was forwarded before it was committed as retained. After the
+/// commit, the message is also forwarded to any nodes that have subscribed in the meantime.
 #[derive(Debug)]
 pub(crate) struct ForwardedTo {
     pub(crate) topic: TopicName,
@@ -187,7 +190,7 @@ pub(crate) struct Publisher {
 
 impl Continuation {
     /// Returns how long to wait for all nodes to apply the command before responding to the client,
-    /// or `None` if there is no need to wait.
+    /// or `None` if there is no need to wait. `Brief` gives up after a short, configured timeout.
     pub(crate) fn visibility_wait(&self) -> Option<VisibilityWait> {
         match self {
             // A node that does not know the subscription yet would acknowledge messages without
@@ -306,7 +309,7 @@ impl Proposals {
         RouteHash(self.hasher.hash_one(filter) as u32)
     }
 
-    /// Returns whether all queued commands have been submitted.
+    /// Returns whether no command awaits submission. Proposals may still be in flight.
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().commands.is_empty()
     }
@@ -491,8 +494,8 @@ mod tests {
         let mut released = 0;
         while !proposals.is_empty() {
             for commands in take_ready(&proposals).0 {
-                // Each release deletes 50 subscriptions, and 4,096 is `MAX_BYTES /
-                // SUBSCRIPTION_COST`.
+                // Each release deletes a session with 50 subscriptions. A proposal has room for
+                // 4,096 (`MAX_BYTES / SUBSCRIPTION_COST`).
                 assert!(commands.len() * 50 <= 4_096);
                 released += commands.len();
                 proposals.complete(&[]);

@@ -24,6 +24,7 @@ pub(crate) struct ResumeMerge {
     pub(crate) deadline: MonotonicTime,
     shards: Vec<ShardProgress>,
     messages: Vec<MergedMessage>,
+    /// The memory that `messages` use.
     bytes: usize,
 }
 

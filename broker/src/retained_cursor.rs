@@ -25,19 +25,20 @@ pub(crate) struct RetainedCursor {
     /// The last topic scanned; the scan resumes after it.
     pub(crate) last_topic: Option<TopicName>,
     /// The scan first waits until the view contains the retained messages that other nodes have
-    /// already forwarded to this one. Those are numbered on arrival; this is the last one to wait
-    /// for.
+    /// already forwarded to this one. Each gets a sequence number on arrival, and this is the
+    /// highest number to wait for.
     pub(crate) wait_for_seq: u64,
     /// For a persistent session, QoS 1 and 2 messages published after this revision (Raft log
     /// index) are delivered from the message log, the cluster's store of messages for such
     /// sessions. Zero for other subscriptions.
     pub(crate) logged_since: Revision,
-    /// Topics skipped by the scan because a newer message had arrived that the view lacked. They
-    /// are sent last.
+    /// Topics that the scan skipped because this node had received a newer retained message than
+    /// the one in the view. They are sent last.
     pub(crate) deferred_topics: Vec<TopicName>,
-    /// Only `deferred_topics` remain.
+    /// The scan has reached its end, and only `deferred_topics` remain to be sent.
     pub(crate) is_scan_done: bool,
-    /// `DeliveredLive::last_seq` when this cursor was added.
+    /// The value of `DeliveredLive::last_seq` when this cursor was added. Only later live
+    /// deliveries make this scan skip a message.
     pub(crate) live_seq_at_start: u64,
 }
 
@@ -74,7 +75,8 @@ impl DeliveredLive {
         }
     }
 
-    /// Forgets the topic, because a newer message on it may not reach the client.
+    /// Records that a newer message on `topic` may not reach the client. Forgets the earlier
+    /// delivery, so that the scan does not skip the topic.
     pub(crate) fn record_dropped(&mut self, topic: &str) {
         self.by_topic_hash.remove(&content_hash(topic.as_bytes()));
     }

@@ -55,16 +55,17 @@ pub(crate) struct SessionEntry {
     pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
     /// The deadline of the session's earliest pending timer.
     pub(crate) next_timer: MonotonicTime,
-    /// Identifies the last message that matched this session. With `target_index`, it merges
-    /// overlapping subscriptions into one delivery.
+    /// Identifies the last message that matched this session. It is used to merge overlapping
+    /// subscriptions into one delivery.
     match_stamp: u32,
+    /// This session's position in that message's list of recipients.
     target_index: u32,
 }
 
 impl SessionEntry {
-    /// Adopts the epoch of a new claim. Forgets which read positions in the stored messages
-    /// (cursors) the session last saved to the cluster, because the cluster may have rejected them
-    /// under the old epoch.
+    /// Adopts the epoch of a new claim. A persistent session also forgets which cursors (its read
+    /// positions in the cluster's message log) it last saved, because the cluster may have rejected
+    /// that save under the old epoch.
     pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
         if let Some(persistent) = &mut self.persistent {
@@ -174,7 +175,8 @@ impl SessionTable {
     pub(crate) fn next_match_stamp(&mut self) -> u32 {
         self.last_match_stamp = self.last_match_stamp.wrapping_add(1);
         if self.last_match_stamp == 0 {
-            // Wraps around once in four billion messages.
+            // The counter wraps around once in four billion messages. Clear the old stamps, so that
+            // none can equal a new one.
             self.entries
                 .iter_mut()
                 .for_each(|entry| entry.match_stamp = 0);
@@ -183,9 +185,9 @@ impl SessionTable {
         self.last_match_stamp
     }
 
-    /// Records that the message identified by `stamp` is delivered to the session as entry
-    /// `target_index` of its target list. If the session has already matched this message, returns
-    /// the earlier index instead.
+    /// Records that the session is entry `target_index` in the list of recipients of the message
+    /// that `stamp` identifies, and returns `None`. If the session has already matched this
+    /// message, returns the earlier index instead.
     pub(crate) fn stamp(
         &mut self,
         key: SessionKey,
@@ -274,6 +276,7 @@ mod tests {
         {
             assert!(now < deadline && deadline <= timeout);
             assert_eq!(entry.arm_timer(now), None, "timer was armed twice");
+            // Simulate the timer firing.
             entry.next_timer = MonotonicTime::NEVER;
             deadlines.push(deadline);
             now = deadline;
@@ -288,7 +291,8 @@ mod tests {
         assert_eq!(timer_deadlines(0), []);
     }
 
-    /// Otherwise a client that keeps reconnecting with new sessions would pile up stale timers.
+    /// If timers were not capped, a client that keeps reconnecting with new sessions would pile up
+    /// stale timers.
     #[test]
     fn long_timeout_is_split_into_bounded_timers() {
         let (_, timeout) = session(u16::MAX);

@@ -105,8 +105,8 @@ impl ResultsByReactor {
         self.0.iter().all(Vec::is_empty)
     }
 
-    /// Also sends results that need no handling: they wake the reactor, which then proposes the
-    /// commands queued in the meantime.
+    /// Sends each reactor its results. Even results that need no handling are sent: they wake the
+    /// reactor, which then proposes the commands queued in the meantime.
     fn send_to(self, mailboxes: &[Mailbox]) {
         for (mailbox, results) in mailboxes.iter().zip(self.0) {
             if !results.is_empty() {
@@ -135,8 +135,9 @@ impl VisibilityBarrier {
         }
     }
 
-    /// New and old revisions are kept apart, so that a client that repeats an existing subscription
-    /// does not wait for another client's new one.
+    /// Whether the two barriers can share one wait. Newly committed and older revisions are kept
+    /// apart, so that a client that repeats an existing subscription does not wait for another
+    /// client's new one.
     fn can_merge_with(self, other: Self) -> bool {
         (self.wait, self.is_new) == (other.wait, other.is_new)
     }
@@ -190,7 +191,7 @@ impl Shared {
     }
 
     /// Updates the lease, and notifies the reactors if that changes whether the node may serve
-    /// clients. Reactors detect the lease running out on their own.
+    /// clients. Between updates, reactors compare the expiry with the clock themselves.
     pub(crate) fn set_lease(&self, lease: ServingLease) {
         let expiry = match lease {
             ServingLease::Expired => MonotonicTime::from_millis(0),
@@ -198,11 +199,13 @@ impl Shared {
             ServingLease::Unlimited => MonotonicTime::NEVER,
         };
         let previous_ms = self.lease_expiry_ms.swap(expiry.millis(), Ordering::SeqCst);
-        // Read the clock after the swap. A reactor that stopped because of the previous expiry read
-        // it earlier, so it is certain to be told to resume.
+        // Read the clock after the swap. If a reactor has stopped serving because the previous
+        // expiry had passed, `was_valid` is then certain to be false, so a renewal always tells
+        // that reactor to resume.
         let now = self.clock.now();
         let (was_valid, is_valid) = (now.millis() < previous_ms, now < expiry);
-        // An idle reactor would not notice that the lease has expired.
+        // Also notify if the lease had already run out and is now set to a different past expiry:
+        // an idle reactor does not check the clock, so it may not have noticed.
         let is_newly_expired = !is_valid && previous_ms != expiry.millis();
         if was_valid != is_valid || is_newly_expired {
             for mailbox in &self.mailboxes {
@@ -324,8 +327,8 @@ impl Shared {
     }
 
     /// Sends the results of a proposal to the reactors that wait for them. `waiters` has one entry
-    /// per command. Results that must be visible first are held back until they are, or the wait
-    /// runs out.
+    /// per command. Results that must be visible first are held back until they are, or until the
+    /// wait times out.
     fn on_proposal_done(
         self: &Arc<Self>,
         waiters: Vec<Waiter>,
@@ -334,8 +337,8 @@ impl Shared {
         self.proposals.complete(&waiters);
         let (revision, mut replies) = match outcome {
             Ok(committed) if committed.replies.len() != waiters.len() => {
-                // This callback may run on any thread, so let a reactor fail, which stops the
-                // broker.
+                // This callback may run on any thread, so leave it to a reactor to panic on the
+                // broken invariant, which stops the broker.
                 return self.mailboxes[0].push(ReactorEvent::ReplyCountMismatch {
                     commands: waiters.len(),
                     replies: committed.replies.len(),
@@ -358,8 +361,8 @@ impl Shared {
         } in waiters
         {
             let reply = replies.next();
-            // `HandoverPending` is not a grant yet: another node must first release the client's
-            // session.
+            // Only a command that took effect has a change to wait for. `HandoverPending` means
+            // that it has not yet: another node must first release the client's session.
             let is_granted = !matches!(
                 reply,
                 None | Some(Reply::Rejected(_) | Reply::HandoverPending)

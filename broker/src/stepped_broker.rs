@@ -38,7 +38,8 @@ pub struct SteppedBroker {
 
 impl SteppedBroker {
     /// Creates the broker and its reactors without starting any thread. `control` is its interface
-    /// to the replicated cluster state, and `peers` holds its links to other nodes.
+    /// to the replicated cluster state, and `peers` holds its links to other nodes. `wall_clock`
+    /// replaces the system's time of day.
     pub fn start(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
@@ -61,7 +62,7 @@ impl SteppedBroker {
         ));
         let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
             let reactor = ReactorNumber::new(index);
-            // The empty vector: there are no listening sockets.
+            // The last argument lists the listening sockets, of which there are none.
             Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
         });
         let reactors = reactors.collect::<io::Result<_>>()?;

@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 
 use quorate_mqtt::time::MonotonicTime;
 
+/// Milliseconds per second, and thus also millitokens per token.
 const SECOND_MS: u64 = 1000;
 
 /// Counts in thousandths of a token, so that a millisecond's refill is never rounded away.
@@ -38,6 +39,8 @@ impl TokenBucket {
         self.millitokens / SECOND_MS
     }
 
+    /// Removes `tokens` without refilling the bucket first; `available` does the refill.
+    ///
     /// # Panics
     /// If fewer than `tokens` are available.
     pub(crate) fn take(&mut self, tokens: u64) {

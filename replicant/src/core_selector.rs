@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
-/// How long a failed core is avoided, so that a flapping core does not move its replicants every
-/// time.
+/// How long a failed core is avoided, so that replicants do not switch back and forth each time an
+/// unstable core fails and recovers.
 const COOLDOWN: Duration = Duration::from_secs(20);
 
 /// Spreads replicants over the cores without coordination, by rendezvous hashing: each replicant
@@ -37,6 +37,7 @@ impl CoreSelector {
         // If all have failed, the one that failed first has had the most time to recover.
         let by_failure_time = || self.failed.iter().map(|(core, _)| *core);
         let chosen = preferred.or_else(|| by_failure_time().find(|core| cores.contains(core)));
+        // `chosen` is `None` only if `cores` is empty, so this fallback never finds a core.
         let chosen = chosen.or_else(|| cores.first().copied())?;
         // Stay on a working core for at least `min_stay`, even if a better one is available.
         if let Some((current, since)) = self.current
@@ -125,6 +126,7 @@ mod tests {
         assert_ne!(second, first);
         // The first core may have recovered, but the replicant does not return immediately.
         assert_eq!(selector.choose(&cores, at(20)), Some(second));
+        // The cooldown ends at 21 s. The minimum stay, which is under 40 s, ends before 41 s.
         assert_eq!(selector.choose(&cores, at(42)), Some(first));
     }
 
@@ -136,6 +138,7 @@ mod tests {
         selector.mark_failed(first, now);
         let second = selector.choose(&cores, now).unwrap();
         selector.mark_failed(second, now);
+        // Both cores are in their cooldown, so the one that failed first is retried.
         assert_eq!(selector.choose(&cores, now), Some(first));
         assert_eq!(selector.choose(&[], now), None);
     }

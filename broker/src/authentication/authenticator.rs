@@ -25,7 +25,7 @@ pub(crate) struct Authenticator {
     users: Option<Arc<Users>>,
     /// The MQTT 5 enhanced authentication methods on offer: SCRAM, if there is a user file.
     methods: Methods,
-    /// Password checks waiting for the worker thread. It starts empty.
+    /// Password checks waiting for the worker thread.
     password_queue: Arc<PasswordQueue>,
 }
 
@@ -77,7 +77,8 @@ impl Authenticator {
             return AuthDecision::Method { name, initial_data };
         }
         let is_anonymous = connect.user_name.is_none() && connect.password.is_none();
-        // Without a user file, credentials cannot be checked, so such a client counts as anonymous.
+        // Without a user file, credentials cannot be checked, so a client that sends some is
+        // treated as anonymous.
         let may_be_anonymous = self.allow_anonymous || has_verified_cert;
         if may_be_anonymous && (is_anonymous || self.users.is_none()) {
             return AuthDecision::Accept;
@@ -98,12 +99,14 @@ impl Authenticator {
         self.users.is_some() && check_name(name).is_ok() && check_password(password).is_ok()
     }
 
-    /// Runs the first step of an enhanced authentication method. `nonce` is the server's random
-    /// contribution to the exchange, and must be fresh.
+    /// Runs the first step of an enhanced authentication method. The returned `Step` says how the
+    /// exchange continues. `nonce` is the server's random contribution to the exchange, and must be
+    /// fresh.
     pub(crate) fn begin_exchange(&self, method: &str, initial_data: &[u8], nonce: &str) -> Step {
         self.methods.begin(method, initial_data, nonce)
     }
 
+    /// Hands a password to the worker thread, because hashing it would stall the reactor.
     pub(crate) fn queue_password_check(&self, job: PasswordJob) -> Result<(), QueueFull> {
         self.password_queue.push(job)
     }

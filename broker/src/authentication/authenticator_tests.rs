@@ -1,7 +1,8 @@
 //! Tests of the authenticator's decision for each combination of configuration and credentials.
 //!
 //! The second argument of `decide` says whether the client has a verified TLS certificate. The
-//! decision `Password` means that the password must still be checked against the user file.
+//! decision `Password` means that the password must still be checked against the user file, and
+//! `Method` that MQTT 5 enhanced authentication must run.
 
 #![allow(clippy::unwrap_used)]
 
@@ -32,7 +33,7 @@ fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
 fn decision_depends_on_users_anonymous_access_and_credentials() {
     use AuthDecision::{Accept, Password, Reject};
     let (name, password) = ("alice", &b"secret"[..]);
-    // One byte over the limit.
+    // One byte over the limit on password length.
     let long_password = [b'x'; 1025];
     let not_authorized = Reject(ReasonCode::NotAuthorized);
     let bad_credentials = || Reject(ReasonCode::BadUserNameOrPassword);
@@ -59,6 +60,7 @@ fn decision_depends_on_users_anonymous_access_and_credentials() {
             Some(password),
             Password { name, password },
         ),
+        // Incomplete or malformed credentials are rejected even if anonymous access is allowed.
         (true, true, Some(name), None, bad_credentials()),
         (true, true, None, Some(password), bad_credentials()),
         (true, true, Some(""), Some(password), bad_credentials()),

@@ -1,9 +1,12 @@
 //! Limits on data size and number of challenges, applied to every enhanced authentication method.
+//!
+//! An `Exchange` is an MQTT 5 enhanced authentication in progress. It answers each piece of
+//! authentication data from the client with a `Step`: another challenge, success or a refusal.
 
 use super::method::{Exchange, Refusal, Step};
 
-/// Maximum authentication data per step. Far more than a password-based method needs, and enough
-/// for a certificate or a ticket.
+/// Maximum authentication data per step. This is far more than a password-based method needs, and
+/// enough for a certificate or a ticket.
 pub(super) const MAX_DATA_BYTES: usize = 16 * 1024;
 /// Maximum number of challenges in one authentication.
 pub(super) const MAX_CHALLENGES: usize = 8;

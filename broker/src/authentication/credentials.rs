@@ -39,6 +39,8 @@ impl Credentials {
     /// which is unique to one exchange.
     pub(super) fn verify_proof(&self, proof: &Digest, auth_message: &[u8]) -> bool {
         let signature = hmac(&self.stored_key, auth_message);
+        // The proof is the client key XORed with the signature, and `stored_key` is the hash of the
+        // client key.
         let mut client_key = *proof;
         for (byte, mask) in client_key.iter_mut().zip(signature) {
             *byte ^= mask;

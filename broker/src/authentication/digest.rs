@@ -13,8 +13,8 @@ pub(super) fn hmac(key: &[u8], data: &[u8]) -> Digest {
     to_digest(sign(key, data).as_ref())
 }
 
-/// Compares two digests in constant time. ring compares HMAC tags in constant time, so each digest
-/// is used as an HMAC key and the tags are compared: equal tags imply equal keys.
+/// Compares two digests in constant time. The `ring` crate compares HMAC tags in constant time, so
+/// each digest is used as an HMAC key and the tags are compared: equal tags imply equal keys.
 pub(super) fn constant_time_eq(left: &Digest, right: &Digest) -> bool {
     let key = hmac::Key::new(hmac::HMAC_SHA256, left);
     hmac::verify(&key, b"", sign(right, b"").as_ref()).is_ok()

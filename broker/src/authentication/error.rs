@@ -1,5 +1,6 @@
-//! Errors from reading the user file and generating its lines. No message contains a salt, a key or
-//! a password.
+//! Errors from reading the user file and generating its lines. The file lists the MQTT users, one
+//! per line, with their SCRAM keys (RFC 5802) instead of passwords. No error message contains a
+//! salt, a key or a password.
 
 use std::io;
 use std::path::PathBuf;

@@ -20,6 +20,7 @@ pub(crate) trait Method: Send + Sync {
 /// An authentication waiting for the client's next response. `advance` consumes it, so a finished
 /// exchange cannot continue. Its `Debug` output must not contain secrets.
 pub(crate) trait Exchange: fmt::Debug + Send {
+    /// Handles the authentication data that the client sent in response to the last challenge.
     fn advance(self: Box<Self>, data: &[u8]) -> Step;
 }
 

@@ -1,9 +1,9 @@
 //! Validation of user names and passwords, which are restricted to printable ASCII.
 //!
 //! SCRAM authentication calls for SASLprep (RFC 4013), which normalises strings using Unicode
-//! tables but leaves printable ASCII unchanged. The restriction avoids having to implement it.
-//! Other characters are also rejected when an entry for the broker's user file is generated, so no
-//! user can have them.
+//! tables but leaves printable ASCII unchanged. The restriction therefore avoids having to
+//! implement SASLprep. The same checks apply when an entry for the broker's user file is generated,
+//! so no user can have other characters in a name or password.
 
 use std::fmt;
 

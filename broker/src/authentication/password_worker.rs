@@ -29,6 +29,8 @@ fn run(queue: &PasswordQueue, users: &Users, now: impl Fn() -> MonotonicTime) {
         if job.deadline <= now() {
             continue;
         }
+        // `users` can be reloaded, so take the latest version. The result is the user's name, or
+        // `None` if the user is unknown or the password is wrong.
         let user = users.current().verify_password(&job.name, &job.password);
         (job.callback)(user);
     }

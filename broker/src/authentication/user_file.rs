@@ -1,5 +1,6 @@
 //! Parses the user file, which holds the SCRAM credentials (RFC 5802) of MQTT users, and looks them
-//! up without revealing which users exist.
+//! up without revealing which users exist: an unknown user gets made-up *decoy* credentials, which
+//! match no password.
 //!
 //! ```text
 //! # a comment
@@ -120,6 +121,7 @@ struct KdfParams {
     salt_bytes: usize,
 }
 
+/// Parses one line into `users`. The first user's line sets `params`, and later lines must match.
 fn add_line(
     line: &str,
     users: &mut BTreeMap<Arc<str>, Credentials>,
@@ -177,7 +179,7 @@ fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
     bytes.map_err(|_| LineError::Base64(field))
 }
 
-/// Derives the secret from the keys of all users, since no single user knows them all.
+/// Derives the secret from the keys of all users, so that no single user can compute it.
 fn decoy_secret(users: &BTreeMap<Arc<str>, Credentials>) -> Digest {
     let keys: Vec<u8> = users
         .values()

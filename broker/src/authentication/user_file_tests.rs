@@ -32,6 +32,7 @@ fn parses_users_and_verifies_passwords() {
     );
     let file = parse(&text).unwrap();
     assert_eq!((file.len(), file.iterations().get()), (2, ITERATIONS));
+    // Returns the user's name if the password is correct.
     let check = |name: &str, password: &[u8]| file.verify_password(name, &Password::new(password));
     assert_eq!(check("alice", b"one two").as_deref(), Some("alice"));
     assert_eq!(check("b+#/", b"~").as_deref(), Some("b+#/"));

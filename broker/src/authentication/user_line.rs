@@ -14,7 +14,7 @@ use super::password::{check_name, check_password};
 /// Allowed PBKDF2 iteration counts: from the minimum of RFC 7677 up to about one second of work.
 pub(super) const ITERATIONS_RANGE: RangeInclusive<u32> = 4096..=2_000_000;
 /// Allowed salt lengths. To hide which users exist, the broker answers an unknown user with a decoy
-/// salt taken from one SHA-256 digest, so a real salt cannot be longer than that.
+/// salt taken from one SHA-256 digest, so a real salt must not exceed the digest's 32 bytes.
 pub(super) const SALT_BYTES_RANGE: RangeInclusive<usize> = 8..=32;
 const GENERATED_SALT_BYTES: usize = 16;
 

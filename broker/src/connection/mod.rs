@@ -67,7 +67,8 @@ pub(crate) struct Connection {
     /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
     pub(crate) sequencer: Sequencer,
     /// The client has closed its sending side, so the connection ends once the socket is drained.
-    /// Recorded because the socket reports this only once, possibly together with the last bytes.
+    /// This is recorded because the socket reports it only once, possibly together with the last
+    /// bytes.
     pub(crate) is_half_closed: bool,
     /// The socket was reset or a write failed. Nothing more is written, but input that has
     /// already arrived is still read.
@@ -93,6 +94,7 @@ pub(crate) enum Phase {
     /// The node is asking the cluster to record it as the one node that serves this client ID.
     /// Reads are paused until the result arrives.
     Claiming(Box<PendingConnect>),
+    /// The CONNECT has been accepted, and the connection serves this session.
     Connected(SessionKey),
     /// The remaining output is being flushed before the socket is closed.
     Closing {
@@ -108,8 +110,8 @@ impl Connection {
     /// Whether the client presented a certificate that this node or its proxy has verified.
     pub(crate) fn has_verified_cert(&self) -> bool {
         let layers = self.layers.as_ref();
-        // The socket records a certificate from a QUIC handshake. The layers record the names in
-        // one from TLS or the PROXY header, but only if it was verified.
+        // The socket records a certificate from a QUIC handshake. For a certificate from TLS or the
+        // PROXY header, the layers record its names, but only if it was verified.
         self.socket.has_verified_cert()
             || layers.is_some_and(|layers| layers.client_names().is_some())
     }

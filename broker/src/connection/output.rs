@@ -25,6 +25,7 @@ pub(super) const MAX_SLICES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Output {
+    /// The encoded packets, without their large payloads.
     bytes: Vec<u8>,
     /// Length of the prefix of `bytes` that has been sent.
     sent: usize,
@@ -81,7 +82,7 @@ impl Output {
             self.advance(sent);
             if is_short && self.payloads.is_empty() {
                 // A short write means that the socket is full; it will signal when it is writable
-                // again.
+                // again. While payloads remain, the cause may be `MAX_SLICES` instead.
                 self.compact();
                 return Ok(WriteStatus::Blocked);
             }
@@ -99,8 +100,8 @@ impl Output {
         socket.write_vectored(&slices[..count])
     }
 
-    /// Performs one vectored write of `prefix` followed by at most `limit` bytes of output. The
-    /// caller must then call `advance`.
+    /// Performs one vectored write of `prefix`, such as a WebSocket frame header, followed by at
+    /// most `limit` bytes of output. The caller must then call `advance`.
     pub(super) fn write_with_prefix(
         &self,
         prefix: &[u8],
@@ -138,6 +139,7 @@ impl Output {
             start = *offset;
             skip = 0;
         }
+        // The bytes after the last payload may follow only if every payload has been included.
         if self.payloads.len() < MAX_SLICES / 2 {
             push_slice(&self.bytes[start..]);
         }
@@ -179,6 +181,7 @@ impl Output {
         self.sent = 0;
     }
 
+    /// Resets the buffer for reuse. All queued payloads must have been sent.
     pub(super) fn clear(&mut self) {
         self.bytes.clear();
         self.sent = 0;
@@ -235,8 +238,8 @@ impl Outbox for ConnectionOutbox<'_> {
     fn send(&mut self, packet: &Packet<'_>) {
         let (version, limit) = (self.version, self.max_packet_bytes as usize);
         let bytes = &mut self.output().bytes;
-        // The size check cannot fail: clients whose maximum packet size is too small for an
-        // acknowledgement are refused at CONNECT, and larger packets are checked by the caller.
+        // The packet cannot exceed `limit`: clients whose maximum packet size is too small for an
+        // acknowledgement are refused at CONNECT, and the caller checks larger packets.
         let _ = encode_within(version, packet, limit, bytes);
     }
 

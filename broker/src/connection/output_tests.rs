@@ -75,7 +75,8 @@ fn push_publish(output: &mut Output, expected: &mut Vec<u8>, payload: &[u8]) {
 fn pending_bytes_are_counted_and_limited() {
     let mut output = Output::default();
     assert!(output.is_empty());
-    // A connection that has no buffer yet has room.
+    // `has_capacity` says whether more messages may be queued. `None` stands for a connection that
+    // has no buffer yet.
     assert!(has_capacity(None));
     let mut expected = Vec::new();
     let payload = vec![1; 100_000];
@@ -112,7 +113,7 @@ fn large_payload_is_shared_between_receivers() {
             payload_bytes: payload.len(),
         };
         output.push_message(&head, &message);
-        // Only the part before the payload was copied.
+        // Only the PUBLISH header was copied, not the payload.
         assert!(output.bytes.len() < 16);
     }
     let [first, second] = &outputs;

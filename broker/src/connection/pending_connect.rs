@@ -1,6 +1,6 @@
 //! The state of a client between CONNECT and CONNACK. In that time the client is authenticated, and
-//! this node *claims* its client ID: it asks the cluster to record it as the ID's owner, in place
-//! of any node that served the client before.
+//! this node *claims* its client ID: it asks the cluster to record this node as the ID's owner, in
+//! place of any node that served the client before.
 
 use std::fmt;
 use std::sync::Arc;
@@ -24,13 +24,15 @@ pub(crate) struct PendingConnect {
     /// The epoch of the owner that this claim expects to replace; `None` if there is no owner. An
     /// owner's epoch is the Raft index at which its own claim committed.
     pub(crate) expected_epoch: Option<Epoch>,
-    /// The claim takes the session even if the current owner has not handed it over. Set once this
-    /// node has stopped waiting for that owner, and cleared if the owner changes.
+    /// The claim takes the session even if the current owner has not yet handed it over by saving
+    /// its state to the cluster. Set once this node has stopped waiting for that owner, and cleared
+    /// if the owner changes.
     pub(crate) is_forced: bool,
     /// This node already holds the persistent session, so the cluster need not return its state.
     pub(crate) has_local_session: bool,
-    /// The cluster has a session for this client ID that belongs to an authenticated user, and that
-    /// no other user may end.
+    /// Set once the cluster has replied that this client ID's session belongs to an authenticated
+    /// user. The claim is then repeated in a form that makes the cluster check that `user` is the
+    /// same user.
     pub(crate) session_has_user: bool,
 }
 

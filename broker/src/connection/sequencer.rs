@@ -10,7 +10,8 @@
 //! | any other | the backlog |
 //!
 //! The *lease* is the time-limited permission to serve clients that a node gets from the cluster's
-//! leader. No wait depends on further input from the client, so pausing reads cannot deadlock.
+//! leader. A node whose lease may have expired is *fenced*. No wait depends on further input from
+//! the client, so pausing reads cannot deadlock.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -37,7 +38,8 @@ pub(crate) struct Barriers {
     /// The session is persistent, and some of its publishes have not yet been written to the
     /// replicated message log.
     pub(crate) has_unlogged_publishes: bool,
-    /// The session has published to its own subscription and not yet read the message back.
+    /// The session has published to its own subscription and not yet read the message back from the
+    /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.
     pub(crate) expects_echo: bool,
 }
 
@@ -80,7 +82,7 @@ struct Backlog {
 }
 
 impl Sequencer {
-    /// Fast check that is true whenever [`Self::must_wait`] could be.
+    /// A cheap first check: if it returns false, so would [`Self::must_wait`].
     #[inline]
     pub(crate) const fn may_delay(&self, frame: Frame<'_>, is_fenced: bool) -> bool {
         self.has_backlog()
@@ -95,6 +97,7 @@ impl Sequencer {
         !is_unordered && (self.has_backlog() || self.is_blocked(frame, barriers))
     }
 
+    /// Whether the packet would have to wait even at the front of the backlog.
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
             (self.pending_changes > 0 && !self.is_flushing)
@@ -107,8 +110,9 @@ impl Sequencer {
         }
     }
 
-    /// Whether the backlog starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued
-    /// or unanswered. While the lease has expired, a QoS 0 PUBLISH may overtake such a backlog.
+    /// Whether the backlog starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued or
+    /// unanswered. While the node is fenced, a QoS 0 PUBLISH may overtake such a backlog, because
+    /// MQTT orders messages only within a QoS level.
     pub(crate) fn waits_only_for_lease(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| {
             let front = backlog.packets.front();
@@ -164,7 +168,8 @@ impl Sequencer {
         true
     }
 
-    /// Removes the oldest packet, unless it still has to wait.
+    /// Removes the oldest packet, unless it still has to wait. While flushing, nothing waits: the
+    /// caller must drop a QoS 2 PUBLISH that it gets on a fenced node.
     pub(crate) fn pop(
         &mut self,
         barriers: Barriers,
@@ -212,7 +217,7 @@ impl Sequencer {
         self.is_stalled = true;
     }
 
-    /// Returns whether reads were stalled.
+    /// Clears the stalled flag and returns whether it was set.
     pub(crate) fn unstall(&mut self) -> bool {
         mem::take(&mut self.is_stalled)
     }

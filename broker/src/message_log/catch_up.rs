@@ -25,8 +25,8 @@ pub(crate) struct CatchUpCursor {
     /// The first message that the session has not seen.
     pub(crate) offset: Offset,
     /// The revision (Raft index) at which the cluster state recorded this node as the session's
-    /// *owner*, the one node that serves its client. The node that serves the read must apply this
-    /// revision first, because it returns messages only for sessions that the requester owns.
+    /// *owner*, the one node that serves its client. The node that stores the log returns messages
+    /// only for sessions that the requester owns, so it must apply this revision before it answers.
     pub(crate) claim_revision: Revision,
 }
 

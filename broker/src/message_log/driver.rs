@@ -34,8 +34,9 @@ impl Shared {
         }
     }
 
-    /// Notifies the waiters of a finished write (the publishes and PUBRELs to acknowledge), resumes
-    /// paused publishers and starts the next write.
+    /// Handles a finished write: tells the reactors the outcome, resumes paused publishers and
+    /// starts the next write. `waiters` are the publishes and PUBRELs whose acknowledgements waited
+    /// for it, and `bytes` is the size of the batch.
     fn on_written(
         self: &Arc<Self>,
         shard: u8,
@@ -98,8 +99,8 @@ impl Shared {
         let read = LogRead {
             shard,
             from: request.from,
-            // The serving node must first have applied the cluster state up to this Raft index, so
-            // that it knows the subscriptions to filter by.
+            // The node that serves the read must first have applied the cluster state up to this
+            // Raft index, so that it knows which subscriptions to filter by.
             min_revision: request.min_revision,
             // An empty list reads for all sessions of this node.
             sessions: Vec::new(),
@@ -123,10 +124,11 @@ impl Shared {
         match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
             // A newer fetch has replaced this one, so the response is discarded.
             FetchOutcome::Superseded => {}
-            // Also replaced, but sessions that want to join the tail were waiting for a fetch.
+            // The response is discarded for the same reason, but sessions that want to join the
+            // tail are waiting for a new fetch.
             FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),
-            // The first fetch only finds the end of the shard, where new sessions start. Wake the
-            // clients that wait for it.
+            // The first fetch only finds the end of the shard, where new sessions start reading.
+            // Wake the clients that are waiting for that offset.
             FetchOutcome::EndOffset(next) => {
                 for mailbox in &self.mailboxes {
                     mailbox.push(ReactorEvent::LogEndKnown);
@@ -144,8 +146,8 @@ impl Shared {
         }
     }
 
-    /// Fetches messages for the local members of a shared subscription. The response arrives in the
-    /// reactor's mailbox.
+    /// Fetches messages for the local members of a shared subscription (a *group*). The response,
+    /// an `Assignment` of messages to this node, arrives in the reactor's mailbox.
     pub(crate) fn send_group_fetch(
         self: &Arc<Self>,
         reactor: ReactorNumber,

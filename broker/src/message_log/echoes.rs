@@ -44,8 +44,8 @@ impl Echoes {
         echoes.map(|(session, _)| *session).collect()
     }
 
-    /// Ends the wait once the session has read past its echo or its outbound queue is full. Call
-    /// only after all of the session's publishes are acknowledged.
+    /// Stops waiting for the echo once the session has read past it, or once the session's outbound
+    /// queue is full. Call only after all of the session's publishes are acknowledged.
     ///
     /// The other arguments are indexed by shard:
     ///
@@ -65,9 +65,9 @@ impl Echoes {
         };
         let shard = usize::from(echo.shard);
         let end = *echo.end.get_or_insert_with(|| appended_end(shard));
-        // A session that is behind but not queued for a read (`is_queued: false`) is paused by a
-        // full outbound queue. That queue drains only on acks from the client, so waiting could
-        // deadlock.
+        // A session that is behind but is not waiting for a read of the log (`is_queued: false`) is
+        // paused by a full outbound queue. That queue drains only on acks from the client, so
+        // waiting for the echo could deadlock.
         let is_paused = matches!(
             cursors[shard],
             ReadState::CatchingUp {

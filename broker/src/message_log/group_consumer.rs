@@ -22,15 +22,16 @@ use quorate_model::routing::affinity::Affinity;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_mqtt::session::{AckLedger, DeliveryLease};
 
-/// The normal limit on messages leased to local members at a time.
+/// The largest *window*, which is the normal limit on messages leased to local members at a time.
 const MAX_WINDOW: usize = 1_024;
-/// While some member is ready, a fetch asks for at least this many messages, or an eighth of those
-/// leased, even if the window is full.
+/// While some member has an empty queue, a fetch asks for at least this many messages, and for at
+/// least an eighth of the number leased, even if that exceeds the window.
 const MIN_IDLE_FETCH: usize = 32;
 /// The hard limit on leased messages.
 const MAX_LEASED: usize = 8 * MAX_WINDOW;
-/// Once this many acks are uncommitted, some member is holding an old message for too long. The
-/// message is recalled, so that another member, possibly a local one, can get it.
+/// The cluster commits the group's progress only up to its oldest unacked message. Once this many
+/// acks are uncommitted, some member is therefore holding an old message for too long. The message
+/// is *recalled*, so that another member, possibly a local one, can get it.
 const RECALL_THRESHOLD: usize = 250_000;
 
 /// Whether the group's members on this node can take messages.
@@ -107,6 +108,7 @@ impl GroupConsumer {
     }
 
     /// If too many acks are uncommitted, gives up the leased messages older than the median ack.
+    /// The next fetch no longer lists them as in flight, so the dispatcher assigns them again.
     fn recall_stuck_messages(&mut self) {
         if self.acked.len() < self.recall_at {
             return;
@@ -196,8 +198,9 @@ impl GroupConsumer {
         self.needs_report = true;
     }
 
-    /// Creates the delivery lease for an assigned message. Returns `None` if the message is already
-    /// leased or acked. In the latter case the dispatcher has missed the ack, so it is sent again.
+    /// Creates the delivery lease for an assigned message. `is_redelivery` says that another member
+    /// may already have received it. Returns `None` if the message is already leased or acked. If
+    /// it is acked, the dispatcher has missed the ack, so the next fetch repeats it.
     pub(crate) fn lease(
         &mut self,
         offset: Offset,
@@ -305,10 +308,12 @@ mod tests {
             .collect();
         assert_eq!(fetch(&mut consumer, MemberStatus::Busy), None);
         let (_, _, leased, capacity) = fetch(&mut consumer, MemberStatus::Ready).unwrap();
+        // 128 is an eighth of the leased messages.
         assert_eq!((leased.len(), capacity), (leases.len(), 128));
     }
 
-    /// When an affinity ties messages to members, other members may still have room for theirs.
+    /// A fetch still asks for a message when one stuck message fills the whole window. If an
+    /// affinity ties messages to members, the other members may have room for theirs.
     #[test]
     fn stuck_message_does_not_stall_a_shrunken_window() {
         let mut consumer = GroupConsumer::default();

@@ -89,8 +89,8 @@ impl MessageLog {
         let shards = (0..).zip(self.shards());
         let end_cursors = shards.map(|(shard, log_shard)| {
             let next = log_shard.tail.end()?;
-            // Nothing from `next` on has been sent to the client, so it has confirmed the receipt
-            // of no QoS 2 message either.
+            // `next` is the first unconsumed offset, and `sent` the first offset never sent to the
+            // client. `received` lists the QoS 2 messages for which the client has sent PUBREC.
             Some(Cursor {
                 shard,
                 next,

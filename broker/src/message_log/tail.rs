@@ -2,8 +2,9 @@
 //!
 //! The message log stores messages for persistent sessions. It is split into shards and kept on the
 //! *cores*, the nodes that run Raft. Up-to-date (*tailing*) sessions share one sequence of fetches.
-//! A session that has read its older messages *joins* them once a fetch covers its offset. Sessions
-//! are spread over the *reactors*, the broker's event-loop threads.
+//! A session that is behind first reads its older messages separately, then *joins* the tailing
+//! sessions once a fetch covers its offset. Sessions are spread over the *reactors*, the broker's
+//! event-loop threads.
 //!
 //! ```text
 //! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get
@@ -31,7 +32,8 @@ pub(crate) struct Tail(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The offset up to which the shard has been fetched. `None` until its end is known.
+    /// The tail: the offset up to which the shard has been fetched. `None` until the shard's end is
+    /// known.
     next: Option<Offset>,
     /// The revision (Raft index) of the cluster state that the core must have applied to know this
     /// node's sessions.
@@ -75,8 +77,8 @@ pub(crate) struct TailBatch {
 pub(crate) enum FetchOutcome {
     /// Nothing: a newer fetch has replaced this one.
     Superseded,
-    /// A newer fetch has replaced this one, but joining sessions were waiting for a free slot: send
-    /// this request.
+    /// A newer fetch has replaced this one, but joining sessions were waiting for the number of
+    /// outstanding fetches to fall: send this request.
     Refetch(FetchRequest),
     /// The initial request for the shard's end has completed: notify the reactors and send this
     /// request.
@@ -87,7 +89,8 @@ pub(crate) enum FetchOutcome {
 
 impl TailBatch {
     /// Returns whether the batch has no gap for a session that is at offset `next` and that this
-    /// node has owned since revision `claim_revision`.
+    /// node has owned since revision `claim_revision`. A core returns only messages for this node's
+    /// sessions, so one that had not applied that revision may have left some out.
     pub(crate) fn covers(&self, next: Offset, claim_revision: Revision) -> bool {
         self.request.from <= next && self.request.min_revision >= claim_revision
     }
@@ -130,6 +133,8 @@ impl Tail {
         state.request_join_from(next);
         state.min_revision = state.min_revision.max(claim_revision);
         let can_fetch = state.next.is_some() && state.in_flight < MAX_IN_FLIGHT;
+        // Only a long poll is superseded. An urgent fetch or a dispatch ends soon by itself, and a
+        // later fetch then includes this session.
         (can_fetch && state.is_long_polling()).then(|| state.next_fetch())
     }
 
@@ -206,8 +211,8 @@ impl State {
     fn next_fetch(&mut self) -> FetchRequest {
         let next = self.next.unwrap_or(LogRead::END);
         if std::mem::take(&mut self.last_was_for_joiners) {
-            // During a reconnect storm some session is always joining; do not starve the tailing
-            // ones.
+            // Serve the tailing sessions before any further joiners. Otherwise a reconnect storm,
+            // during which some session is always joining, would starve them.
             return self.new_fetch(next, self.join_from.is_some());
         }
         let join_from = self.join_from.take();

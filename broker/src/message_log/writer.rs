@@ -49,6 +49,7 @@ pub(crate) struct LogWriter(Mutex<Queue>);
 struct Queue {
     batches: VecDeque<LogBatch>,
     bytes: usize,
+    /// A batch is being written. It has left `batches`, but still counts towards `bytes`.
     is_in_flight: bool,
 }
 
@@ -81,7 +82,8 @@ impl LogWriter {
     ) -> bool {
         let mut queue = self.lock();
         if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
-            // Releases are applied last, so a message with a newer epoch would invalidate them.
+            // A batch's releases are applied after its messages. A message with a newer epoch would
+            // make the log ignore the session's releases as outdated, so it needs a new batch.
             let release_epoch = last.release_epochs.get(&id.unreleased.session);
             last.is_closed |= release_epoch.is_some_and(|epoch| *epoch < id.epoch);
         }
@@ -95,8 +97,9 @@ impl LogWriter {
         queue.is_full()
     }
 
-    /// Queues the release of a packet ID, after which it can identify a new message. Without a
-    /// waiter, the client may reuse the ID at once. Returns whether the client should be paused.
+    /// Queues the release of a packet ID, after which the ID can identify a new message. `waiter`
+    /// is `None` if no PUBCOMP waits for the release, so the client may reuse the ID at once.
+    /// Returns whether the client should be paused.
     pub(crate) fn release(
         &self,
         id: PublishId,
@@ -126,8 +129,8 @@ impl LogWriter {
         Some(batch)
     }
 
-    /// Records that the write in flight has succeeded or failed. Returns whether paused publishers
-    /// can resume.
+    /// Records that the write in flight has succeeded or failed; `bytes` is the size of its batch.
+    /// Returns whether paused publishers can resume.
     pub(crate) fn finish_write(&self, bytes: usize) -> bool {
         let mut queue = self.lock();
         let was_full = queue.is_full();

@@ -11,11 +11,13 @@
 //!
 //! message  flags: 1 | topic: 2+n | properties: 4+n | payload: 4+n
 //!          | milliseconds to expiry: 8, if it expires
-//!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8 (0 for none), if it has groups
+//!          | group count: 2 | (group filter: 2+n)* | publisher hash: 8, if it has groups
 //! ```
 //!
 //! Sizes are in bytes. Integers are little-endian, and strings and byte arrays are length-prefixed.
-//! A *group* is a shared subscription that the receiver is to deliver the message to.
+//! A *group* is a shared subscription that the receiver is to deliver the message to. The
+//! *publisher hash* is a hash of the publisher's client ID (0 if there is none), by which the
+//! receiver may choose the group's member.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -118,6 +120,8 @@ impl BatchWriter {
         self.0.len()
     }
 
+    /// Appends a message. Its expiry is encoded relative to `now`, because nodes do not share a
+    /// clock. `hops` is as in `ReceivedMessage`.
     pub(crate) fn add<'g>(
         &mut self,
         message: &MessageRef<'_>,
@@ -149,7 +153,7 @@ impl BatchWriter {
             for group in groups.take(count) {
                 put_u16_prefixed(bytes, group.as_bytes());
             }
-            // The hash of the publisher's client ID is sent only with groups.
+            // The hash is sent only with groups, because it serves to choose a member.
             let publisher = meta.publisher.map_or(0, |hash| hash.0);
             bytes.extend_from_slice(&publisher.to_le_bytes());
         }
@@ -365,6 +369,8 @@ mod tests {
     }
 
     fn encode_batch(inputs: &[MessageFields]) -> Bytes {
+        // The publisher and the hop count are derived from other fields, so that the round-trip
+        // test can predict them.
         let mut writer = BatchWriter::default();
         for (qos, retain, ttl_ms, topic, properties, payload, groups) in inputs {
             let qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(*qos)];

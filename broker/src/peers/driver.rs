@@ -31,8 +31,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 /// How often to retry the direct route while relaying.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// A node that has just joined may receive a stream before its broker has started. It waits this
-/// long first; anything it then has to reject is sent again.
+/// A node that has just joined may receive a stream before its broker has started. It then waits
+/// this long before reading the stream. If the broker has still not started, the stream is rejected
+/// and the peer sends its batches again.
 const BROKER_STARTUP_DELAY: Duration = Duration::from_millis(50);
 
 /// Sends the link's frames, reconnecting as needed, until the link is closed.
@@ -65,7 +66,8 @@ pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
         };
         prepare_resend(&inner, &sender);
         if !was_reachable {
-            // Tell the reactors if this changes the backpressure that the link exerts.
+            // The reactors must know if a congested peer becomes unreachable: they then drop QoS 0
+            // messages for it instead of pausing their publishers.
             inner.notify_reactors(sender.mark_unreachable());
             relay_attempts += 1;
             if let Some(core) = inner.pick_relay(peer, relay_attempts) {
@@ -81,15 +83,16 @@ pub(super) async fn send_loop(inner: Arc<PeersInner>, sender: Arc<PeerSender>) {
     }
 }
 
-/// Queues all unacknowledged batches and our own acks again, since they may have been lost with the
-/// connection.
+/// Queues all unacknowledged batches again, and this node's acks of the peer's batches, since both
+/// may have been lost with the connection.
 fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
     sender.rewind();
     sender.queue_acks(&inner.receiver(sender.peer.node).acks());
 }
 
-/// Returns when the peer has stopped acknowledging and also fails a probe. The connection's own
-/// timeout could take much longer.
+/// Returns when the peer is suspected of having failed, for example because it has stopped
+/// acknowledging, and does not answer a probe either. The connection's own timeout could take much
+/// longer to detect this.
 async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -169,6 +172,7 @@ pub(super) async fn receive_loop(inner: Arc<PeersInner>, from: Origin, mut strea
     let receiver = inner.receiver(from.node);
     let mut link_id = 0;
     let mut frames = Vec::new();
+    // `receive` returns the number of frames read, which is 0 at the end of the stream.
     while matches!(stream.receive(&mut frames).await, Ok(1..)) {
         for frame in frames.drain(..) {
             let frame = Frame::decode(&frame);
@@ -176,7 +180,8 @@ pub(super) async fn receive_loop(inner: Arc<PeersInner>, from: Origin, mut strea
                 && !inner.is_own_incarnation(incarnation)
             {
                 // The link is for another incarnation (run) of this node. Once the peer learns of
-                // the current one, it redirects the link's shared subscription messages.
+                // the current incarnation, it closes the link and passes its unacknowledged shared
+                // subscription messages to other subscribers.
                 return;
             }
             let result = match frame {

@@ -6,13 +6,16 @@
 //!    `──── acked ───── PeerSender <══ stream ══ acks <────────────────'
 //! ```
 //!
-//! A *link* leads to one incarnation (run) of one peer. Each reactor thread has its own numbered
-//! *lane* on the link, which keeps a client's messages in order. After a lost connection, all
-//! unacknowledged batches are sent again and the receiver discards the duplicates.
+//! A *reactor* is one of the broker's event-loop threads. A *link* leads to one incarnation (run)
+//! of one peer, and has a numbered, ordered *lane* for each reactor. A client stays on one reactor,
+//! so its messages stay in order. After a lost connection, all unacknowledged batches are sent
+//! again and the receiver discards the duplicates.
 //!
-//! `registry` keeps the links in step with the cluster membership, `sender` and `receiver` are the
-//! two ends of a link, `batch` is the wire format and `driver` does the I/O. `serving_lease`
-//! defines for how long this node may serve clients.
+//! `sender` and `receiver` are the two ends of a link, `batch` is the wire format and `driver` does
+//! the I/O. `registry` provides `Peers`, the handle through which the rest of the node keeps the
+//! links in step with the cluster membership. The node also uses that handle to set the broker's
+//! `ServingLease`, which says how long the broker may serve clients before other nodes can take
+//! them over.
 
 mod batch;
 mod driver;
@@ -21,9 +24,14 @@ mod registry;
 mod sender;
 mod serving_lease;
 
+// `MAX_HOPS` limits how often a shared subscription's message is passed on by nodes that no longer
+// have a subscriber for it.
 pub(crate) use batch::{BatchWriter, MAX_HOPS, ReceivedMessage, read_messages};
 pub(crate) use receiver::ReceivedBatch;
+// How long `Peers` waits for the reactors to handle a notice from the cluster, such as the news
+// that another node has taken over a client.
 pub(crate) use registry::NOTICE_TIMEOUT;
 pub use registry::Peers;
+// `Load` is the backpressure level of a link.
 pub(crate) use sender::{Load, PendingAckId, UnackedBatch};
 pub use serving_lease::ServingLease;

@@ -76,7 +76,8 @@ impl PeerReceiver {
         }
     }
 
-    /// The highest acknowledged sequence number in each lane, for resending after a reconnect.
+    /// The highest acknowledged sequence number in each lane, which tells the peer what to resend
+    /// after a reconnect.
     pub(super) fn acks(&self) -> BatchAcks {
         self.lock().acks.clone()
     }
@@ -94,8 +95,9 @@ impl PeerReceiver {
         if state.link_id != link_id {
             return BatchStatus::StaleLink;
         }
-        // Accept any sequence number for a lane's first batch. It is above 1 if either node has
-        // changed its node ID since the earlier batches were acknowledged.
+        // Accept any sequence number for a lane's first batch. Numbering starts at 1, but if either
+        // node has changed its node ID, the peer continues after batches that were acknowledged
+        // under the old ID.
         let last_received = state
             .last_received
             .entry(lane)

@@ -58,6 +58,7 @@ pub(super) struct PeersInner {
     /// Whether `senders` is non-empty, readable without its lock.
     has_peers: AtomicBool,
     lease: Mutex<ServingLease>,
+    /// Counts the links opened so far; it supplies the low half of each link ID.
     link_counter: AtomicU32,
     /// The receiving end of each peer's link to this node.
     receivers: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
@@ -72,10 +73,11 @@ pub(super) struct PeersInner {
 
 impl Peers {
     /// Updates the links after a membership change. `view` is this node's copy of the cluster
-    /// state. It must be locked against readers during the call, so that any node found in it
-    /// already has a link.
+    /// state. The caller must keep readers out of `view` during the call, so that any node that
+    /// they find there already has a link.
     pub fn members_changed(&self, view: &ClusterView) {
         let own_id = view.local_node();
+        // Nodes with the replicant role are the ones that serve clients.
         let serving = view.members().filter(|member| {
             member.is_up() && member.roles.is_replicant() && Some(member.id) != own_id
         });
@@ -153,7 +155,7 @@ impl Peers {
         }
     }
 
-    /// Registers all local clients and their topic filters with the cluster again, which may have
+    /// Registers all local clients and their topic filters again, because the cluster may have
     /// dropped them, for example when this node rejoined. The future completes when every reactor
     /// has finished and dropped its clone of `done`.
     pub fn resync(&self) -> BoxFuture<'static, ()> {
@@ -229,6 +231,7 @@ impl Peers {
             lane,
             seq,
         } = batch;
+        // Record the ack, so that `new_sender` can send it if there is no link to the peer yet.
         receiver.ack(*link_id, *lane, *seq);
         // The ack travels on this node's own link to the peer. `lane` and `seq` identify the batch
         // within the peer's link, which has one ordered lane per reactor.
@@ -285,7 +288,8 @@ impl Peers {
 }
 
 impl PeersInner {
-    /// The link ID has this node's incarnation in its high half, so IDs increase across restarts.
+    /// Creates the sending end of a link to `peer`. The link ID has this node's `incarnation` in
+    /// its high half, so IDs increase across restarts.
     fn new_sender(&self, incarnation: Incarnation, peer: Origin) -> Arc<PeerSender> {
         let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;
         let link_id = incarnation.get() << 32 | u64::from(counter);
@@ -377,8 +381,8 @@ impl ForwardHandler for Peers {
         route: StreamRoute,
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
-        // The peer cannot reach this node directly, so have the link in the other direction probed
-        // too.
+        // A relayed stream means that the peer cannot reach this node directly. The opposite
+        // direction may be broken too, so make this node's link probe the peer.
         if route == StreamRoute::Relayed
             && let Some(sender) = self.inner.sender(from.node)
         {
@@ -390,6 +394,7 @@ impl ForwardHandler for Peers {
     fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
         let (reply, mut replies) = mpsc::channel(clients.len().max(1));
         if let Some(broker) = self.inner.broker() {
+            // Include the topic filters only if a single client is requested.
             let detailed = clients.len() == 1;
             for client in clients {
                 broker.mailbox_for(&client).push(ReactorEvent::Describe {

@@ -19,14 +19,14 @@ use crate::session_addr::ReactorNumber;
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
 const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
-/// The hard limit, at which publishes to the peer are refused. Pausing alone is not enough: each
-/// paused client has already added one message, and can reconnect to add another.
+/// The hard limit, at which publishes to the peer are refused. Pausing alone does not bound the
+/// buffer: a client is paused only after it has added a message, and can reconnect to add another.
 const FULL_BYTES: usize = 256 * 1024 * 1024;
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
-/// A handle to a publish that waits for acknowledgements, in the table of the reactor that sent it.
-/// The generation distinguishes successive publishes at the same index.
+/// Identifies a publish that waits for acknowledgements. `index` is its slot in the sending
+/// reactor's table of such publishes, and `generation` distinguishes successive uses of that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingAckId {
     pub(crate) index: u32,
@@ -104,6 +104,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Lane {
+    /// The sequence number of the newest batch. The first batch is number 1.
     last_seq: u64,
     /// The unacknowledged batches, oldest first.
     batches: VecDeque<Batch>,
@@ -163,7 +164,7 @@ impl PeerSender {
         self.changed.notify_one();
     }
 
-    /// Queues acks again that may have been lost with a connection.
+    /// Requeues acks that may have been lost when a connection failed.
     pub(super) fn queue_acks(&self, acks: &BatchAcks) {
         for (lane, seq) in &acks.lanes {
             self.queue_ack(acks.link_id, *lane, *seq);
@@ -177,7 +178,8 @@ impl PeerSender {
     }
 
     /// Returns whether to check that the peer is alive: it was marked suspect, or batches are in
-    /// flight and no ack has arrived since the previous call.
+    /// flight and no ack has arrived since the previous call. Each call clears the suspect mark and
+    /// starts a new period of observation.
     pub(super) fn should_probe(&self) -> bool {
         let mut state = self.lock();
         let made_progress = mem::take(&mut state.made_progress);
@@ -383,6 +385,7 @@ mod tests {
         assert!(sender.is_empty());
     }
 
+    /// Simulates an ack from the peer for all batches of `lane` up to and including `seq`.
     fn receive_ack(sender: &PeerSender, lane: u8, seq: u64) -> PeerEvents {
         let mut acks = BatchAcks::default();
         acks.record(sender.link_id, lane, seq);

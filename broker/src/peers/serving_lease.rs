@@ -3,16 +3,16 @@
 
 use tokio::time::Instant;
 
-/// For how long this node may serve clients.
+/// How long this node may continue to serve clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServingLease {
-    /// Other nodes may have taken over its clients, so the node acknowledges nothing and accepts no
-    /// connections.
+    /// The node acknowledges nothing and accepts no connections, because other nodes may have taken
+    /// over its clients.
     Expired,
-    /// Valid until this instant. A process that was suspended must check the clock before it
-    /// continues.
+    /// Valid until this instant. The deadline is compared with the clock, so that a process that
+    /// was suspended notices the expiry as soon as it resumes.
     Until(Instant),
-    /// Never expires: no other node could take over the clients.
+    /// Never expires. Used when there is no other node that could take over the clients.
     #[default]
     Unlimited,
 }

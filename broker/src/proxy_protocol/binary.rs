@@ -70,7 +70,8 @@ fn parse_command(byte: u8) -> Result<Command, ProxyError> {
     }
 }
 
-/// Stream and datagram transports use the same address layout.
+/// Returns the address family. The transport is unspecified (0), stream (1) or datagram (2). Stream
+/// and datagram use the same address layout, so they are not told apart.
 fn parse_family(byte: u8) -> Result<Family, ProxyError> {
     let family = match byte >> 4 {
         0 => Family::Unspecified,
@@ -86,7 +87,8 @@ fn parse_family(byte: u8) -> Result<Family, ProxyError> {
     }
 }
 
-/// Returns the header with its addresses filled in, and the unparsed TLV fields.
+/// Returns the header with its addresses filled in, and the unparsed TLV fields. `consumed` is the
+/// length of the whole header in bytes.
 fn split_body(
     family: Family,
     body: &[u8],

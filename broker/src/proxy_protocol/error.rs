@@ -6,7 +6,8 @@ use super::binary::MAX_BODY_BYTES;
 use super::text::MAX_LINE_BYTES;
 
 /// Why a header was rejected. The variants that start with `Line` apply to the text format (version
-/// 1).
+/// 1), and those from `Version` on to the binary format (version 2). A TLV is an optional
+/// type-length-value field of the binary format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProxyError {
     #[error(

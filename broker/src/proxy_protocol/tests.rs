@@ -34,8 +34,9 @@ fn with_fields(fields: &[&[u8]]) -> Vec<u8> {
     )
 }
 
-/// Builds the TLS field. The flags are 1 for TLS, and 2 or 4 for a client certificate; a result of
-/// 0 means verified. Nested field 0x22 is the common name.
+/// Builds the TLS field (type 0x20). In `client_flags`, bit value 1 means that the client used TLS,
+/// and 2 or 4 that it presented a certificate. A `verify_result` of 0 means that the certificate
+/// was verified. Nested field 0x22 is the certificate's common name.
 fn tls_tlv(client_flags: u8, verify_result: u32, fields: &[&[u8]]) -> Vec<u8> {
     let value = [
         &[client_flags],

@@ -1,5 +1,5 @@
-//! Parser for the TLV fields that end a PROXY protocol version 2 header: `kind u8 | length u16 |
-//! value`.
+//! Parser for the type-length-value (TLV) fields that end a PROXY protocol version 2 header. Each
+//! field is `kind u8 | length u16 | value`.
 //!
 //! Unknown kinds are skipped. Duplicates of the fields used here are rejected, because parsers
 //! could disagree on which one counts.
@@ -68,6 +68,7 @@ fn parse_tls(value: &[u8]) -> Result<ProxyTls, ProxyError> {
     Ok(ProxyTls {
         ssl,
         verified_client_certificate: verified,
+        // A client can put any name in a certificate that is not verified.
         common_name: name
             .filter(|name| verified && !name.is_empty())
             .map(str::to_owned),

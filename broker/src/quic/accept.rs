@@ -23,12 +23,13 @@ use crate::mailbox::{AcceptedSocket, ReactorEvent};
 use crate::shared::Shared;
 use crate::tls::ClientNames;
 
-/// With this many handshakes in progress, new clients must first validate their address with a
-/// Retry.
+/// With this many handshakes in progress, new clients must first validate their address by
+/// answering a QUIC Retry packet.
 const RETRY_THRESHOLD: usize = 64;
 
 /// State shared by the connection tasks of one QUIC listener.
 pub(super) struct AcceptState {
+    /// The state shared by the whole broker.
     pub(super) shared: Arc<Shared>,
     /// Index of the listener in the configuration.
     pub(super) listener: usize,
@@ -73,8 +74,8 @@ impl AcceptState {
         handshakes >= RETRY_THRESHOLD && !incoming.remote_address_validated()
     }
 
-    /// Hands `reactor_socket` to the next reactor. The returned receiver resolves when the reactor
-    /// drops the connection.
+    /// Hands `reactor_socket` to the next reactor through its mailbox (event queue). CONNECT must
+    /// arrive by `deadline`. The returned receiver resolves when the reactor drops the connection.
     fn dispatch_to_reactor(
         &self,
         reactor_socket: UnixStream,
@@ -115,6 +116,7 @@ pub(super) async fn serve(
     let handshake_guard = HandshakeGuard(Arc::clone(&state));
     let result = tokio::select! {
         result = timeout(first_packet_timeout, establish(incoming)) => result,
+        // Abandon the handshake if the listener stops accepting connections.
         _ = commands.wait_for(|command| *command != ListenerCommand::Serve) => return,
     };
     drop(handshake_guard);
@@ -138,7 +140,7 @@ pub(super) async fn serve(
         state.dispatch_to_reactor(reactor_socket, &connection, names.is_some(), deadline);
     let limits = BridgeLimits {
         max_packet_bytes: state.shared.config.limits.max_packet_bytes as usize,
-        // For the hash tables that decide on which stream each outgoing packet is sent.
+        // Seeds the hash tables that decide on which stream each outgoing packet is sent.
         hash_seed: state.shared.config.hash_seed,
     };
     bridge::run(connection, streams, bridge_socket, reactor_released, limits).await;

@@ -34,7 +34,9 @@ impl BoundaryTracker {
             };
             self.header.push(*byte);
             offset += 1;
+            // `split` parses the fixed header; `usize::MAX` disables its packet size limit.
             match split(&self.header, usize::MAX) {
+                // The packet has no body, so it ends with its header.
                 Ok(Split::Complete { .. }) => {
                     self.header.clear();
                     return offset;
@@ -73,6 +75,7 @@ mod tests {
 
     use super::*;
 
+    /// A PUBLISH header followed by `body_len` bytes of filler.
     fn packet(body_len: usize) -> Vec<u8> {
         let mut packet = vec![0x30];
         let mut remaining = body_len;

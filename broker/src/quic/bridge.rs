@@ -56,8 +56,8 @@ pub(super) enum Stage {
     Connecting,
     /// The client is connected and has only the control stream.
     SingleStream,
-    /// A data stream was opened. Each direction switches to per-packet relaying after its current
-    /// packet.
+    /// A data stream was opened. Until now the control stream was relayed as plain bytes; each
+    /// direction switches to relaying whole packets once its current packet ends.
     Switching,
     /// The control stream is relayed packet by packet, so packets from data streams can be
     /// interleaved.
@@ -66,7 +66,8 @@ pub(super) enum Stage {
     Closed,
 }
 
-/// Relays in both directions until the reactor releases the connection, then closes it.
+/// Relays in both directions until the reactor releases the connection, then closes it. `to_client`
+/// and `from_client` are the halves of the control stream, and `socket` leads to the reactor.
 pub(super) async fn run(
     connection: Connection,
     (to_client, from_client): (SendStream, RecvStream),
@@ -113,6 +114,7 @@ pub(super) async fn run(
     tasks.shutdown().await;
 }
 
+/// Once the client is connected, accepts its data streams and runs a task for each.
 async fn accept_streams(bridge: Arc<Bridge>, connection: Connection) {
     bridge.wait_for_stage(Stage::SingleStream).await;
     let mut tasks = JoinSet::new();
@@ -153,6 +155,7 @@ impl Bridge {
         let _ = current.wait_for(|current| *current >= stage).await;
     }
 
+    /// Moves to `target`, unless the bridge is already at that stage or a later one.
     pub(super) fn advance_to(&self, target: Stage) {
         self.stage.send_if_modified(|stage| {
             let is_ahead = *stage < target;
@@ -189,7 +192,8 @@ impl Bridge {
     }
 
     /// Forwards the complete packets at the start of `bytes` to the reactor, and returns their
-    /// total length.
+    /// total length. `source` is the stream on which they arrived, which the `Demux` records so
+    /// that responses go back on the same stream.
     pub(super) async fn forward_packets(
         &self,
         source: StreamRef,
@@ -203,12 +207,15 @@ impl Bridge {
             let result = split_packets(bytes, self.limits.max_packet_bytes, |frame, _| {
                 queues.demux.on_client_packet(source, frame)
             });
+            // Close the streams on which the client has finished sending and awaits no response.
             queues.close_finished();
             result
         };
         uplink.write(&bytes[..consumed]).await?;
         match error {
             None => Ok(consumed),
+            // The reactor knows nothing of streams, so it cannot detect a packet that the `Demux`
+            // refuses. Send it an illegal packet instead, which makes it disconnect the client.
             Some(SplitError::Refused(violation)) => {
                 Err(uplink.inject_protocol_error(&violation).await)
             }
@@ -232,8 +239,9 @@ impl Bridge {
 
     /// Handles the client no longer reading a data stream. If that loses responses or
     /// unacknowledged messages, the connection is closed so that the client reconnects and recovers
-    /// them.
+    /// them. `has_lost_responses` says that the caller already knows of such a loss.
     pub(super) async fn close_stream(&self, key: StreamKey, has_lost_responses: bool) {
+        // `close` returns whether the stream had unanswered requests or unacknowledged messages.
         let has_lost_packets = match self.lock_streams().get() {
             Some(queues) => queues.close(key) || has_lost_responses,
             None => false,

@@ -27,11 +27,13 @@ pub(super) fn server_config(
     tls: &Arc<rustls::ServerConfig>,
 ) -> Result<ServerConfig, rustls::Error> {
     let crypto = QuicServerConfig::try_from(Arc::clone(tls));
-    // Fails only without the cipher suite for QUIC Initial packets, which every provider has.
+    // This fails only if the crypto provider lacks the cipher suite for QUIC Initial packets, and
+    // all providers have that suite.
     let crypto = crypto.map_err(|error| rustls::Error::General(error.to_string()))?;
     let mut transport = TransportConfig::default();
     transport
         .max_concurrent_bidi_streams(MAX_STREAMS.into())
+        // MQTT uses neither unidirectional streams nor datagrams, so both are disabled.
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
         .stream_receive_window(STREAM_WINDOW_BYTES.into())

@@ -17,7 +17,8 @@ use super::demux::{StreamKey, StreamRef};
 use super::stream_queues::StreamReceiver;
 use super::uplink::relay_packets;
 
-/// Returns when both directions have finished.
+/// Serves the stream that `key` identifies, and returns when both directions have finished.
+/// `receiver` holds the packets queued for the client on this stream.
 pub(super) async fn run(
     bridge: Arc<Bridge>,
     key: StreamKey,
@@ -33,12 +34,14 @@ pub(super) async fn run(
     };
     let reading = async {
         // While the control stream is the only one, its bytes are relayed without regard to packet
-        // boundaries. Wait until it is relayed in whole packets, so that this stream's packets
-        // cannot land in the middle of one.
+        // boundaries. Wait until the control stream is relayed in whole packets, so that this
+        // stream's packets cannot land in the middle of one.
         bridge.wait_for_stage(Stage::MultiStream).await;
         let source = StreamRef::Data(key);
         // The empty `Bytes` means that nothing has been read from the stream yet.
         let _ = relay_packets(&bridge, source, &mut from_client, Bytes::new(), stop).await;
+        // Only the client's sending side has ended; the stream may still carry packets to the
+        // client.
         bridge.end_stream(key);
     };
     tokio::join!(writing, reading);
@@ -58,7 +61,8 @@ async fn write_queued(
             chunk = receiver.queue.recv() => chunk,
             result = &mut stopped => {
                 if let Ok(Some(_)) = result {
-                    // No write was in progress, so none has lost a response.
+                    // The client has stopped reading the stream. No write was in progress, so no
+                    // response was cut off.
                     on_stopped(bridge, key, receiver, false).await;
                 }
                 return;
@@ -73,6 +77,7 @@ async fn write_queued(
             Err(WriteError::Stopped(_)) => {
                 return on_stopped(bridge, key, receiver, chunk.has_responses).await;
             }
+            // The connection or the stream is already closed.
             Err(_) => return,
         }
     }
@@ -82,8 +87,8 @@ async fn write_queued(
 }
 
 /// Closes the stream after the client has stopped reading it, and tells the bridge whether
-/// responses were lost, in which case the bridge closes the connection so that the client recovers
-/// them.
+/// responses were lost. If so, the bridge closes the connection, so that the client reconnects and
+/// recovers them. `lost_current_response` is set if an interrupted write contained a response.
 async fn on_stopped(
     bridge: &Bridge,
     key: StreamKey,

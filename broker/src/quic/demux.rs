@@ -1,8 +1,9 @@
 //! Decides on which QUIC stream each outgoing MQTT packet is sent.
 //!
+//! The client's first stream is its *control stream*, and any further ones are *data streams*.
 //! Responses go to the stream that sent the request, messages to the data stream that subscribed,
-//! and everything else to the control stream (the client's first stream). Packets for a closed
-//! stream also go to the control stream.
+//! and everything else to the control stream. Packets for a closed stream also go to the control
+//! stream.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -147,6 +148,7 @@ impl Demux {
             Ok(Packet::Unsubscribe(unsubscribe)) => {
                 self.track_request(unsubscribe.packet_id.get(), source)?;
                 for filter in unsubscribe.filters.iter() {
+                    // This forgets the data stream that the filter was routed to, if any.
                     self.route_filter(StreamRef::Control, filter);
                 }
             }
@@ -172,6 +174,8 @@ impl Demux {
     /// Returns the stream for an outgoing packet. Final responses (PUBACK, PUBCOMP, SUBACK,
     /// UNSUBACK, a failed PUBREC) complete their request; PUBREL follows its PUBLISH.
     pub(super) fn route(&mut self, frame: Frame<'_>) -> StreamRef {
+        // `packet_id` just reads the first two bytes of the body. They are not an ID in a PUBLISH,
+        // so `route_message` parses that packet itself.
         let Some(id) = packet_id(frame.body) else {
             return StreamRef::Control;
         };
@@ -234,6 +238,8 @@ impl Demux {
         stream.is_some_and(|stream| stream.pending_requests + stream.unacked_deliveries > 0)
     }
 
+    /// Records that `source` awaits the response for packet ID `id`. Fails if another stream that
+    /// is not closed already awaits a response for that ID.
     fn track_request(&mut self, id: u16, source: StreamRef) -> Result<(), StreamViolation> {
         let previous = self.requests.get(&id).copied();
         let is_in_use_elsewhere = previous.is_some_and(|previous| {
@@ -255,6 +261,8 @@ impl Demux {
         }
     }
 
+    /// Forgets the request with this packet ID and returns the stream that sent it, or the control
+    /// stream if the ID is unknown.
     fn complete_request(&mut self, id: u16) -> StreamRef {
         let target = self.requests.remove(&id).unwrap_or(StreamRef::Control);
         if let Some(stream) = self.stream_mut(target) {

@@ -2,6 +2,8 @@
 //! streams of a QUIC connection.
 //!
 //! `Demux::close` returns whether the stream had unanswered requests or unacknowledged messages.
+//! `half_close` records that the client has finished sending on a stream, and `is_done` says
+//! whether a stream is closed, or is half-closed and awaits no responses.
 //!
 //! Raw packets start with 0x40 PUBACK, 0x50 PUBREC, 0x62 PUBREL, 0x70 PUBCOMP, 0x90 SUBACK, 0xa2
 //! UNSUBSCRIBE, 0xb0 UNSUBACK, 0xd0 PINGRESP or 0xe0 DISCONNECT.
@@ -96,6 +98,7 @@ impl Demux {
         result
     }
 
+    /// Returns the stream on which the broker's packet would be sent.
     fn broker_sends(&mut self, packet: &[u8]) -> StreamRef {
         let target = self.route(frame(packet));
         self.validate();
@@ -146,6 +149,7 @@ fn responses_go_to_requesting_stream() {
     demux
         .client_sends(SECOND, &[0xa2, 6, 0, 5, 0, 0, 1, b'x'])
         .unwrap();
+    // Each packet from the broker, with the stream that it must go to.
     let cases = [
         (ack_packet(0x40, 3, None), StreamRef::Control),
         (ack_packet(0x40, 1, None), FIRST),
@@ -200,6 +204,7 @@ fn messages_go_to_subscribing_stream() {
     demux
         .client_sends(SECOND, &subscribe_packet(2, &["b/+"]))
         .unwrap();
+    // Subscribing to "a/#" again moves that filter from `FIRST` to the control stream.
     demux
         .client_sends(StreamRef::Control, &subscribe_packet(3, &["c", "a/#"]))
         .unwrap();
@@ -336,6 +341,8 @@ fn closing_stream_reports_unacked_messages() {
     assert!(!demux.close(StreamKey(8)));
 }
 
+/// One action of the property test. A `u64` selects an open data stream by its 1-based position. If
+/// there is no such stream, `Client` uses the control stream and the other steps do nothing.
 #[derive(Clone, Debug)]
 enum Step {
     Client(u64, Vec<u8>),
@@ -392,8 +399,6 @@ proptest! {
         let mut open_streams: Vec<u64> = Vec::new();
         let mut next_key = 4;
         for step in steps {
-            // Steps pick a stream by its 1-based position among the open ones, so that most hit an
-            // existing stream.
             let stream_at = |position: u64| open_streams.get(position.wrapping_sub(1) as usize).copied();
             match step {
                 Step::Client(position, packet) => {

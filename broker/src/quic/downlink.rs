@@ -1,4 +1,4 @@
-//! The broker-to-client half of a QUIC bridge, which connects an MQTT over QUIC client to a reactor
+//! The broker-to-client half of a QUIC bridge, which connects an MQTT-over-QUIC client to a reactor
 //! (one of the broker's event-loop threads) through a local socket. The other half is the *uplink*.
 //!
 //! The downlink reads MQTT bytes from that socket and writes them to the *control stream*, the
@@ -30,7 +30,8 @@ struct Downlink<'a> {
 }
 
 enum Mode {
-    /// Watching for a successful CONNACK. Holds a partial packet.
+    /// Bytes go to the control stream, and are scanned for a successful CONNACK, after which the
+    /// bridge accepts data streams. Holds a partial packet.
     AwaitingConnAck(BytesMut),
     /// Bytes are relayed unchanged to the control stream. Tracks where packets end, so that the
     /// mode can change between two of them.
@@ -56,6 +57,8 @@ pub(super) async fn run(
         // The client's earlier packets may still be on their way to the reactor, which keeps
         // reading only while its output is drained. Discard that output.
         let shut_down_uplink = async {
+            // The client has stopped reading the control stream (STOP_SENDING), which ends the MQTT
+            // connection. Signal end of input to the reactor.
             if let WriteError::Stopped(_) = error {
                 bridge.uplink.lock().await.shutdown().await;
             }
@@ -66,6 +69,7 @@ pub(super) async fn run(
     bridge.advance_to(Stage::Closed);
     // Drop the data streams' queues, so that each stream ends once it has written its output.
     *bridge.lock_streams() = LazyStreamQueues::Closed;
+    // End the control stream, and wait until the client has received all of it or stopped it.
     if downlink.control.finish().is_ok() {
         let _ = downlink.control.stopped().await;
     }
@@ -86,7 +90,7 @@ async fn read_chunk(from_reactor: &mut OwnedReadHalf) -> Option<Bytes> {
     }
 }
 
-/// Reads through a stack buffer, so that an idle connection holds none.
+/// Reads through a stack buffer, so that an idle connection holds no read buffer.
 fn try_read(from_reactor: &OwnedReadHalf) -> io::Result<Bytes> {
     let mut buffer = [0; READ_CHUNK_BYTES];
     let length = from_reactor.try_read(&mut buffer)?;
@@ -189,7 +193,7 @@ impl Downlink<'_> {
             None => return Ok(()),
         };
         let packets = buffer.split_to(consumed).freeze();
-        // Release the allocation, so that an idle connection holds none.
+        // Release the allocation, so that an idle connection holds no buffer.
         if buffer.is_empty() {
             *buffer = BytesMut::new();
         }
@@ -198,8 +202,9 @@ impl Downlink<'_> {
             // A batch without a sender belongs to the control stream, which also takes the batches
             // of data streams that have closed.
             let for_control_stream = match batch.sender {
-                // `has_responses` says whether the batch answers a packet from the client, that
-                // is, contains anything other than PUBLISH.
+                // `send` returns the bytes if the stream has closed. `has_responses` says whether
+                // the batch contains anything other than PUBLISH: if the client stops the stream
+                // before such a response is written, it is disconnected.
                 Some(sender) => sender.send(bytes, batch.has_responses).await.err(),
                 None => Some(bytes),
             };

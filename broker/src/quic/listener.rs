@@ -99,6 +99,7 @@ impl QuicListener {
     }
 }
 
+/// Runs on the listener thread: accepts connections and owns the tasks that serve them.
 struct Acceptor {
     endpoint: Endpoint,
     state: Arc<AcceptState>,
@@ -164,8 +165,10 @@ impl Acceptor {
             return;
         }
         if let Some(connect_limiter) = &mut self.connect_limiter {
+            // `next_incoming` has waited for this token.
             connect_limiter.take(1);
         }
+        // The permit counts the connection towards the listener's connection limit.
         match ConnectionPermit::try_acquire(&self.state) {
             Some(permit) => {
                 let task = serve(permit, incoming, self.commands.clone());

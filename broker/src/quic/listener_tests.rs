@@ -37,7 +37,8 @@ impl ControlPlane for NoCluster {
     }
 }
 
-/// Broker state with one listener, which has no certificate and so answers no client.
+/// Returns the state that a broker's threads share. Its one listener has no certificate and so
+/// answers no client.
 fn broker_state() -> Arc<Shared> {
     let listener = ListenerConfig {
         name: "quic.test".to_owned(),

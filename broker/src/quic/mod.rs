@@ -9,10 +9,11 @@
 //!                      | downlink: routes each packet to its stream
 //! ```
 //!
-//! While a client uses only its first stream, the control stream, bytes are relayed unchanged. Once
-//! it opens a data stream, the bridge splits them into packets, and [`Demux`](demux::Demux) tracks
-//! which stream each packet belongs to. `docs/adr/0021-quic-bridge.md` specifies which packets
-//! are allowed on which stream.
+//! A client's first stream is its *control stream*; any further ones are *data streams*. While the
+//! client uses only the control stream, bytes are relayed unchanged. Once it opens a data stream,
+//! the bridge splits the bytes into packets, and [`Demux`](demux::Demux) tracks which stream each
+//! packet belongs to. `docs/adr/0021-quic-bridge.md` specifies which packets are allowed on which
+//! stream.
 //!
 //! - `listener`, `accept`, `config`: accepting connections.
 //! - `bridge`, `uplink`, `downlink`, `data_stream`, `stream_queues`: relaying bytes.

@@ -5,8 +5,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{Frame, Split, split};
 use quorate_mqtt::version::Version;
 
-/// The longest CONNECT prefix needed to find the version: fixed header, protocol name with its
-/// length, and protocol level.
+/// The longest CONNECT prefix needed to find the version: the fixed header (up to 5 bytes), the
+/// protocol name's length (2), the name (6 for `MQIsdp`) and the protocol level (1).
 pub(super) const VERSION_PREFIX_BYTES: usize = 5 + 2 + 6 + 1;
 
 /// The protocol version of a possibly partial CONNECT. `None` if more bytes are needed or the
@@ -14,6 +14,7 @@ pub(super) const VERSION_PREFIX_BYTES: usize = 5 + 2 + 6 + 1;
 pub(super) fn connect_version(bytes: &[u8]) -> Option<Version> {
     let body = match split(bytes, usize::MAX).ok()? {
         Split::Complete { frame, .. } => frame.body,
+        // The fixed header is complete, but the body is not.
         Split::Partial { total: Some(_) } => {
             // Skip the first byte and the variable-length Remaining Length field.
             let last_length_byte = bytes.iter().skip(1).position(|byte| byte & 0x80 == 0)?;
@@ -103,7 +104,7 @@ mod tests {
             connect_version(&[0x10, 7, 0, 4, b'M', b'Q', b'I', b's', 5]),
             None
         );
-        // Bridges set the high bit of the protocol level.
+        // Brokers that connect as an MQTT bridge set the high bit of the protocol level.
         let bridge_mode_connect = [0x10, 7, 0, 4, b'M', b'Q', b'T', b'T', 0x84];
         assert_eq!(connect_version(&bridge_mode_connect), Some(Version::V3_1_1));
         // A malformed Remaining Length.

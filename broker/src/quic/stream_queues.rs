@@ -52,7 +52,7 @@ pub(super) struct StreamSender {
 pub(super) struct QueuedChunk {
     pub(super) bytes: Bytes,
     /// Whether any of the packets is not a PUBLISH, and so answers a packet from the client. If the
-    /// stream is stopped, the caller needs to know that a response was lost.
+    /// client stops reading the stream, this shows whether a response was lost.
     pub(super) has_responses: bool,
     /// The chunk's share of the stream's and the connection's byte budgets, released on drop.
     _permits: [OwnedSemaphorePermit; 2],
@@ -145,8 +145,8 @@ impl StreamQueues {
         });
     }
 
-    /// Groups the complete packets at the start of `bytes` by stream. Also returns their total
-    /// length.
+    /// Splits the complete packets at the start of `bytes` into batches, each for one stream.
+    /// Returns the batches and the number of bytes that they cover.
     pub(super) fn route_packets(&mut self, bytes: &[u8]) -> (Vec<Batch>, usize) {
         let mut batches: Vec<Batch> = Vec::new();
         let (consumed, error) = split_packets(bytes, usize::MAX, |frame, packet| {
@@ -180,7 +180,8 @@ impl StreamQueues {
 }
 
 impl StreamSender {
-    /// Queues `bytes`, waiting for capacity. Returns them if the stream has closed.
+    /// Queues `bytes`, waiting for capacity. If the stream has closed, returns the bytes as the
+    /// error, so that the caller can send them on the control stream.
     pub(super) async fn send(&self, bytes: Bytes, has_responses: bool) -> Result<(), Bytes> {
         // Cap the permits at each budget, or an oversized chunk would wait forever.
         let (stream_bytes, total_bytes) = (

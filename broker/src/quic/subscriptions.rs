@@ -1,4 +1,4 @@
-//! Maps the topic filters of one MQTT over QUIC connection to the streams that subscribed to them,
+//! Maps the topic filters of one MQTT-over-QUIC connection to the streams that subscribed to them,
 //! so that each message is sent on its subscriber's stream. The client's first stream is the
 //! *control stream*; any others that it opens are *data streams*, and only those appear here.
 
@@ -16,13 +16,14 @@ const MAX_BYTES: usize = 4 * 1024 * 1024;
 const ENTRY_OVERHEAD_BYTES: usize = 200;
 
 pub(super) struct Subscriptions {
-    /// Entries by pattern, the filter without any `$share/GROUP/` prefix. A shared and a non-shared
-    /// subscription can have the same pattern.
+    /// The entries for each pattern. A pattern is a filter without its `$share/GROUP/` prefix, if
+    /// it has one. A shared and a non-shared subscription can have the same pattern.
     index: FilterIndex<Vec<Entry>>,
     by_filter: HashMap<TopicFilter, StreamKey>,
     by_stream: HashMap<StreamKey, HashSet<TopicFilter>>,
     /// Sequence number of the most recently added entry.
     last_seq: u64,
+    /// Estimated memory use of all entries, at most `MAX_BYTES`.
     bytes: usize,
 }
 
@@ -148,6 +149,7 @@ mod tests {
 
     #[test]
     fn oldest_matching_subscription_wins() {
+        // The argument is a hash seed, whose value does not matter.
         let mut subscriptions = Subscriptions::new(1);
         let [one, two, three] = [1, 2, 3].map(StreamKey);
         assert!(subscriptions.add(filter("a/+"), one));

@@ -22,8 +22,8 @@ use super::packet_head::{VERSION_PREFIX_BYTES, connect_version};
 
 /// Maximum size of one read from a stream.
 const READ_CHUNK_BYTES: usize = 64 * 1024;
-/// All streams may buffer a partial packet up to this size at once. Only one stream at a time may
-/// buffer more.
+/// Every stream may buffer a partial packet of up to this size. To buffer more, a stream needs the
+/// bridge's `large_packet_permit`, which only one stream holds at a time.
 const SMALL_PACKET_BYTES: usize = 16 * 1024;
 /// A PINGRESP, which no client may send. Injecting it makes the reactor disconnect the client with
 /// a protocol error.
@@ -103,7 +103,8 @@ pub(super) async fn run_control(bridge: Arc<Bridge>, mut from_client: RecvStream
         Ok(None) => Ok(()),
         Err(error) => Err(error),
     };
-    // After an injected error, the reactor closes the connection itself, with its own DISCONNECT.
+    // An error means that the uplink is already closed. If a protocol error was injected, the
+    // reactor sends a DISCONNECT and closes the connection itself.
     if result.is_ok() {
         bridge.uplink.lock().await.shutdown().await;
     }
@@ -165,6 +166,8 @@ pub(super) async fn relay_packets(
     let mut partial = BytesMut::new();
     let mut large_permit = None;
     loop {
+        // `forward_packets` sends the complete packets to the reactor and returns their total
+        // length. The incomplete rest stays in `partial`.
         if partial.is_empty() {
             let consumed = bridge.forward_packets(source, &input).await?;
             partial.extend_from_slice(&input[consumed..]);

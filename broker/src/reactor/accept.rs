@@ -65,6 +65,7 @@ impl Reactor {
     }
 
     /// Resumes accepting at `retry_at`. Until then, new connections wait in the kernel's queue.
+    /// `listener` is an index into this reactor's `listeners`, not into the configuration.
     fn schedule_accept(&mut self, listener: usize, retry_at: MonotonicTime) {
         if let Some(socket) = self.listeners.get_mut(listener)
             && !std::mem::replace(&mut socket.is_retry_scheduled, true)
@@ -124,7 +125,8 @@ impl Reactor {
         }
     }
 
-    /// Adds a connection accepted by a QUIC listener, which does its own connection counting.
+    /// Adds a connection accepted by a QUIC listener, which enforces the connection limit itself.
+    /// If the broker is shutting down (draining), the connection is dropped instead.
     pub(super) fn on_quic_accepted(&mut self, accepted: AcceptedSocket) {
         if !self.is_draining {
             let AcceptedSocket {
@@ -137,7 +139,8 @@ impl Reactor {
         }
     }
 
-    /// Sets up a connection and assigns it to a reactor. Returns false if TLS setup fails.
+    /// Sets up a connection and assigns it to a reactor. The client must send its CONNECT by
+    /// `connect_deadline`. Returns false if TLS setup fails.
     fn add_connection(
         &mut self,
         config_index: usize,

@@ -36,7 +36,7 @@ impl Reactor {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
         let has_certificate = connection.has_verified_cert();
-        // The count orders competing connections of one client.
+        // Number the CONNECT, so that competing connections with the same client ID can be ordered.
         self.connect_count += 1;
         let pending = Box::new(PendingConnect::new(params, self.connect_count, deadline));
         match self.shared.authenticator.decide(connect, has_certificate) {
@@ -65,7 +65,8 @@ impl Reactor {
         }
     }
 
-    /// Queues the password for the checker thread, which sends the result back as an event.
+    /// Queues the password for the password worker thread, which sends the result back to this
+    /// reactor's mailbox (event queue). Reads from the connection are paused until then.
     fn start_password_check(
         &mut self,
         key: ConnectionKey,
@@ -92,7 +93,8 @@ impl Reactor {
         self.set_authenticating(key, pending, AuthStage::Password);
     }
 
-    /// `user` is `None` if the user name or password was wrong.
+    /// Handles the result of a password check. `user` is `None` if the user name or password was
+    /// wrong.
     pub(super) fn on_password_checked(&mut self, key: ConnectionKey, user: Option<Arc<str>>) {
         // The connection may have closed during the check.
         let Some(Authenticating { mut pending, .. }) = self.take_authenticating(key) else {
@@ -140,6 +142,7 @@ impl Reactor {
         self.on_auth_step(key, pending, step);
     }
 
+    /// Acts on the authentication method's verdict: challenges, accepts or refuses the client.
     fn on_auth_step(&mut self, key: ConnectionKey, mut pending: Box<PendingConnect>, step: Step) {
         match step {
             Step::Challenge { data, next } => {
@@ -149,6 +152,7 @@ impl Reactor {
             }
             Step::Granted { data, user } => {
                 pending.user = Some(user);
+                // The method's last message to the client is sent in the CONNACK.
                 pending.final_auth_data = Some(data);
                 self.claim_client(key, pending);
             }
@@ -219,8 +223,9 @@ impl Reactor {
         }
     }
 
-    /// Refuses the client with `ServerBusy` if the password check timed out. If the client was too
-    /// slow in an AUTH exchange, drops the connection.
+    /// Handles a client that was not authenticated by its deadline. A late password check is the
+    /// broker's fault, so the client is refused with `ServerBusy`. A client that was too slow in an
+    /// AUTH exchange is dropped without a CONNACK.
     pub(super) fn on_authentication_timeout(&mut self, key: ConnectionKey) {
         match self.take_authenticating(key) {
             Some(Authenticating { pending, stage }) if stage.is_password() => {
@@ -241,6 +246,7 @@ impl Reactor {
         self.refuse_connect(key, Version::V5, reason);
     }
 
+    /// Refuses the connection and counts an authentication failure in the metrics.
     fn refuse_unauthenticated(&mut self, key: ConnectionKey, version: Version, reason: ReasonCode) {
         let metrics = &self.shared.metrics;
         metrics.unauthenticated.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,6 @@
-//! Enforces operators' bans and kicks for the clients of one reactor (broker thread). Bans are read
-//! from the view (this node's copy of the cluster state) and match a client ID, an IP address or a
-//! user name.
+//! Enforces operators' bans and kicks (forced disconnects) for the clients of one reactor (broker
+//! thread). Bans are read from the view (this node's copy of the cluster state) and match a client
+//! ID, an IP address or a user name.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::Epoch;
@@ -44,8 +44,7 @@ impl Reactor {
         is_banned
     }
 
-    /// Disconnects the connected clients that match `banned`, the newly added bans that were
-    /// announced to this reactor.
+    /// Disconnects the clients that match the newly added bans in `banned`.
     pub(super) fn disconnect_banned(&mut self, banned: &BanSet) {
         for session in self.sessions.keys() {
             let Some(entry) = self.sessions.get(session) else {
@@ -69,7 +68,7 @@ impl Reactor {
 
     /// Disconnects a kicked client and discards its session, even a persistent one, unless the
     /// client has reconnected since the kick was issued. `epoch` identifies the connection that was
-    /// kicked; each later one has a higher epoch.
+    /// kicked; each later connection of the client has a higher epoch.
     pub(super) fn on_kicked(&mut self, client: &ClientId, epoch: Epoch) {
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch <= epoch

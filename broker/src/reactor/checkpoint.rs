@@ -12,7 +12,7 @@
 //! `Continuation`, which says how to handle its reply.
 //!
 //! A `SessionKey` can be reused after its session ends, so deferred work also records the session's
-//! number, which never is.
+//! number, which is never reused.
 
 use quorate_model::mutant::Mutant;
 use quorate_model::session::{Cursor, SessionCheckpoint};
@@ -29,7 +29,8 @@ use crate::persistent_session::{PendingPubcomp, PersistentSession, ReadState};
 use crate::proposals::Continuation;
 use crate::session_table::SessionKey;
 
-/// Messages delivered since the last checkpoint are delivered again if this node fails.
+/// How often sessions with new progress are checkpointed. Messages delivered since the last
+/// checkpoint are delivered again if this node fails.
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
 const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
 /// A session that receives nothing is checkpointed once its committed cursor lags by this many
@@ -159,7 +160,8 @@ impl Reactor {
         has_unacked
     }
 
-    /// Completes the PUBRELs that waited for this checkpoint, or retries it if it failed.
+    /// Completes the PUBRELs that waited for this checkpoint, or schedules a new checkpoint if this
+    /// one failed. `reply` is `None` if the outcome is unknown.
     pub(super) fn on_checkpoint_result(
         &mut self,
         session: SessionKey,
@@ -184,6 +186,8 @@ impl Reactor {
             .pending_pubcomps
             .extract_if(.., is_committed)
             .collect();
+        // In the other direction, the session now sends the PUBRELs that it held back until the
+        // client's PUBRECs were checkpointed.
         let output = self.drive_session(session, Input::CheckpointCommitted(checkpoint_seq));
         self.on_session_output(session, output);
         for PendingPubcomp {
@@ -230,8 +234,9 @@ impl Reactor {
         }
     }
 
-    /// Stops reading for a client that has disconnected, and checkpoints its session. Each shard is
-    /// rewound to its first message in `deferred`, which the client has not received.
+    /// Stops reading for a client that has disconnected, and checkpoints its session. `deferred`
+    /// holds, per shard, the first message that was removed unsent from the session's queue.
+    /// Reading will resume from there.
     pub(super) fn stop_log_reads(&mut self, session: SessionKey, deferred: &[LogPosition]) {
         let entry = &mut self.sessions[session];
         let Some(persistent) = &mut entry.persistent else {
@@ -253,8 +258,9 @@ impl Reactor {
         self.leave_session_when_settled(session);
     }
 
-    /// Marks a disconnected session as offline in the cluster, once none of its QoS 2 publishes is
-    /// in flight. The next owner must know for each of them whether it was delivered.
+    /// Marks a disconnected session as offline in the cluster, once every QoS 2 publish from its
+    /// client has been accepted or rejected. The next node to serve the session must know for each
+    /// of them whether it was delivered.
     pub(super) fn leave_session_when_settled(&mut self, session: SessionKey) {
         if let Some(entry) = self.sessions.get_mut(session)
             && entry.connection.is_none()
@@ -277,8 +283,9 @@ impl Reactor {
         self.propose_for_session(session, leave, Continuation::Nothing);
     }
 
-    /// Called after this node has claimed the session again, which marks the client as connected.
-    /// Marks it as offline again if it has no connection.
+    /// Marks the session as offline again if it has no connection. Called after this node has
+    /// claimed the client ID again, because every claim marks the client as connected in the
+    /// cluster state.
     pub(super) fn leave_session_after_reclaim(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
         if let Some(persistent) = &mut entry.persistent {

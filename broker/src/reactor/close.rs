@@ -4,8 +4,10 @@
 //! Packets that must wait for earlier ones are queued in the connection's *backlog*, which its
 //! `sequencer` manages. A connection whose client has gone may stay until that backlog is handled.
 //!
-//! The `SessionKey` of a removed session can be reused, but its *session number* cannot. Code that
-//! may have ended a session compares the number before it uses the key again.
+//! `drive_session` feeds an input to a session's state machine, and `on_session_output` acts on the
+//! result, which may close the connection or end the session. The `SessionKey` of a removed session
+//! can be reused, but its *session number* cannot. Code that may have ended a session compares the
+//! number before it uses the key again.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -54,10 +56,12 @@ impl Reactor {
         let sequencer = &mut self.connections[key.slot].sequencer;
         sequencer.clear(&mut self.backlog_budget);
         if has_final_output {
+            // Schedule a write.
             self.mark_dirty(key);
             self.deadlines.add(deadline, Timer::Connection(key));
         } else {
-            // Nothing is left to send. MQTT 3 has no server-side DISCONNECT.
+            // Nothing is left to send. This is usual in MQTT 3, where the server sends no
+            // DISCONNECT.
             self.drop_connection(key);
         }
         if let Phase::Connected(session) = previous_phase {
@@ -66,8 +70,8 @@ impl Reactor {
     }
 
     /// Handles a reset or a failed write. Input that has already arrived may end in a DISCONNECT,
-    /// so a client with a session is read until EOF or [`FAILED_SOCKET_GRACE_MS`] has passed.
-    /// Repeated calls do not extend that time.
+    /// so the socket of a client with a session is read until EOF or [`FAILED_SOCKET_GRACE_MS`] has
+    /// passed. Repeated calls do not extend that time.
     pub(super) fn on_socket_error(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         let Some(connection) = connection.filter(|connection| connection.session().is_some())
@@ -82,6 +86,7 @@ impl Reactor {
             let deadline = self.now.plus_millis(FAILED_SOCKET_GRACE_MS);
             self.deadlines.add(deadline, Timer::FailedSocket(key));
         }
+        // If a full backlog has stopped reads, flush it so that the remaining input can be read.
         self.unblock_failed_socket(key);
     }
 
@@ -115,8 +120,8 @@ impl Reactor {
     }
 
     pub(super) fn decrement_connection_counts(&self, connection: &Connection) {
-        // A bridge socket carries a QUIC connection, and QUIC listeners count their own
-        // connections.
+        // A bridge socket carries a QUIC connection, whose own task decrements the listener's
+        // count.
         if !connection.socket.is_bridge() {
             self.shared.listeners[usize::from(connection.listener)].remove_connection();
         }
@@ -148,8 +153,8 @@ impl Reactor {
         if let Some(connection) =
             connection.filter(|connection| connection.is_paused || connection.sequencer.is_closed())
         {
-            // The connection is paused, or waits only for its backlog. It is not being read, so
-            // PINGREQs go unseen: extend the keep-alive.
+            // The connection is paused by backpressure, or its client has gone and only the backlog
+            // remains. It is not being read, so PINGREQs go unseen: extend the keep-alive.
             let key = connection.key;
             self.extend_keep_alive(key);
         }
@@ -192,6 +197,8 @@ impl Reactor {
                     // Polls for the stored messages of shared subscriptions.
                     Timer::GroupFetch => self.on_group_timer(),
                     Timer::RateLimit(key) => self.on_rate_limit_timer(key),
+                    // The client has gone and its backlog has taken too long: handle the rest
+                    // without waiting for the cluster, then close.
                     Timer::DeferredClose(key) => self.flush_backlog(key),
                     Timer::FailedSocket(key) => self.abort_connection(key),
                     Timer::Listener(listener) => {
@@ -221,8 +228,8 @@ impl Reactor {
         }
     }
 
-    /// Enforces the deadline of the connection's current phase. Timers are never cancelled, so this
-    /// one may be stale.
+    /// Enforces the deadline of the connection's current phase. Timers are never cancelled, so the
+    /// one that fired may belong to an earlier phase.
     fn on_connection_timer(&mut self, key: ConnectionKey) {
         let now = self.now;
         let Some(connection) = self.connection(key) else {
@@ -233,7 +240,8 @@ impl Reactor {
             Phase::Authenticating(ref authenticating) if authenticating.pending.deadline <= now => {
                 self.on_authentication_timeout(key);
             }
-            // The cluster has not confirmed in time that this node owns the client ID.
+            // The cluster has not confirmed in time that this node owns the client ID, so refuse
+            // the client.
             Phase::Claiming(ref pending) if pending.deadline <= now => {
                 self.on_claim_unresolved(key);
             }
@@ -269,8 +277,8 @@ impl Reactor {
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
         self.release_claim(&entry, will, cost);
-        // Cluster commands that the session was holding back will never be sent now. A
-        // `continuation` is what the reactor does with the reply to a command.
+        // Cluster commands that the session was holding back will never be sent now, so fail them.
+        // A `continuation` is what the reactor does with the reply to a command.
         let deferred_commands = entry
             .persistent
             .as_mut()

@@ -61,6 +61,7 @@ impl ClaimGrant {
 }
 
 impl Reactor {
+    /// Validates a CONNECT and starts authentication, which continues in `claim_client`.
     pub(super) fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>) {
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
@@ -149,6 +150,9 @@ impl Reactor {
             };
             pending = ready;
         }
+        // Assume that the owner is this node if it has the session, and otherwise that there is
+        // none. If that is wrong, the rejection reports the current epoch, and `on_claim_reply`
+        // retries.
         let expected_epoch = local_session.map(|session| self.sessions[session].epoch);
         self.propose_claim(key, pending, expected_epoch);
     }
@@ -173,7 +177,8 @@ impl Reactor {
     }
 
     /// Whether `mqtt.max_sessions` is reached. Only sessions that outlive their connection are
-    /// refused, and pending connects are not counted; the connection limit bounds the excess.
+    /// refused. Pending connects are not counted, so the limit can be exceeded, but by no more than
+    /// the connection limit.
     fn is_session_limit_reached(&self) -> bool {
         let max_sessions = self.shared.config.max_sessions;
         if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions {
@@ -212,6 +217,7 @@ impl Reactor {
         expected_epoch: Option<Epoch>,
     ) {
         pending.expected_epoch = expected_epoch;
+        // If this node already holds the persistent session, the cluster need not send its state.
         pending.has_local_session = self.has_session_at_epoch(&pending.params, expected_epoch);
         if self.belongs_to_other_user(&pending) {
             return self.refuse_user_mismatch(key, &pending);
@@ -239,7 +245,9 @@ impl Reactor {
         self.propose(command, continuation);
     }
 
+    /// Completes, retries or refuses a connect according to the cluster's reply to its claim.
     pub(super) fn on_claim_reply(&mut self, key: ConnectionKey, client: ClientId, reply: Reply) {
+        // `None` if the client has disconnected or been refused since the claim was proposed.
         let pending = self.take_pending_connect(key);
         match (pending, reply) {
             (pending, Reply::Claimed { epoch }) => {
@@ -275,6 +283,8 @@ impl Reactor {
                     current: current_epoch,
                 }),
             ) => {
+                // The expected epoch was wrong. Retry with the current one, if the client still
+                // needs this connection.
                 if self.has_newer_connection(&pending) {
                     tracing::debug!("connect refused: superseded by a newer connection");
                     return self.close_connection(key);
@@ -284,7 +294,8 @@ impl Reactor {
                     tracing::debug!("client disconnected before CONNACK");
                     return self.abort_connection(key);
                 }
-                // The owner has changed, and the new one has not been asked to hand over yet.
+                // A forced claim does not wait for the owner to hand over the session. The owner
+                // has changed, and the new one has not been asked to hand over yet.
                 pending.is_forced = false;
                 self.propose_claim(key, pending, current_epoch);
             }
@@ -326,7 +337,9 @@ impl Reactor {
                 // The claim made other nodes forward the session's messages here; undo that.
                 self.drop_unused_routes(session_grant);
             }
-            // A delayed will is cancelled because the client has reconnected in time.
+            // The claim has made this node responsible for the previous connection's will. A
+            // delayed will is cancelled if a newer local connection shows that the client is back
+            // in time.
             let is_cancelled = |will: &&Will| is_superseded && will.delay_s > 0;
             if let Some(will) = grant
                 .previous_will
@@ -351,7 +364,8 @@ impl Reactor {
         }
     }
 
-    /// Whether the grant relies on a local copy of the session that has since expired.
+    /// Whether the grant omits the session's state because this node had a copy, and that copy has
+    /// since expired.
     fn local_session_expired(&self, pending: &PendingConnect, grant: &ClaimGrant) -> bool {
         let previous_epoch = grant
             .session_grant
@@ -375,6 +389,8 @@ impl Reactor {
     /// Disposes of a granted claim whose client has disconnected or is being refused.
     fn on_unused_grant(&mut self, client: ClientId, grant: &ClaimGrant) {
         let epoch = grant.epoch;
+        // End the client's local session if the grant shows that it is outdated (`stale`), or that
+        // the cluster no longer has it (`deleted`).
         match &grant.session_grant {
             Some(session_grant) => {
                 self.end_stale_session(&client, session_grant);
@@ -384,16 +400,16 @@ impl Reactor {
         }
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
-                // The claim stored the failed connection's will. Claim again to restore this
-                // session's will.
+                // The claim has replaced this session's stored will with that of the failed
+                // connection. Claim again to restore the session's will.
                 self.sessions[session].set_epoch(epoch);
                 // `None`: nothing waits for this claim to finish.
                 return self.reclaim(session, Some(epoch), None);
             }
             // A newer local claim has superseded this one.
             Some(_) => {}
-            // Keep an existing session, but release one that this claim created: the client could
-            // mistake it for its earlier session.
+            // Mark a session that already existed as offline again. Release one that this claim
+            // created, because the client could mistake it for its earlier session.
             None if grant.resumes_session() => self.return_session(client, epoch),
             None => self.propose(Command::Release { client, epoch }, Continuation::Nothing),
         }
@@ -471,6 +487,7 @@ impl Reactor {
         let mut is_will_due = previous_will
             .as_ref()
             .is_some_and(|will| !is_cancelled(will));
+        // End an outdated or deleted local session first, so that it is not resumed.
         match &session_grant {
             Some(session_grant) => self.end_stale_session(&params.client_id, session_grant),
             None => self.end_deleted_session(&params.client_id, epoch),
@@ -528,8 +545,9 @@ impl Reactor {
         self.on_session_output(session, output);
         // Continue sending retained messages to the session's new subscriptions.
         self.continue_replays(session);
-        // Start reading the session's messages from the log. A client that has reconnected gets the
-        // log's shards merged, if possible.
+        // Start reading the session's messages from the log. For a resumed session,
+        // `resume_log_reads` also merges the backlogs of the log's shards (partitions), if
+        // possible.
         match session_present {
             true => self.resume_log_reads(session),
             false => self.continue_log_reads(session),

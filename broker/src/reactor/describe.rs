@@ -28,6 +28,7 @@ impl Reactor {
             address: connection.map(|connection| connection.peer.to_string()),
             user: entry.user.as_deref().map(str::to_owned),
             protocol: session.negotiated().version.to_string(),
+            // The client's keep-alive interval plus the grace period; 0 means no timeout.
             keepalive_timeout_s: session.negotiated().keep_alive_timeout_ms / 1_000,
             expiry_s: session.session_expiry_s(),
             subscriptions: entry.filters.len() as u64,

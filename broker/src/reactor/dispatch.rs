@@ -1,5 +1,6 @@
-//! Passes messages to the other reactors (broker threads) of this node. They are batched per turn
-//! of the event loop, so that the receiver's mailbox (event queue) is not locked for every message.
+//! Passes messages to the other reactors (broker threads) of this node. The messages are batched
+//! per *turn* (iteration) of the event loop, so that the receiver's mailbox (event queue) is not
+//! locked for each one.
 
 use std::mem;
 
@@ -12,10 +13,12 @@ use crate::session_addr::ReactorNumber;
 /// A batch of this size is sent without waiting for the end of the turn.
 const DISPATCH_FLUSH_BYTES: usize = 256 * 1024;
 
-/// Messages for other reactors that were collected during the current turn.
+/// Messages for other reactors that were collected during the current turn. A reactor keeps these
+/// buffers in its `outgoing` field.
 pub(super) struct DispatchBuffers {
     /// Each reactor's batch and its size in bytes, indexed by reactor number.
     batches: Vec<(Vec<Dispatch>, usize)>,
+    /// Nothing has been added since `flush_dispatches` last ran, so it can skip scanning `batches`.
     is_empty: bool,
     /// Another reactor's mailbox is full. All reads on this reactor pause until that mailbox has
     /// been emptied.

@@ -4,7 +4,7 @@
 //! Many events concern the *message log*, the sharded, replicated store of messages for persistent
 //! sessions. Others concern the ownership of a client ID: one node owns it at a time, and each new
 //! owner has a higher *epoch*. A node may serve clients only while it holds a *lease* from the
-//! cluster's leader; while that may have expired, the node is *fenced*.
+//! cluster's leader; while the lease may have expired, the node is *fenced*.
 
 use quorate_mqtt::reason::ReasonCode;
 
@@ -15,6 +15,7 @@ impl Reactor {
     pub(super) fn drain_mailbox(&mut self) {
         let batch = self.shared.mailboxes[self.number.index()].take();
         if batch.was_congested {
+            // Senders may have paused because this mailbox was full.
             self.shared.notify_capacity_available();
         }
         for event in batch.events {
@@ -23,7 +24,8 @@ impl Reactor {
     }
 
     /// Handles one event. While the node is fenced, messages read from the log for persistent
-    /// sessions are held back, because other nodes may own those sessions by now.
+    /// sessions are held back until the lease is valid again, because other nodes may own those
+    /// sessions by now.
     pub(super) fn on_mailbox_event(&mut self, event: ReactorEvent) {
         match event {
             _ if self.is_fenced && event.is_for_persistent_sessions() => {
@@ -45,6 +47,7 @@ impl Reactor {
             ReactorEvent::PasswordChecked { connection, user } => {
                 self.on_password_checked(connection, user);
             }
+            // A connection that a QUIC listener has accepted on its own thread.
             ReactorEvent::NewSocket(socket) => self.on_quic_accepted(socket),
             // Messages that another node (a peer) has forwarded to this one.
             ReactorEvent::PeerBatch(received) => self.on_peer_batch(received),
@@ -54,6 +57,7 @@ impl Reactor {
             ReactorEvent::UnackedBatches(batches) => self.redispatch_unacked_batches(batches),
             // The load of a peer or the log has changed, so paused publishers may resume.
             ReactorEvent::BackpressureChanged => self.on_congestion_changed(),
+            // An append to the log has finished. If `is_written` is false, its outcome is unknown.
             ReactorEvent::LogWriteDone {
                 waiters,
                 is_written,
@@ -70,8 +74,8 @@ impl Reactor {
                 shard,
                 response: assignment,
             } => {
-                // A fenced node may have lost these messages to other nodes: treat it as no
-                // response.
+                // If this node is fenced, the messages may have been reassigned to other nodes, so
+                // treat the fetch as failed.
                 let assignment = assignment.filter(|_| !self.is_fenced);
                 self.on_group_assignment(&group, shard, assignment);
             }
@@ -81,12 +85,13 @@ impl Reactor {
                 epoch,
                 done: _guard,
             } => {
-                // `epoch` is that of the new owner, on another node. Dropping `_guard` tells the
-                // sender that the event has been handled.
+                // `epoch` is that of the new owner, on another node. If the local connection is
+                // older, first process (flush) the packets that it has sent and that are still
+                // queued. Dropping `_guard` tells the sender that the event has been handled.
                 self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
                 self.on_takeover(client, epoch);
             }
-            // A will is due that no node has published.
+            // A client's will is due, and no node has published it yet.
             ReactorEvent::WillDue {
                 client,
                 epoch,
@@ -102,6 +107,7 @@ impl Reactor {
             }
             // The previous owner has given up the session of a client that is connecting here.
             ReactorEvent::HandoverDone(client) => self.on_handover_done(&client),
+            // An admin request for a client's state. Only the reactor that has the client replies.
             ReactorEvent::Describe {
                 client,
                 detailed: include_filters,
@@ -127,9 +133,10 @@ impl Reactor {
     }
 
     /// Resumes paused connections after a mailbox or the queue of commands for the cluster has
-    /// drained. They are paused again if another queue is still full.
+    /// drained. A connection is paused again if another queue is still full.
     fn on_capacity_available(&mut self) {
         let mut mailboxes = self.shared.mailboxes.iter();
+        // `outgoing` buffers the messages that this reactor sends to the other reactors.
         self.outgoing.is_congested = mailboxes.any(|mailbox| mailbox.is_congested());
         self.unpause_all();
     }

@@ -75,8 +75,8 @@ enum CachedRoute {
     LogReader(NodeId),
     /// The message log itself.
     Log,
-    /// A shared-subscription group: one of `nodes` gets the message, or this node if it has
-    /// members.
+    /// A shared-subscription group. One node gets the message: either one of the peers in `nodes`,
+    /// or this node if it has members.
     Group {
         filter: TopicFilter,
         nodes: Box<[NodeId]>,
@@ -92,7 +92,8 @@ pub(super) struct Destinations {
     nodes: Vec<(NodeId, Vec<TopicFilter>)>,
     /// Groups with local members that get the message on another node or through the log.
     pub(super) excluded_groups: Vec<GroupNumber>,
-    /// Set if the message must be appended to the log: the view revision that showed this.
+    /// Set if the message must be appended to the log. It is the revision of the view in which the
+    /// route to the log was found.
     pub(super) log_revision: Option<Revision>,
     /// The message must be logged, but the log's disk is full.
     pub(super) is_log_full: bool,
@@ -176,7 +177,7 @@ impl Forwarding {
         &self.destinations
     }
 
-    /// Replaces `find_destinations` when there are no peers and the message log is unused.
+    /// Called instead of `find_destinations` when there are no peers and the message log is unused.
     pub(super) fn clear_destinations(&mut self) {
         self.has_peers = false;
         self.destinations.clear();
@@ -194,8 +195,9 @@ impl Forwarding {
         !nodes.is_empty()
     }
 
-    /// For a command that sets or clears a retained message, returns the peers that get the message
-    /// now.
+    /// For a command that sets or clears a retained message, returns the peers that the message is
+    /// being forwarded to, so that late destinations can be found after the commit. Returns `None`
+    /// for other commands, or if this node has no peers.
     pub(super) fn forwarded_to(&self, command: &Command) -> Option<Box<ForwardedTo>> {
         let (topic, payload_hash) = match command {
             Command::Retain { topic, message, .. } => (topic, Some(content_hash(&message.payload))),
@@ -268,6 +270,7 @@ impl Forwarding {
                             .extend(router.group_number(filter));
                         continue;
                     }
+                    // No peer has members, so local routing alone serves the group.
                     CachedRoute::Group { nodes, .. } if nodes.is_empty() => continue,
                     CachedRoute::Group { filter, nodes, .. } => (filter, nodes),
                 };
@@ -279,6 +282,7 @@ impl Forwarding {
                     continue;
                 }
                 *selection_count = selection_count.wrapping_add(1);
+                // A group has a number only while it has members on this node.
                 let local_group = router.group_number(filter);
                 let has_connected_member =
                     local_group.is_some_and(|group| router.has_connected_member(group));
@@ -339,8 +343,9 @@ impl CachedRoute {
 
 impl GroupNodeSelector<'_> {
     /// Returns the peer that gets the group's copy, or `None` to keep it on this node. `local_node`
-    /// is set if this node has connected members. It competes equally with `nodes`, so that
-    /// strategies with affinity choose the same node everywhere.
+    /// is set if this node has connected members. This node is then a candidate like any in
+    /// `nodes`, so that a strategy with *affinity*, which keeps the messages of one topic or
+    /// publisher together, makes the same choice on every node.
     fn select(
         &self,
         filter: &TopicFilter,
@@ -353,7 +358,8 @@ impl GroupNodeSelector<'_> {
         }
         let key = match self.strategy.affinity() {
             Some(affinity) => affinity.key(filter.as_str(), self.topic, self.publisher),
-            // Pseudo-random: groups share the counter, so strict rotation could starve a node.
+            // The choice is pseudo-random, because all groups share the counter and strict rotation
+            // could therefore starve a node.
             None => RoutingKey(selection_count),
         };
         let chosen = key.select_node(nodes.iter().copied().chain(local_node));
@@ -362,8 +368,9 @@ impl GroupNodeSelector<'_> {
 }
 
 impl Reactor {
-    /// Queues the message for the current destinations. `ack_id` then waits for each of those
-    /// peers, and `publisher` is paused if one of them is congested.
+    /// Queues the message for the current destinations. The publisher's ack, identified by
+    /// `ack_id`, then waits for each of those peers, and `publisher` is paused if one of them is
+    /// congested.
     pub(super) fn forward(
         &mut self,
         message: &MessageRef<'_>,
@@ -424,7 +431,8 @@ impl Reactor {
             if remaining.is_empty() {
                 return;
             }
-            // A non-zero hop count marks the further copies as being for groups only.
+            // The peer gives a copy with a non-zero hop count only to the named groups, so its
+            // ordinary subscribers do not get the message twice.
             (groups, hops) = (remaining, hops.max(1));
         }
     }
@@ -469,8 +477,8 @@ impl Reactor {
                     congested.retain(|(other, _)| *other != node);
                     congested.push((node, load));
                 }
-                // The peer is down. Redispatching adds batches only for live peers, so the loop
-                // ends.
+                // The peer is down, so pass its group messages to other members. That adds batches
+                // only for live peers, so the loop ends.
                 Err(unacked) => self.redispatch_unacked_batches(vec![unacked]),
             }
         }

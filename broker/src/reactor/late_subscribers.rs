@@ -20,7 +20,8 @@ impl Reactor {
     /// published.
     pub(super) fn forward_to_late_subscribers(&mut self) {
         for (topic, forwarded_to) in self.forwarding.take_committed_retains() {
-            // If a newer message on the topic is in flight, that one will be forwarded instead.
+            // If this node is committing a newer message on the topic, that message is forwarded
+            // instead.
             if !self.shared.proposals.is_retain_pending(&topic) {
                 self.forward_late_retained(&topic, &forwarded_to);
             }
@@ -32,9 +33,9 @@ impl Reactor {
     fn forward_late_retained(&mut self, topic_name: &TopicName, forwarded_to: &ForwardedTo) {
         let shared = Arc::clone(&self.shared);
         let topic = topic_name.as_str();
+        // Read the committed message from this node's copy of the cluster state.
         let mut retained = None;
         shared
-            // Read the committed message from this node's copy of the cluster state.
             .control
             .view(&mut |view| retained = view.retained(topic_name).cloned());
         let message = retained.map(|retained| retained.message);
@@ -51,7 +52,7 @@ impl Reactor {
             (message.qos, message.expires)
         });
         // Find the nodes that subscribe now, then keep those that have not received the message.
-        // `None`: the publishing client is not known here.
+        // The last argument, the publishing client, is not known here.
         self.forwarding
             .find_destinations(&shared, &shared.router(), (topic, qos), None);
         if !self.forwarding.keep_late_destinations(forwarded_to) {

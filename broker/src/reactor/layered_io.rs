@@ -29,6 +29,7 @@ impl Reactor {
             false => layers.read_budget(now).min(buffer.len()),
         };
         if limit == 0 {
+            // The rate limit is exhausted. Read again when its timer fires.
             connection.may_have_unread = true;
             return;
         }
@@ -95,7 +96,8 @@ impl Reactor {
         if consumed == 0 && has_mqtt_bytes {
             self.extend_keep_alive(key);
         }
-        // Until CONNECT is accepted, even small buffers count against the memory budget.
+        // Until CONNECT is accepted, even small buffers count against the reactor's memory budget
+        // for partial packets.
         if !is_connected {
             self.update_partial_packet_usage(key);
         }
@@ -121,7 +123,7 @@ impl Reactor {
     }
 
     /// Sets a timer if the client has exceeded its rate limit. Closes the connection if a layer has
-    /// ended and all earlier packets have been handled.
+    /// ended, for example with a WebSocket close frame, and all earlier packets have been handled.
     pub(super) fn check_layer_state(&mut self, key: ConnectionKey) {
         let now = self.now;
         let Some(connection) = self.connection(key) else {
@@ -181,6 +183,7 @@ impl Reactor {
             Ok(WriteStatus::Blocked) => {}
             Err(_) => return self.on_socket_error(key),
         }
+        // Reads stop while the output buffer is full, and it may have space now.
         self.resume_reads_after_write(key);
     }
 

@@ -119,7 +119,7 @@ impl AppendQueue {
 
 impl LogState {
     /// Queues a retained message until its retain command has completed. A session that subscribes
-    /// in the meantime, and so does not find it retained, then receives it from the log.
+    /// in the meantime does not find the message retained, but then receives it from the log.
     pub(super) fn queue_retained_append(
         &mut self,
         message: &MessageRef<'_>,
@@ -141,8 +141,8 @@ impl LogState {
 }
 
 impl Reactor {
-    /// Returns `None` if the message cannot be logged: it is QoS 0 and those are not stored, or
-    /// there is no log yet.
+    /// Determines the message's shard and deduplication ID. Returns `None` if the message cannot be
+    /// logged: it is QoS 0 and those are not stored, or there is no log yet.
     pub(super) fn append_source(
         &self,
         message: &MessageRef<'_>,
@@ -153,7 +153,7 @@ impl Reactor {
         if message.meta.qos == QoS::AtMostOnce && !stores_qos_0 {
             return None;
         }
-        // `dispatched` has one element per shard.
+        // Only the length of `dispatched` matters here: it has one element per shard.
         let shard_count = self.log.dispatched.len() as u64;
         if shard_count == 0 {
             return None;
@@ -252,7 +252,8 @@ impl Reactor {
         shard.writer.append(&stored, view_revision, waiter)
     }
 
-    /// Records that the log holds a deduplication entry, which must be released later.
+    /// Records in the publisher's session that the log may hold the message's packet ID, which must
+    /// then be released later. Does nothing if the message has no deduplication ID.
     pub(super) fn track_unreleased(
         &mut self,
         publisher_session: Option<SessionKey>,
@@ -332,6 +333,7 @@ impl Reactor {
         }
     }
 
+    /// Writes a message that has waited in the queue, if a subscription now needs its topic logged.
     fn write_dequeued_message(
         &mut self,
         message: &MessageRef<'_>,
@@ -365,10 +367,12 @@ impl Reactor {
         let persistent = entry.persistent.as_mut();
         let session_id = persistent.and_then(|persistent| {
             let is_logged = persistent.unreleased.remove(&ack_token.packet_id());
-            // An error means that this node does not know the packet ID, but the log still might.
+            // Any `reason` but success means that this node does not know the packet ID, but the
+            // log still might.
             let may_be_logged = is_logged || reason != ReasonCode::Success;
             may_be_logged.then_some(persistent.id)
         });
+        // If the log has nothing to release, the session can send its PUBCOMP at once.
         let Some((shard, session_id)) = client_shard.zip(session_id) else {
             let output = self.drive_session(session, Input::ReleaseCommitted(ack_token));
             return self.on_session_output(session, output);
@@ -426,6 +430,7 @@ impl Reactor {
         shard.writer.release(id, waiter)
     }
 
+    /// The shard that holds the client's messages, or `None` if there is no log yet.
     fn client_shard(&self, session: SessionKey) -> Option<u8> {
         let shard_count = self.shared.log.shards().len() as u64;
         let client_hash = ClientHash::from_client(self.sessions[session].session.client_id());

@@ -53,7 +53,8 @@ pub(super) struct LogState {
     joining: Vec<Vec<(SessionKey, SessionNumber)>>,
     /// Sessions that lag behind the tail, by shard.
     catch_up: Vec<CatchUpQueue<SessionKey>>,
-    /// Sessions that wait for a message they published to come back through the log.
+    /// Sessions that wait for an *echo*: a message that they published themselves, coming back to
+    /// them through the log.
     pub(super) echoes: Echoes,
     /// Appends held back to preserve their order, by shard.
     pub(super) append_queues: Vec<AppendQueue>,
@@ -66,18 +67,21 @@ pub(super) struct LogState {
     delivering_shard: Option<u8>,
     /// Sessions that resume reading `delivering_shard` once its batch is finished.
     postponed_reads: Vec<(SessionKey, SessionNumber)>,
-    /// Connects that wait until the log's end offsets are known.
+    /// Connections whose CONNECT waits until the end offset of every shard is known, because a new
+    /// session starts there.
     pub(super) awaiting_log_ends: Vec<ConnectionKey>,
     /// Read results held back while this node is out of contact with the cluster's leader, because
     /// other nodes may have taken its sessions.
     pub(super) withheld_events: Vec<ReactorEvent>,
-    /// Connects that wait for another node to hand over their session.
+    /// Connections whose CONNECT waits for another node to hand over the session.
     pub(super) awaiting_handover: Vec<(ClientId, ConnectionKey)>,
 }
 
 /// A message decoded from the log.
 pub(crate) struct LoggedMessage<'a> {
     pub(crate) message: MessageRef<'a>,
+    /// The publisher, and the revision of the cluster state on its node. Subscriptions made after
+    /// that revision do not get the message.
     pub(super) origin: LogOrigin,
     pub(crate) stamp: LogStamp,
 }
@@ -98,7 +102,7 @@ impl LogState {
         self.catch_up.resize_with(shard_count, CatchUpQueue::new);
     }
 
-    /// Must be called when a session is removed or its cursors are reset.
+    /// Must be called when a session is removed or its read positions are reset.
     pub(super) fn cancel_catch_up(&mut self, session: SessionKey) {
         for queue in &mut self.catch_up {
             queue.remove(session);
@@ -133,6 +137,7 @@ impl Reactor {
     /// if it is close enough, or else enters the catch-up queue.
     fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
         let entry = &mut self.sessions[session];
+        // A session's `epoch` identifies its claim.
         let (session_number, claim_revision) = (entry.session.number(), entry.epoch.revision());
         if self.log.delivering_shard == Some(shard) {
             // The session may have skipped a message of the current batch, so it must not join
@@ -155,6 +160,8 @@ impl Reactor {
         if tail.is_near(next) {
             *read_state = ReadState::JoiningTail(next);
             self.log.joining[usize::from(shard)].push((session, session_number));
+            // `join` asks for a tail batch that covers the session. It returns a request if one can
+            // be sent now; otherwise a later fetch includes the session.
             if let Some(request) = tail.join(next, claim_revision) {
                 self.shared.send_tail_fetch(shard, request);
             }
@@ -197,6 +204,7 @@ impl Reactor {
             self.route_tail_message(batch, &fetched);
             let dispatched = &mut self.log.dispatched[shard];
             *dispatched = fetched.offset.next().max(*dispatched);
+            // Write out large output buffers now, instead of at the end of the turn.
             if self.needs_early_flush {
                 self.flush_large_outputs();
             }
@@ -219,7 +227,9 @@ impl Reactor {
             let ReadState::JoiningTail(next) = persistent.read_states[shard] else {
                 continue;
             };
-            // A merging session keeps joining until its merge is flushed.
+            // A session with a `resume_merge` stays in the joining state until its buffered
+            // messages are delivered. That happens once the merge is complete: every shard has
+            // responded, or the buffer is full.
             if let Some(merge) = &mut persistent.resume_merge {
                 // The offset up to which the merge has collected this shard, or `next` if it has
                 // not started on it.
@@ -247,8 +257,9 @@ impl Reactor {
                 lagging.push((session, reached));
                 continue;
             }
-            // An urgent fetch returns at once instead of waiting for messages, so an empty response
-            // does not prove that the session is at the tail.
+            // A fetch made for a joining session is *urgent*: the core responds at once instead of
+            // waiting for messages. An empty response to it therefore does not prove that the
+            // session is at the tail.
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
                 // `maybe_sent` is the offset below which another node may have sent messages to the
@@ -276,7 +287,8 @@ impl Reactor {
                 self.continue_shard_read(session, batch.shard);
             }
         }
-        // An UNSUBSCRIBE may be waiting for the client's own message to come back through the log.
+        // An UNSUBSCRIBE may be waiting for an echo that this batch delivered.
+        // `wake_backlog_if_acked` lets the client's held-back packets proceed if the wait is over.
         for session in self.log.echoes.sessions_in(batch.shard) {
             self.wake_backlog_if_acked(session);
         }
@@ -304,6 +316,8 @@ impl Reactor {
         self.scratch.recipients = recipients;
     }
 
+    /// Delivers a message of a tail batch to those `recipients` that are tailing, or that are
+    /// joining and covered by the batch. Sessions that are catching up get it from their own reads.
     fn deliver_to_tail_readers(
         &mut self,
         batch: &TailBatch,
@@ -378,6 +392,7 @@ impl Reactor {
         mut target: Target,
     ) -> bool {
         let (session, position) = (target.session, stamp.position);
+        // `dropped` counts the queued messages that were evicted to make space.
         let (outcome, dropped) = self.deliver_to_session(message, &mut target, Some(stamp));
         let is_deferred = outcome == DeliveryOutcome::Deferred;
         self.record_delivery(outcome, dropped);
@@ -399,6 +414,7 @@ impl Reactor {
     /// read of each session that it advances.
     pub(super) fn on_catch_up(&mut self, shard: u8, response: Option<&MessageBatch>) {
         let index = usize::from(shard);
+        // The sessions that the response advances, each with the first offset that it needs.
         let mut readers = self.log.catch_up[index].finish_read(response);
         let Some(response) = response else { return };
         // Keep only the sessions that are still waiting at the offset for which they were queued.

@@ -17,7 +17,8 @@ use crate::session_addr::ReactorNumber;
 impl Reactor {
     /// Schedules a migration and returns true if `frame` is a CONNECT for another reactor.
     pub(super) fn schedule_migration(&mut self, key: ConnectionKey, frame: Frame<'_>) -> bool {
-        // There is one mailbox (event queue) per reactor, so this is the only reactor.
+        // There is one mailbox (event queue) per reactor. With a single reactor, there is nowhere
+        // to migrate to.
         if self.shared.mailboxes.len() == 1 {
             return false;
         }
@@ -44,12 +45,14 @@ impl Reactor {
     /// nothing else refers to them.
     pub(super) fn migrate_connections(&mut self) {
         for (key, owner) in std::mem::take(&mut self.migrating) {
+            // The connection may have closed since its migration was scheduled.
             if self.connection(key).is_none() {
                 continue;
             }
             let mut connection = self.connections.remove(key.slot);
-            // Clear the backpressure pause and any rate-limit wait. Only this reactor tracks them,
-            // so the new one would never resume reading.
+            // Clear the backpressure pause and any rate-limit wait (`layers` holds the rate
+            // limiter). Only this reactor tracks them, so the new reactor would never resume
+            // reading.
             connection.is_paused = false;
             if let Some(layers) = &mut connection.layers {
                 layers.end_throttle();

@@ -146,6 +146,7 @@ pub(crate) struct Reactor {
     connected_budget: PartialPacketBudget,
     sessions: SessionTable,
     router_cache: RouterCache,
+    /// The pending timers.
     deadlines: Deadlines,
     pending_subscribes: PendingSubscribes,
     pending_unsubscribes: Slab<PendingUnsubscribe>,
@@ -163,15 +164,16 @@ pub(crate) struct Reactor {
     groups: GroupConsumers,
     /// Clients recently claimed by other nodes, each with the epoch of that claim.
     recent_takeovers: VecDeque<(ClientId, Epoch)>,
-    /// Commands that register clients and routes with the cluster again (a resync), to be retried
-    /// when the retry timer fires.
+    /// Commands to propose again when the retry timer fires. Most belong to a *resync*, which
+    /// registers this node's clients and topic filters with the cluster again.
     resync_retries: Vec<ResyncItem>,
-    /// Wills to publish and claims to release. They wait while this node claims their client again,
-    /// because they need the new epoch.
+    /// Wills to publish and claims to release. While this node is claiming a client ID again, these
+    /// commands wait, because they must carry the new claim's epoch.
     deferred_releases: Vec<DeferredRelease>,
     /// This node's lease (its time-limited permission from the leader to serve clients) may have
     /// expired, so other nodes may own its clients. No publish is acknowledged while this is set.
     is_fenced: bool,
+    /// Metric increments, added to the shared metrics at the end of each turn.
     counters: LocalCounters,
     /// The time of the latest poll.
     now: MonotonicTime,
@@ -188,13 +190,14 @@ pub(crate) struct Reactor {
     woken_backlogs: Vec<ConnectionKey>,
     /// Bytes held in all of those backlogs.
     backlog_budget: BacklogBudget,
-    /// Set by `propose`; reveals whether handling a packet queued a command.
+    /// Set by `propose` and cleared before each packet, so that a full proposal queue pauses only
+    /// the connections that add to it.
     has_proposed: Cell<bool>,
-    /// Connections to move to their client's reactor at the end of the turn.
+    /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
-    /// Sessions whose retained-message replay waits for `retained_scan_budget`. Here and below, the
-    /// `SessionNumber`, which is never reused, shows whether the key still refers to the same
-    /// session.
+    /// Sessions whose *replay* (sending the retained messages for a new subscription) waits for
+    /// `retained_scan_budget`. Here and below, the `SessionNumber`, which is never reused, shows
+    /// whether the key still refers to the same session.
     scheduled_replays: VecDeque<(SessionKey, SessionNumber)>,
     /// Sessions whose replay waits for a retained message to appear in this node's copy of the
     /// cluster state, keyed by that message's sequence number in
@@ -202,7 +205,8 @@ pub(crate) struct Reactor {
     blocked_replays: BTreeMap<u64, Vec<(SessionKey, SessionNumber)>>,
     /// Number of retained topics that may still be scanned in this turn.
     retained_scan_budget: usize,
-    /// Sessions that dropped a QoS 1 or 2 message because their queue was full.
+    /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
+    /// disconnected, so that they notice the loss.
     overflowed: Vec<(SessionKey, SessionNumber)>,
     scratch: Scratch,
     /// The broker is shutting down, and this reactor is disconnecting its clients.
@@ -292,13 +296,15 @@ impl Reactor {
             .spawn(move || self.run())
     }
 
-    /// Runs turns until the reactor has drained.
+    /// Runs turns until the reactor has drained, that is, disconnected its clients for shutdown.
     fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
         while !self.is_finished() {
             let was_draining = self.is_draining;
             self.turn(&mut events, self.poll_timeout())?;
             if self.is_draining && !was_draining {
+                // Each reactor waits for the others to drain before it exits, because they may
+                // still send it messages.
                 self.shared.drained_reactors.fetch_add(1, Ordering::SeqCst);
                 self.drain_started_at = self.now;
             }
@@ -327,7 +333,8 @@ impl Reactor {
         self.continue_scheduled_replays();
         self.drain_woken_backlogs();
         self.disconnect_overflowed();
-        // A checkpoint commits a persistent session's progress to the cluster state.
+        // A checkpoint commits a persistent session's progress to the cluster state. Urgent ones
+        // cannot wait for the checkpoint timer.
         self.run_urgent_checkpoints();
         // Send what the turn has queued for the cluster state, the message log, other reactors,
         // peers and clients, in that order.

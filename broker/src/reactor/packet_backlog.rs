@@ -2,9 +2,14 @@
 //! packets take effect in order. Runs on the connection's reactor (event-loop thread).
 //!
 //! A packet that depends on an unfinished operation is queued in the connection's *backlog* and
-//! handled once it may proceed. So is a QoS 2 PUBLISH while the node is *fenced*: its lease, the
-//! time for which the cluster lets it serve clients, may have expired. When a connection is ending,
-//! its backlog can be *flushed*: the packets are handled without waiting any longer.
+//! handled once it may proceed. For example, a PUBLISH waits until an earlier SUBSCRIBE has been
+//! answered. A QoS 2 PUBLISH also waits while the node is *fenced*, which means that its lease (the
+//! time for which the cluster lets it serve clients) may have expired. Another node may then own
+//! the session, so the message could be delivered twice.
+//!
+//! To *wake* a backlog is to schedule a *drain*, which handles the packets that can now proceed.
+//! When a connection is ending, its backlog can be *flushed*: the packets are handled without
+//! waiting any longer.
 
 use std::mem;
 
@@ -30,13 +35,15 @@ impl Reactor {
     pub(super) fn must_enqueue(&self, key: ConnectionKey, frame: Frame<'_>) -> bool {
         let connection = &self.connections[key.slot];
         let sequencer = &connection.sequencer;
+        // A cheap check that rules out most packets; `must_wait` below makes the decision.
         if !sequencer.may_delay(frame, self.is_fenced) {
             return false;
         }
         let Some(session) = connection.session() else {
             return false;
         };
-        // QoS 0 keeps flowing without a lease. MQTT orders messages only within a QoS level.
+        // While the node is fenced, a QoS 0 message may overtake QoS 2 messages that wait only for
+        // the lease, because MQTT orders messages only within a QoS level.
         let version = self.sessions[session].session.negotiated().version;
         let may_overtake =
             self.is_fenced && sequencer.waits_only_for_lease() && is_plain_qos_0(version, frame);
@@ -48,8 +55,9 @@ impl Reactor {
         let entry = &self.sessions[session];
         Barriers {
             is_fenced: self.is_fenced,
-            // A persistent session's publishes are acknowledged only once they are in the message
-            // log, the replicated store of messages for such sessions.
+            // A publish is acknowledged only after any write to the message log, the replicated
+            // store of messages for persistent sessions. An unsent acknowledgement therefore means
+            // that the write may not have finished.
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
             // An echo is a message that the session published to its own subscription and that has
             // yet to come back through the message log.
@@ -67,7 +75,8 @@ impl Reactor {
         if frame.is_disconnect()
             && let Some(session) = connection.session()
         {
-            // Discard the will now: a reconnect to any node would otherwise publish it.
+            // If this DISCONNECT cancels the will, discard the will now, here and in the cluster
+            // state. Otherwise a reconnect to any node would publish it while the packet is queued.
             let state = &mut self.sessions[session].session;
             if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
                 state.preview_disconnect(&disconnect, &self.shared.config.limits);
@@ -88,7 +97,7 @@ impl Reactor {
     }
 
     /// Flushes a full backlog if it keeps the remaining input of a failed socket from being read.
-    /// A fenced node does not, because flushing would drop its QoS 2 messages.
+    /// A fenced node skips this, because flushing would drop the queued QoS 2 messages.
     pub(super) fn unblock_failed_socket(&mut self, key: ConnectionKey) {
         let connection = &mut self.connections[key.slot];
         if connection.has_failed && connection.sequencer.is_stalled() && !self.is_fenced {
@@ -183,7 +192,7 @@ impl Reactor {
         }
     }
 
-    /// Returns false if no packet can proceed.
+    /// Handles the oldest queued packet. Returns false if there is none or it cannot proceed yet.
     fn handle_queued_packet(&mut self, key: ConnectionKey) -> bool {
         let connection = self
             .connection(key)
@@ -201,8 +210,8 @@ impl Reactor {
             return false;
         };
         if self.is_fenced && packet.frame().is_qos2_publish() {
-            // A flush cannot accept this message. Drop it and the messages ordered after it; none
-            // was acknowledged.
+            // Only a flush gets here, and a fenced node must not accept a QoS 2 message. Drop this
+            // one and all queued publishes except plain QoS 0 ones. None has been acknowledged.
             let version = self.sessions[session].session.negotiated().version;
             sequencer.retain(&mut self.backlog_budget, |frame| {
                 !frame.is_publish() || is_plain_qos_0(version, frame)
@@ -213,8 +222,8 @@ impl Reactor {
         true
     }
 
-    /// Called when the client has gone. Returns true if the connection has a backlog, and so ends
-    /// only after that has drained.
+    /// Called when the client has gone. If the connection has a backlog, arranges to close it once
+    /// the backlog has drained or `CLOSE_TIMEOUT_MS` has passed, and returns true.
     pub(super) fn defer_close(&mut self, key: ConnectionKey) -> bool {
         let connection = self.connection(key);
         let connection = connection.filter(|connection| connection.sequencer.has_backlog());
@@ -225,7 +234,8 @@ impl Reactor {
         if sequencer.is_closed() {
             return true;
         }
-        // Pending subscriptions matter only if the session outlives the connection.
+        // Waiting for pending subscriptions matters only if the session outlives the connection. A
+        // fenced node does not wait either.
         let is_transient = self.sessions[session].session.session_expiry_s() == 0;
         sequencer.set_flushing(is_transient || self.is_fenced);
         sequencer.close();
@@ -235,8 +245,8 @@ impl Reactor {
         true
     }
 
-    /// Handles the backlog of a connection that is about to end without waiting for the cluster,
-    /// as far as backpressure allows, and completes a deferred close.
+    /// Flushes the backlog of a connection that is about to end, as far as backpressure allows. If
+    /// the connection's close was deferred, also closes it.
     pub(super) fn flush_backlog(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         let Some(connection) = connection.filter(|connection| connection.sequencer.has_backlog())

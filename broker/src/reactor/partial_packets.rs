@@ -1,8 +1,8 @@
 //! Limits the memory that partially received packets use in a reactor, a broker thread with its own
 //! connections.
 //!
-//! Connected clients and those that have not completed CONNECT have separate budgets, so that the
-//! latter cannot evict the former.
+//! Clients that have not completed CONNECT have a budget of their own, so that they cannot cause
+//! connected clients to be evicted.
 
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::session::{DisconnectReason, Input};
@@ -12,8 +12,8 @@ use super::read::SMALL_REMAINDER_BYTES;
 use crate::connection::{ConnectionKey, Phase};
 
 impl Reactor {
-    /// Records the connection's buffered input, then closes the largest consumers while a budget is
-    /// exceeded. Small buffers of connected clients are not counted.
+    /// Records the connection's buffered input, then closes the connections with the most buffered
+    /// input while a budget is exceeded. Small buffers of connected clients are not counted.
     pub(super) fn update_partial_packet_usage(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;

@@ -35,8 +35,9 @@ struct PendingAck {
 }
 
 impl PendingAcks {
-    /// Registers a publish that needs this node's confirmation and `remote_acks` others. If the
-    /// node is fenced, the end of fencing counts as one more.
+    /// Registers a publish that needs this node's confirmation and `remote_acks` more from peers or
+    /// the message log, and stores its ID in `publisher`. If the node is fenced, the end of fencing
+    /// counts as one more confirmation.
     pub(super) fn add(&mut self, publisher: &mut Publisher, remote_acks: usize, is_fenced: bool) {
         self.last_generation = self.last_generation.wrapping_add(1);
         let ack_id = PendingAckId {
@@ -115,15 +116,16 @@ impl Reactor {
         } else {
             let withheld = std::mem::take(&mut self.pending_acks.withheld);
             self.confirm_publishes(withheld);
-            // Messages read from the log for persistent sessions while this node was fenced.
+            // Deliver the messages that were read from the log for persistent sessions while this
+            // node was fenced.
             for event in std::mem::take(&mut self.log.withheld_events) {
                 self.on_mailbox_event(event);
             }
         }
     }
 
-    /// Rejects the publishes received while fenced, because their subscribers may have been on
-    /// other nodes at the time. Called when this node registers its clients with the cluster again.
+    /// Rejects the publishes received while fenced, because they may have missed subscribers on
+    /// other nodes. Called when this node registers its clients with the cluster again.
     pub(super) fn reject_withheld_publishes(&mut self) {
         for ack_id in std::mem::take(&mut self.pending_acks.withheld) {
             self.reject_pending_publish(ack_id);

@@ -24,8 +24,9 @@ use crate::slab::Slab;
 /// `SessionNumber` tells a session from a later one with the same key.
 pub(super) type RouteRequest = (SessionKey, SessionNumber, TopicFilter);
 
-/// Counts route requests made while another for the same filter was in flight. If the earlier one
-/// fails, it must not remove a subscription that the session has requested again.
+/// Counts the route requests that were made while an earlier `AddRoute` for the same filter was in
+/// flight. A failed `AddRoute` normally removes its subscription, but must not do so if the session
+/// has requested that subscription again.
 #[derive(Debug, Default)]
 pub(super) struct RepeatedRequests(HashMap<RouteRequest, usize, RandomState>);
 
@@ -126,7 +127,8 @@ pub(super) struct PendingFilter {
     pub(super) options: SubscriptionOptions,
     /// The session was already subscribed to this filter.
     pub(super) existed: bool,
-    /// Commands proposed for this filter: one to add its route, one to persist it, or both.
+    /// The number of commands in flight for this filter. There may be one to add its route and one
+    /// to store it in the persistent session.
     pub(super) pending_commands: usize,
     /// The filter is counted in `RepeatedRequests`.
     pub(super) is_repeated: bool,

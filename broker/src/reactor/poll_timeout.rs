@@ -7,15 +7,16 @@ use std::time::Duration;
 use super::Reactor;
 use crate::shared::POLL_INTERVAL;
 
-/// How long a reactor without connections waits for the other reactors, counted from when it
-/// started to drain.
+/// How long a reactor without connections waits for the other conditions in `is_finished`, counted
+/// from when it started to drain.
 const MAX_DRAIN_WAIT_MS: u64 = 1_000;
 
 impl Reactor {
     /// Returns `None` to block until an event arrives.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
-        // Do not block if work is left: unread socket data, replays of retained messages to new
-        // subscribers, or queued packets that may now be able to proceed.
+        // Do not block if work is left: unread socket data (`readable`), retained messages to send
+        // to new subscribers (`scheduled_replays`), or received packets that had to wait and may
+        // now be able to proceed (`woken_backlogs`).
         if !self.readable.is_empty()
             || !self.scheduled_replays.is_empty()
             || !self.woken_backlogs.is_empty()
@@ -26,8 +27,9 @@ impl Reactor {
             let remaining_ms = self.shared.clock.now().millis_until(next_timer);
             Duration::from_millis(remaining_ms)
         });
-        // No event signals that other reactors have drained, or that a retained message which a
-        // replay waits for has reached this node's copy of the cluster state, so poll for those.
+        // Wake up periodically while waiting for something that no event signals: for the other
+        // reactors to drain, or for a retained message that a replay needs to reach this node's
+        // copy of the cluster state.
         match self.is_draining || !self.blocked_replays.is_empty() {
             true => {
                 Some(next_timer.map_or(POLL_INTERVAL, |next_timer| next_timer.min(POLL_INTERVAL)))
@@ -45,6 +47,7 @@ impl Reactor {
         }
         let shared = &self.shared;
         let all_drained = shared.drained_reactors.load(Ordering::SeqCst) == shared.mailboxes.len();
+        // Whether the session's client has disconnected but the cluster has not been told yet.
         let is_leaving = |session| {
             let persistent = self.sessions[session].persistent.as_ref();
             persistent.is_some_and(|persistent| persistent.is_going_offline)

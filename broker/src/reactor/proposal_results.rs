@@ -65,7 +65,7 @@ impl Reactor {
                 filter,
                 done: _guard,
             } => {
-                // The request for the route is no longer pending, whatever its result.
+                // Mark the request for the route as no longer pending, whatever its result.
                 self.shared.proposals.finish_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that
@@ -74,6 +74,7 @@ impl Reactor {
                     self.schedule_resync_retry(ResyncItem::Route(filter, dummy_guard));
                 }
             }
+            // The route for one filter of a SUBSCRIBE.
             Continuation::Route {
                 subscribe_slot,
                 filter_index,
@@ -81,6 +82,7 @@ impl Reactor {
                 let granted = !matches!(reply, Reply::Rejected(_));
                 self.on_add_route_result(subscribe_slot, filter_index, granted);
             }
+            // One filter of a persistent session's SUBSCRIBE, which the cluster state stores.
             Continuation::Subscription {
                 subscribe_slot,
                 filter_index,
@@ -105,6 +107,8 @@ impl Reactor {
                 session_number,
                 checkpoint_seq,
             } => self.on_checkpoint_result(session, session_number, checkpoint_seq, Some(&reply)),
+            // A retained message was set or cleared. `publisher` is `None` if no client waits for
+            // an ack.
             Continuation::Retain {
                 append_slot,
                 publisher,
@@ -118,6 +122,7 @@ impl Reactor {
                 if matches!(reply, Reply::Rejected(_)) {
                     return self.on_retained_quota_exceeded(publisher);
                 }
+                // Remember which nodes already have the message, for `forward_to_late_subscribers`.
                 if let Some(forwarded_to) = forwarded_to {
                     self.forwarding.record_retained(*forwarded_to);
                 }
@@ -127,11 +132,12 @@ impl Reactor {
     }
 
     /// Handles a command that got no reply because this node's lease (its permission to serve
-    /// clients) expired and it must rejoin. Client requests fail; state that the node still holds
-    /// is proposed again after rejoining.
+    /// clients) expired and the node must rejoin. Client requests fail; state that the node still
+    /// holds is proposed again after rejoining.
     pub(super) fn on_no_reply(&mut self, continuation: Continuation) {
         match continuation {
             Continuation::Nothing => {}
+            // The claim's outcome is unknown, so the client is refused.
             Continuation::Claim { connection, .. } => self.on_claim_unresolved(connection),
             Continuation::Reclaim {
                 session,
@@ -186,6 +192,7 @@ impl Reactor {
             return;
         };
         match publisher.pending_ack {
+            // Counts one confirmation; the last one sends the ack.
             Some(ack_id) => self.confirm_publish(ack_id),
             None => self.ack_publish(&publisher),
         }
@@ -223,14 +230,15 @@ impl Reactor {
             let entry = &mut self.sessions[publisher.session];
             let is_persistent = entry.persistent.is_some();
             if is_persistent {
-                // Discard earlier rejections: those publishes were refused on arrival and never
-                // reached the message log.
+                // `take_sent_rejections` drains the packet IDs for which the session has sent an
+                // error PUBREC. Discard those recorded so far: their publishes were refused on
+                // arrival and never reached the message log.
                 entry.session.take_sent_rejections();
             }
             let output = self.drive_session(publisher.session, input);
             if is_persistent {
                 // The client may reuse a rejected QoS 2 packet ID, so the message log must stop
-                // treating it as a duplicate.
+                // treating a publish with that ID as a duplicate.
                 for packet_id in self.sessions[publisher.session]
                     .session
                     .take_sent_rejections()

@@ -38,6 +38,7 @@ use crate::session_table::SessionKey;
 pub(super) const MAX_MEMBER_ATTEMPTS: u8 = 16;
 
 impl Reactor {
+    /// Handles a PUBLISH that a session has received from its client.
     pub(super) fn on_inbound_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
         let publish = &inbound.publish;
         let limits = &self.shared.config.limits;
@@ -67,8 +68,8 @@ impl Reactor {
             is_matched: false,
             pending_ack: None,
         });
-        // A node that has since failed may have logged the first transmission, so the packet ID
-        // will have to be released.
+        // A node that has since failed may have appended the first transmission to the log, so the
+        // packet ID will have to be released even if this node appends nothing.
         if publish.duplicate && publish.qos == QoS::ExactlyOnce {
             self.assume_unreleased(session, inbound.ack_token);
         }
@@ -110,12 +111,15 @@ impl Reactor {
         // The proposal queue holds the commands that wait to be committed through Raft.
         let is_proposal_queue_overfull =
             retain_command.is_some() && self.shared.proposals.is_at_hard_limit();
+        // If true, the message is not retained, though it may still be delivered.
         let exceeds_retained_quota = match &retain_command {
             Some(command) => is_proposal_queue_overfull || self.exceeds_retained_quota(command),
             None => false,
         };
         let has_peers_or_log = self.shared.peers.has_peers() || self.shared.log.is_used();
         if has_peers_or_log {
+            // Set up this reactor's state for the log. Only the first call after the log has been
+            // created does anything.
             self.open_log();
         }
         let mut recipients = std::mem::take(&mut self.scratch.recipients);
@@ -130,22 +134,25 @@ impl Reactor {
         }
         let destinations = self.forwarding.destinations();
         // `log_revision` is set if a persistent subscription needs the message in the log. It is
-        // the Raft index of the cluster state that showed this.
+        // the Raft index of the cluster state in which that subscription was found.
         let (peer_count, log_revision) = (destinations.node_count(), destinations.log_revision);
         // `append_source` describes the publisher to the log, and is set if the message may be
-        // appended. A retained message is appended after its commit, if a persistent subscription
-        // matches by then.
+        // appended. A retained message is appended only after its retain command has committed, and
+        // only if a persistent subscription matches by then.
         let will_retain = retain_command.is_some() && !exceeds_retained_quota;
         let append_source = (has_peers_or_log && (log_revision.is_some() || will_retain))
             .then(|| self.append_source(message, origin, publisher.as_ref()))
             .flatten();
         let is_log_full = self.forwarding.destinations().is_log_full;
-        // Log a will even if the log is full: it is published once and no client can retry it.
+        // A QoS 1 or 2 message without a `publisher` is a will. It is appended even if the log is
+        // full, because it is published once and no client can retry it.
         let is_refusable = publisher.is_some() || message.meta.qos == QoS::AtMostOnce;
         let is_unloggable = append_source.is_some()
             && (is_log_full && is_refusable || !Self::fits_into_log(message));
         // The routes are briefly unknown while this node has no copy of the cluster state.
         let are_routes_unknown = self.forwarding.destinations().is_unknown;
+        // Refuse the publish if it cannot be stored or forwarded everywhere that it must go. A
+        // message without an ack cannot be refused, so it goes wherever it can.
         if let Some(publisher) = &publisher
             && (is_proposal_queue_overfull
                 || is_unloggable
@@ -155,8 +162,9 @@ impl Reactor {
             drop(router);
             self.scratch.recipients = recipients;
             if are_routes_unknown || self.may_be_logged(publisher) {
-                // Disconnect without an ack, so that the client retransmits the message instead of
-                // publishing it as a new one.
+                // `may_be_logged` means that the log may already hold this QoS 2 message from an
+                // earlier transmission. In either case, disconnect without an ack, so that the
+                // client retransmits the message instead of publishing it as a new one.
                 let disconnect = DisconnectReason::new(ReasonCode::ServerBusy);
                 let output = self.drive_session(publisher.session, Input::Disconnect(disconnect));
                 self.on_session_output(publisher.session, output);
@@ -175,7 +183,8 @@ impl Reactor {
                 &mut self.router_cache,
             )
         {
-            // The publisher will get its own message back through the log.
+            // The publisher will get its own message back through the log (an *echo*). A later
+            // UNSUBSCRIBE from it must wait for that.
             self.log.echoes.insert(session, append_source.shard);
         }
         router.route(
@@ -208,8 +217,9 @@ impl Reactor {
         // `false` if a retain command is proposed: its result then completes the publish.
         let has_no_pending_retain = match retain_command {
             Some(command) if !exceeds_retained_quota => {
-                // Propose under the router lock: a later subscriber misses the live message, but
-                // its route then commits after this command, so it finds the retained one.
+                // Propose while holding the router lock. A client that subscribes later misses the
+                // live message, but its subscription then commits after this command, so it finds
+                // the retained message.
                 let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
                 let pending_retained = &self.shared.pending_retained;
                 // Supersede any retained message for this topic that a peer has forwarded but that
@@ -356,6 +366,8 @@ impl Reactor {
         let Some(entry) = entry else {
             return self.redispatch_to_group(message, group);
         };
+        // The chosen member is offline, so look for a connected one. If there is none, the message
+        // is queued in the offline session.
         if entry.connection.is_none() && target.attempts < MAX_MEMBER_ATTEMPTS {
             let attempts = target.attempts + 1;
             if self.deliver_to_fallback_member(
@@ -390,7 +402,8 @@ impl Reactor {
     fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
         let filter = self.shared.router().group_filter(group).cloned();
         filter.is_some_and(|filter| {
-            // No hops so far, and no local member can queue the message.
+            // The arguments say that the message has made no hops between nodes so far (0), and
+            // that no local member can queue it (`false`).
             self.forward_to_group_peer(message, &filter, 0, false)
                 .is_some()
         })
@@ -400,7 +413,7 @@ impl Reactor {
     fn redispatch_to_group(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
         let filter = self.shared.router().group_filter(group).cloned();
         if let Some(filter) = filter {
-            // No hops between nodes so far.
+            // The message has made no hops between nodes so far (0).
             self.deliver_to_group(message, &filter, 0);
         }
     }
@@ -470,6 +483,8 @@ impl Reactor {
         target: &mut Target,
         stamp: Option<LogStamp>,
     ) -> (DeliveryOutcome, usize) {
+        // A target has extra IDs if several of the session's subscriptions match. Gather all IDs in
+        // one slice.
         let extra_ids = &mut target.extra_subscription_ids;
         let subscription_ids: &[NonZeroU32] = match target.subscription_id.as_slice() {
             [id] if !extra_ids.is_empty() => {
@@ -479,6 +494,8 @@ impl Reactor {
             single_id => single_id,
         };
         let persistent = self.sessions[target.session].persistent.as_ref();
+        // Another node may already have sent the message to this client, or to another member of
+        // its group.
         let may_be_duplicate =
             stamp
                 .zip(persistent)
@@ -510,6 +527,7 @@ impl Reactor {
             outcome,
             DeliveryOutcome::Queued | DeliveryOutcome::Dropped(DropReason::QueueFull)
         );
+        // Mark a group member that has fallen behind, so that other members are preferred.
         if is_backlogged
             && target.group.is_some()
             && self.sessions[target.session].backlogged_since.is_none()
@@ -549,8 +567,9 @@ impl Reactor {
             self.overflowed.push((target.session, session_number));
         }
         self.record_delivery(outcome, dropped);
-        // If retained messages are still being sent for a new subscription, note what happened to
-        // this one, so that it is not sent twice.
+        // If retained messages are still being sent for a new subscription, record whether this
+        // live message reached the client. If it did, its retained copy is skipped, so that it is
+        // not sent twice.
         if message.meta.retain
             && let Some(entry) = self.sessions.get_mut(target.session)
             && let Some(replays) = &mut entry.retained_cursors

@@ -36,9 +36,9 @@ const DISCONNECT_HEADER: u8 = 0xe0;
 const PUBLISH_TYPE: u8 = 3;
 
 impl Reactor {
-    /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. A
-    /// client that closed the connection has not hung up yet if its next packet is known to be a
-    /// PUBLISH.
+    /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. If
+    /// its next packet is known to be a PUBLISH, the answer is false even after a close, so that
+    /// the message is still handled.
     pub(super) fn has_hung_up(&mut self, key: ConnectionKey) -> bool {
         let Some(connection) = self.connection(key) else {
             return true;
@@ -74,8 +74,8 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
-        // Reads pause while too much output is unsent. A failed socket never sends it, and its
-        // receive buffer bounds the input that is left.
+        // Reads pause while too much output is unsent. A failed socket is exempt: its output will
+        // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
         if connection.phase.blocks_input() || connection.is_paused || waits_for_output {
             connection.may_have_unread = true;
@@ -98,7 +98,8 @@ impl Reactor {
             }
             Err(_) => return self.abort_connection(key),
         };
-        // Polling is edge-triggered, so read again if the buffer was filled or EOF is pending.
+        // Polling is edge-triggered, so no new event will report the rest of the input or an EOF
+        // that is already pending. Schedule another read.
         if bytes_read == buffer.len() - prefix_len || connection.is_half_closed {
             self.readable.push(key);
         }
@@ -155,8 +156,9 @@ impl Reactor {
         self.update_partial_packet_usage(key);
     }
 
-    /// Counts as client activity although no packet was handled. For example, a large packet may
-    /// take longer than the keep-alive to arrive, and no PINGREQ can be sent meanwhile.
+    /// Restarts the keep-alive timer although no packet was handled. For example, a large packet
+    /// may take longer than the keep-alive to arrive, and the client cannot send a PINGREQ
+    /// meanwhile.
     pub(super) fn extend_keep_alive(&mut self, key: ConnectionKey) {
         let session = self
             .connection(key)
@@ -168,8 +170,9 @@ impl Reactor {
     }
 
     /// Whether backpressure applies to this connection. A congested event queue on another reactor
-    /// pauses all connections. The proposal queue can stay full for a long time, so it pauses a
-    /// connected client only once that client proposes something (see `process_frame`).
+    /// pauses all connections. A full proposal queue pauses only the clients that have not
+    /// completed CONNECT. That queue can stay full for a long time, so a connected client is paused
+    /// only once it proposes something (see `process_frame`).
     pub(super) fn should_pause_reads(&mut self, key: ConnectionKey) -> bool {
         self.outgoing.is_congested
             || (self.shared.proposals.is_full()
@@ -185,8 +188,8 @@ impl Reactor {
         }
     }
 
-    /// Returns true if the connection was not paused yet; the caller must then arrange to unpause
-    /// it.
+    /// Marks the connection as paused. Returns true if it was not paused already; the caller must
+    /// then arrange to unpause it.
     pub(super) fn mark_paused(&mut self, key: ConnectionKey) -> bool {
         self.connection(key).is_some_and(|connection| {
             connection.may_have_unread = true;
@@ -224,6 +227,7 @@ impl Reactor {
             false => self.process_packets(key, &input),
         };
         self.restore_input_buffer(key, input, consumed);
+        // Close the connection if a layer has ended, or set a timer if the rate limit is exceeded.
         self.check_layer_state(key);
     }
 
@@ -252,8 +256,8 @@ impl Reactor {
                 return consumed;
             }
             match frame::split(&bytes[consumed..], max_packet_bytes) {
-                // A connection moves to the reactor that its client ID hashes to. Leave the CONNECT
-                // in the buffer for that reactor.
+                // On CONNECT, a connection moves to the reactor that its client ID hashes to. If
+                // that is another reactor, leave the packet in the buffer for it to handle.
                 Ok(Split::Complete { frame, .. }) if self.schedule_migration(key, frame) => {
                     return consumed;
                 }
@@ -314,8 +318,9 @@ impl Reactor {
             }
             Err(error) => return self.on_decode_error(key, error),
         }
-        // An acknowledgement may have let the session send more of its queue. Tell its shared
-        // subscriptions, which prefer members that keep up, and resume sending retained messages.
+        // An acknowledgement may have let the session send more of its queue. Report the queue's
+        // state to the session's shared subscriptions, which prefer members that keep up. Then
+        // resume sending retained messages to its new subscriptions.
         self.update_member_backlog(session, frame.is_acknowledgement());
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.retained_cursors.is_some()) {

@@ -19,6 +19,7 @@ impl Reactor {
         let method = auth.method.unwrap_or_default();
         let exchange_in_progress = self.sessions[session].reauthentication.take();
         let shared = &self.shared;
+        // The nonce is the server's random contribution to a new SCRAM exchange.
         let step = match (auth.reason, exchange_in_progress) {
             (ReasonCode::ReAuthenticate, None) => {
                 shared
@@ -74,7 +75,8 @@ impl Reactor {
             .fits_packet(&auth)
         {
             true => self.send_packet(session, &auth),
-            // The packet cannot be sent, and the client would wait for it forever.
+            // The packet exceeds the client's Maximum Packet Size. If it were just dropped, the
+            // client would wait for it forever.
             false => self.disconnect_client(session, ReasonCode::PacketTooLarge),
         }
     }

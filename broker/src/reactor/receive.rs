@@ -56,8 +56,8 @@ impl Reactor {
     }
 
     /// Returns why the message must not be delivered, if it is invalid. This node's packet size
-    /// limit for clients does not apply: the publisher gets its ack regardless, so the message
-    /// would be lost silently.
+    /// limit for clients is not applied: the publisher gets its ack regardless, so dropping a large
+    /// message here would lose it silently.
     fn validation_error(&self, message: &MessageRef<'_>) -> Option<&'static str> {
         let limits = &self.shared.config.limits;
         let topic = message.topic;
@@ -77,6 +77,8 @@ impl Reactor {
             // The copy is for groups only; ordinary subscribers have already had the message.
             _ => self.deliver_forwarded_to_groups(received),
         }
+        // If an output buffer has grown large, write it now, so that it has room for the rest of
+        // the batch.
         if self.needs_early_flush {
             self.flush_large_outputs();
         }
@@ -115,8 +117,9 @@ impl Reactor {
             &mut recipients,
         );
         if message.meta.retain {
-            // Note that this retained message is newer than the one in the local copy of the
-            // cluster state, until replication catches up.
+            // Record that this retained message is newer than the one in the local copy of the
+            // cluster state. Until replication catches up, new subscribers must not get the older
+            // one.
             let shared = &self.shared;
             let quota = shared.config.retained_quota;
             let control = &*shared.control;
@@ -170,12 +173,14 @@ impl Reactor {
         hops: u8,
         can_queue_locally: bool,
     ) -> Option<NodeId> {
+        // While this node is shutting down (draining), queuing the message here is not an option.
         let node = self.next_group_peer(filter, hops, can_queue_locally && !self.is_draining)?;
         self.add_to_peer_batch(node, message, std::slice::from_ref(filter), hops + 1);
         Some(node)
     }
 
-    /// The next node after this one, in cyclic ID order, that has members of the group.
+    /// The next node after this one, in cyclic ID order, that has members of the group. Returns
+    /// `None` in the cases listed for `forward_to_group_peer`.
     fn next_group_peer(
         &self,
         filter: &TopicFilter,

@@ -36,8 +36,9 @@ impl Reactor {
         self.close_connection(key);
     }
 
-    /// Closes a connection whose first packet is not a valid CONNECT. An unknown protocol level
-    /// gets a 3.1.1 CONNACK, which is what clients that fall back to another level look for.
+    /// Closes a connection whose first packet is not a valid CONNECT. A client with an unknown
+    /// protocol level first gets an MQTT 3.1.1 CONNACK, because clients rely on that response to
+    /// retry with another level.
     pub(super) fn on_connect_decode_error(&mut self, key: ConnectionKey, error: DecodeError) {
         match error {
             DecodeError::UnknownVersion { .. } => {

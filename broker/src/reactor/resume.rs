@@ -33,7 +33,8 @@ impl Reactor {
         let Some(persistent) = &mut entry.persistent else {
             return;
         };
-        // Merge only near the tail. A session that lags far behind gets messages as they are read.
+        // Merge only if the session is near the tail of every shard. A session that lags far behind
+        // gets its messages as they are read.
         let is_near_tail = |read_state: &ReadState| matches!(read_state, ReadState::JoiningTail(_));
         if shard_count > 1 && persistent.read_states.iter().all(is_near_tail) {
             let deadline = self.now.plus_millis(MERGE_TIMEOUT_MS);
@@ -72,10 +73,14 @@ impl Reactor {
         let mut messages = merge.take_messages().into_iter();
         while let Some(merged) = messages.next() {
             let message = MessageRef::from_shared(&merged.message);
+            // `stamp` is the message's log position and time; `target` is this session, with the
+            // subscription options that apply.
             if self.deliver_logged(&message, merged.stamp, merged.target) {
                 continue;
             }
-            // The session's queue is full. Rewind each shard to its first undelivered message.
+            // The session's queue is full. `deliver_logged` has arranged for this message to be
+            // read again. Do the same for the rest, by rewinding each shard to its first
+            // undelivered message.
             for undelivered in messages {
                 merge.rewind_to(undelivered.stamp.position);
             }
@@ -96,7 +101,8 @@ impl Reactor {
             {
                 *read_state = ReadState::JoiningTail(merged_offset);
                 let tail = &self.shared.log.shards()[shard].tail;
-                // The tail has moved on in the meantime, so the gap must be fetched.
+                // If the tail has moved on during the merge, the gap must be fetched. `join`
+                // records that, and returns a request if one can be sent now.
                 if merged_offset < self.log.dispatched[shard]
                     && let Some(request) = tail.join(merged_offset, claim_revision)
                 {

@@ -57,6 +57,7 @@ impl Reactor {
     /// Handles another node's claim of `client` at `epoch`.
     pub(super) fn on_takeover(&mut self, client: ClientId, epoch: Epoch) {
         if let Some(session) = self.sessions.find(&client) {
+            // This node's own claim is at least as new, so the notice is stale.
             if self.sessions[session].epoch >= epoch {
                 return;
             }
@@ -126,8 +127,8 @@ impl Reactor {
 
     /// Adds the route again if the filter still has local subscribers.
     fn resync_route(&self, filter: TopicFilter, guard: ResyncGuard) {
-        // Propose under the router lock, as the last unsubscribe does, so that `AddRoute` and
-        // `RemoveRoute` stay in order.
+        // Propose under the router lock, as the removal of a filter's last subscription does, so
+        // that `AddRoute` and `RemoveRoute` stay in order.
         let router = self.shared.router();
         if router.needs_route(&filter) {
             let continuation = Continuation::ResyncRoute {
@@ -173,8 +174,8 @@ impl Reactor {
     /// node's earlier claim.
     ///
     /// If the client disconnected during the reclaim, publishing its will and releasing its claim
-    /// had to wait for the epoch. `finish_deferred_releases` carries those out, or drops them if
-    /// given `None`.
+    /// had to wait for the new epoch. `finish_deferred_releases` does both under the given epoch,
+    /// or abandons them if given `None`.
     pub(super) fn on_reclaimed(
         &mut self,
         (session, session_number): (SessionKey, SessionNumber),
@@ -196,14 +197,16 @@ impl Reactor {
         };
         let entry = self.sessions.get_mut(session);
         let Some(entry) = entry.filter(|entry| entry.session.number() == session_number) else {
+            // The session ended during the reclaim.
             return self.finish_deferred_releases(session_number, granted_epoch);
         };
         entry.is_reclaiming = false;
         if let Reply::SessionClaimed(grant) = &reply
             && grant.previous_epoch != Some(entry.epoch)
         {
-            // The session has since been served by another node or has ended, so the local copy is
-            // stale. Undo the claim to leave the cluster's copy as it was.
+            // The claim of this persistent session did not replace this node's own: the session has
+            // since been served by another node or has ended, so the local copy is stale. Undo the
+            // claim to leave the cluster's copy as it was.
             let client = entry.session.client_id().clone();
             self.finish_deferred_releases(session_number, None);
             self.undo_claim(client, grant);
@@ -219,7 +222,8 @@ impl Reactor {
                 self.finish_deferred_releases(session_number, epoch);
                 self.reclaim(session, None, guard);
             }
-            // This node has claimed the client again in the meantime.
+            // The winning claim is no newer than the session's epoch: this node itself has claimed
+            // the client again in the meantime, so the session stays.
             Reply::Rejected(Rejection::ClaimLost {
                 current: Some(current_epoch),
             }) if current_epoch <= entry.epoch => {
@@ -233,8 +237,9 @@ impl Reactor {
                     self.finish_deferred_releases(session_number, granted_epoch);
                     // The claim marked the client as connected; correct that if it is not.
                     self.leave_session_after_reclaim(session);
-                    // Reads of the message log, which stores messages for persistent sessions, and
-                    // commands held back during the reclaim must use the new claim.
+                    // Under the new claim, restart the reads of the message log (the store of
+                    // messages for persistent sessions) and propose the commands that were held
+                    // back during the reclaim.
                     self.restart_log_reads(session);
                     self.propose_deferred_commands(session);
                     // A normal DISCONNECT may have cancelled the will in the meantime.
@@ -243,24 +248,28 @@ impl Reactor {
                     // has published it.
                     let will_was_published = had_stored_will && !will_was_returned;
                     if will_was_published {
+                        // The reclaim stored the will again. Remove it, so that it is not published
+                        // twice.
                         self.drop_stored_will(session);
                     }
                     let entry = &self.sessions[session];
-                    // Persistent sessions miss no QoS 1 or 2 messages: those are in the message
-                    // log.
+                    // The routes were lost with the claim, so a subscriber may have missed
+                    // messages. A persistent session has not: its QoS 1 and 2 messages are in the
+                    // message log.
                     let missed_messages =
                         claim_was_lost && entry.persistent.is_none() && entry.filters.len() > 0;
                     if will_was_published || missed_messages {
                         self.force_reconnect(session);
                     }
                 }
+                // Any other rejection: this node no longer owns the client.
                 None => self.end_taken_over_session(session),
             },
         }
     }
 
-    /// Reverts a persistent-session claim made for a stale local session. Drops the will stored by
-    /// that claim and publishes the will that it displaced.
+    /// Reverts a persistent-session claim made for a stale local session. Drops the will that the
+    /// claim stored, and publishes the will that the claim replaced.
     fn undo_claim(&mut self, client: ClientId, grant: &SessionGrant) {
         let epoch = grant.epoch;
         match grant.previous_epoch {

@@ -14,7 +14,7 @@ use crate::proposals::Publisher;
 impl Reactor {
     /// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be
     /// skipped. The quota is checked against the view, this node's copy of the cluster state, and
-    /// only while no other retain commands are in flight, since those could free some of it.
+    /// only while no other retain commands are in flight, since those could free quota.
     pub(super) fn exceeds_retained_quota(&self, command: &Command) -> bool {
         let Command::Retain {
             topic,
@@ -29,7 +29,8 @@ impl Reactor {
         if !exceeds_quota && !self.shared.proposals.has_pending_retains() {
             self.shared.control.view(&mut |view| {
                 // Expired messages stay in the state for a grace period. The next Raft entries
-                // delete those that expired before this time, freeing quota.
+                // delete those that expired before this time. That frees quota, so rejection is not
+                // certain while any such message exists.
                 let expiry_cutoff = self
                     .shared
                     .clock

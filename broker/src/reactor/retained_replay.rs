@@ -57,7 +57,8 @@ impl Reactor {
     }
 
     fn is_anything_retained(&self) -> bool {
-        // Check pending messages first: one could move into the view between the two checks.
+        // Check the pending messages before the view. In the other order, a message that moved into
+        // the view between the two checks would be missed.
         let has_pending = self.first_pending_retained() != u64::MAX;
         let mut count = 0;
         let control = &self.shared.control;
@@ -76,7 +77,8 @@ impl Reactor {
 
     /// Continues the replays that ran out of budget or waited for the view.
     pub(super) fn continue_scheduled_replays(&mut self) {
-        // The oldest pending messages reach the view first.
+        // `blocked_replays` is keyed by the number of the pending message that a replay waits for.
+        // Check only the oldest messages, since they reach the view first.
         let sequences: Vec<u64> = self
             .blocked_replays
             .keys()
@@ -117,8 +119,8 @@ impl Reactor {
         {
             let shared = &self.shared;
             let control = &*shared.control;
-            // Look for a pending message that may match the filter, among those numbered up to
-            // `wait_for_seq`.
+            // The replay must wait if a message that may match the filter is still pending. Only
+            // messages numbered up to `wait_for_seq` count.
             let blocking_sequence = shared.pending_retained.find_blocking(
                 filter,
                 cursor.wait_for_seq,
@@ -126,6 +128,7 @@ impl Reactor {
                 self.now,
             );
             if self.retained_scan_budget == 0 || blocking_sequence.is_some() {
+                // Arrange to continue later, unless the session is already in one of these lists.
                 if !replays.is_scheduled {
                     replays.is_scheduled = true;
                     let waiter = (session, self.sessions.session_number(session));
@@ -163,7 +166,7 @@ impl Reactor {
         let control = Arc::clone(&self.shared.control);
         let wall_now = self.shared.clock.wall_now();
         let after = cursor.last_topic.take();
-        // Without a cluster view, the scan finds nothing.
+        // If this node has no view at present, the closure is not called and the scan ends here.
         let mut scan = ScanResult {
             visited: 0,
             stopped_at: None,
@@ -186,7 +189,8 @@ impl Reactor {
                 if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
                     && shared.pending_retained.contains_topic(topic)
                 {
-                    // The client may have received a newer message, which this one must not follow.
+                    // A newer message is pending, and the client may already have received it.
+                    // Defer the topic so that this older message does not follow it.
                     cursor.deferred_topics.push(topic.clone());
                 } else if !delivered_live.contains(topic, &retained.message.payload, cursor) {
                     self.send_retained(session, cursor, topic, retained, wall_now);
@@ -223,8 +227,8 @@ impl Reactor {
             let pending_retained = &self.shared.pending_retained;
             if pending_retained.has_newer_pending(&topic, cursor.wait_for_seq, &*control, self.now)
             {
-                // An even newer message is pending. Unless the client got one live, wait for the
-                // view again.
+                // An even newer message is pending. If the client has received a live message on
+                // this topic, skip the topic. Otherwise wait for the view again.
                 if !delivered_live.contains_topic(&topic, cursor) {
                     cursor.deferred_topics.push(topic);
                     cursor.wait_for_seq = pending_retained.last_seq();
@@ -280,7 +284,8 @@ impl Reactor {
             qos: message.qos.min(cursor.qos),
             retain: true,
             subscription_ids: cursor.subscription_id.as_slice(),
-            // These three apply only to shared subscriptions and to the log of stored messages.
+            // `group`, `log_position` and `lease` apply only to shared subscriptions and to
+            // messages read from the log of stored messages.
             group: None,
             log_position: None,
             lease: None,

@@ -9,6 +9,10 @@
 //!
 //! If the client is still connected to another node, that node first gets `HANDOVER_TIMEOUT_MS` for
 //! a *handover*: it saves the session's progress as a checkpoint, from which this node resumes.
+//!
+//! `self.shared.log` is the whole node's state for the message log, and `self.log` is this
+//! reactor's. `propose` submits a command to Raft, with a `Continuation` that says what to do with
+//! the reply.
 
 use std::num::NonZeroU32;
 
@@ -41,8 +45,8 @@ impl Reactor {
     pub(super) fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
         // A session that belongs to an authenticated user must be claimed even by a client that
-        // wants none, so that the cluster can check the user. Nothing persists until the message
-        // log exists.
+        // wants no persistent session, so that the cluster can check the user. Nothing persists
+        // until the message log exists; before then, `open` returns `None`.
         let may_persist = params.session_expiry_s > 0 || !params.clean_start;
         (may_persist || pending.session_has_user)
             && self.shared.log.open(&*self.shared.control).is_some()
@@ -157,6 +161,7 @@ impl Reactor {
     }
 
     /// Disconnects a client that has connected to another node, which now waits for the session.
+    /// The request is stale, and ignored, if this node has claimed the session again since `epoch`.
     pub(super) fn on_handover_requested(&mut self, client: &ClientId, epoch: Epoch) {
         if let Some(session) = self.sessions.find(client)
             && self.sessions[session].epoch <= epoch
@@ -178,6 +183,8 @@ impl Reactor {
         let session = self.sessions.find(&params.client_id);
         session.is_some_and(|session| {
             let entry = &self.sessions[session];
+            // A session with an expiry interval of 0 ends with its connection and cannot be
+            // resumed.
             let outlives_connection = entry.session.session_expiry_s() > 0;
             entry.persistent.is_some() && outlives_connection && Some(entry.epoch) == epoch
         })
@@ -206,8 +213,8 @@ impl Reactor {
         }
     }
 
-    /// Ends the client's local session unless `grant` continues it directly. The local copy is
-    /// stale if, for example, another node has served the session since.
+    /// Ends this node's copy of the client's session unless `grant` directly succeeds that copy's
+    /// epoch. The copy is stale if, for example, another node has served the session since.
     pub(super) fn end_stale_session(&mut self, client: &ClientId, grant: &SessionGrant) {
         let Some(session) = self.sessions.find(client) else {
             return;
@@ -223,8 +230,8 @@ impl Reactor {
         }
     }
 
-    /// Ends a local persistent session that the cluster no longer has, as shown by a newer claim
-    /// that was granted without one.
+    /// Ends a local persistent session that the cluster no longer has, as shown by a newer claim,
+    /// at `claim_epoch`, that was granted without a persistent session.
     pub(super) fn end_deleted_session(&mut self, client: &ClientId, claim_epoch: Epoch) {
         let Some(session) = self.sessions.find(client) else {
             return;
@@ -245,6 +252,8 @@ impl Reactor {
             .filter(|subscription| !subscription.is_logged());
         for Subscription { filter, .. } in unlogged {
             let router = self.shared.router_mut();
+            // Propose under the router lock, so that a filter's `AddRoute` and `RemoveRoute`
+            // commands stay in order.
             if !router.needs_route(filter) {
                 let filter = filter.clone();
                 self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
@@ -305,6 +314,7 @@ impl Reactor {
                 qos: params.qos,
                 no_local: params.no_local,
                 retain_as_published: params.retain_as_published,
+                // Restoring a subscription does not send retained messages again.
                 retain_handling: RetainHandling::Never,
             },
             logged_since: if is_logged { since } else { Subscriber::LIVE },
@@ -312,9 +322,11 @@ impl Reactor {
         let session_number = self.sessions.session_number(session);
         let mut router = self.shared.router_mut();
         let outcome = router.subscribe(subscriber, session_number, &filter);
+        // The node needs a route if this is the filter's first subscriber that is not served from
+        // the log.
         if outcome.is_first {
-            // The continuation retries the command if it fails. Nothing waits for this route, so
-            // pass a dummy completion guard.
+            // The continuation retries the command if it fails, and signals completion by dropping
+            // `done`. Nothing waits for this route, so pass a dummy.
             let (dummy_guard, _) = mpsc::channel(1);
             let continuation = Continuation::ResyncRoute {
                 filter: filter.clone(),
@@ -355,7 +367,7 @@ impl Reactor {
         for (mut command, continuation) in deferred_commands.map(std::mem::take).unwrap_or_default()
         {
             match &mut command {
-                // The client has reconnected in the meantime.
+                // The client has reconnected in the meantime, so do not mark the session offline.
                 Command::LeaveSession { .. } if is_connected => continue,
                 Command::Subscribe { request, .. } => request.epoch = current_epoch,
                 Command::Unsubscribe { epoch, .. } | Command::LeaveSession { epoch, .. } => {

@@ -26,7 +26,8 @@ impl Reactor {
                     self.close_connection(connection);
                 }
             }
-            // The client sent PUBREC for a message from the log; the PUBREL waits for a checkpoint.
+            // The client sent PUBREC for a message from the log. The PUBREL waits until a
+            // checkpoint has recorded that, so that no other node resends the PUBLISH.
             Output::CheckpointNeeded => self.schedule_urgent_checkpoint(session),
             // A persistent session received a PUBREL; its packet ID must be released in the
             // cluster.
@@ -40,6 +41,7 @@ impl Reactor {
                 redispatch: undelivered,
                 deferred,
             } => {
+                // If a normal DISCONNECT cancelled the will, remove the cluster's copy too.
                 self.drop_cancelled_will(session);
                 self.stop_log_reads(session, &deferred);
                 self.redispatch_all(undelivered);
@@ -69,8 +71,8 @@ impl Reactor {
     }
 
     /// Disconnects clients whose full queue lost a QoS 1 or 2 message, so that they notice the
-    /// loss. This runs after delivery, because ending a session during it would invalidate the list
-    /// of recipients.
+    /// loss. This runs after a message has been delivered to all its recipients, because ending a
+    /// session earlier would invalidate the list of recipients.
     pub(super) fn disconnect_overflowed(&mut self) {
         for (session, session_number) in std::mem::take(&mut self.overflowed) {
             let entry = self.sessions.get(session);

@@ -48,8 +48,8 @@ impl Reactor {
         }
     }
 
-    /// Checks all groups assigned to this reactor: their first persistent member may have
-    /// subscribed on another node.
+    /// Starts consumers for any of this reactor's groups that now need them. A periodic scan is
+    /// necessary because a group's first persistent member may subscribe on another node.
     fn scan_groups(&mut self) {
         let mut is_log_used = false;
         // `view` is this node's copy of the cluster state.
@@ -59,6 +59,7 @@ impl Reactor {
             return;
         }
         let router = self.shared.router();
+        // A hash of the group's filter decides which reactor fetches for it.
         let is_assigned_here =
             |group: &&TopicFilter| self.shared.owning_reactor(group.as_str()) == self.number;
         let local_groups: Vec<TopicFilter> =
@@ -75,7 +76,7 @@ impl Reactor {
             return;
         }
         self.open_log();
-        // `dispatched` has one element per shard.
+        // `open_log` has set up the per-shard state, so `dispatched` has one element per shard.
         let consumers = (0..self.log.dispatched.len()).map(|_| GroupConsumer::default());
         self.groups
             .consumers
@@ -100,8 +101,9 @@ impl Reactor {
         revision
     }
 
-    /// Whether the local members can take messages. `log_revision` is the result of
-    /// `group_log_revision`.
+    /// Returns whether the local members can take messages: `Ready` if a connected member has an
+    /// empty queue, `Busy` if none has, and `Offline` if this node should not fetch. `log_revision`
+    /// is the result of `group_log_revision`.
     fn group_member_status(
         &self,
         group: &TopicFilter,
@@ -197,7 +199,8 @@ impl Reactor {
         let Some(consumer) = self.group_consumer_mut(group, shard) else {
             return;
         };
-        // If members returned messages, they have no capacity: leave the next fetch to the timer.
+        // `collect_outcomes` gathers the acked and returned messages, and is true if any were
+        // returned. The members then have no capacity, so the next fetch is left to the timer.
         if !consumer.collect_outcomes()
             && let Some(min_revision) = log_revision
             && let Some(request) =
@@ -218,6 +221,8 @@ impl Reactor {
             let lease = consumer
                 .and_then(|consumer| consumer.lease(fetched.offset, assignment.is_redelivery));
             let group_number: Option<GroupNumber> = self.shared.router().connected_group(group);
+            // There is no lease if this node is already delivering the message or has acked it, and
+            // no group number if no local member is connected.
             let (Some(lease), Some(group_number)) = (lease, group_number) else {
                 continue;
             };
@@ -243,8 +248,8 @@ impl Reactor {
         }
     }
 
-    /// Delivers a leased message to a member. If neither it nor a fallback member takes the
-    /// message, the lease is dropped and the message returns to the group.
+    /// Delivers a leased message to the member `target`. If neither that member nor a fallback
+    /// member takes the message, the lease is dropped and the message returns to the group.
     pub(super) fn deliver_leased(
         &mut self,
         message: &MessageRef<'_>,

@@ -3,8 +3,8 @@
 //!
 //! A subscription enters the router at once. Its SUBACK waits until the cluster has committed the
 //! *route*, which makes other nodes forward matching messages here, and, for a persistent session,
-//! the subscription itself. Retained messages follow the SUBACK. Each proposed command carries a
-//! `Continuation`, which says what to do with its result.
+//! the subscription itself. The matching retained messages are sent (*replayed*) after the SUBACK.
+//! Each proposed command carries a `Continuation`, which says what to do with its result.
 //!
 //! A persistent session's unshared QoS 1 and 2 subscriptions are *logged*: they get their messages
 //! from a replicated log of stored messages instead of *live*, as they are published. A revision is
@@ -44,8 +44,8 @@ impl Reactor {
         let Some(connection) = entry.connection else {
             return;
         };
-        // Unlike the `SessionKey`, the number is never reused, so it shows later whether this is
-        // still the same session.
+        // A `SessionKey` may be reused while the SUBSCRIBE is pending, but a session number never
+        // is. The number therefore shows later whether the key still refers to this session.
         let session_number = entry.session.number();
         // Hold back the later publishes of this client until the SUBACK is sent.
         self.begin_subscription_change(connection);
@@ -74,7 +74,9 @@ impl Reactor {
     }
 
     /// Adds one subscription and proposes the commands that it needs. `position` holds the slot of
-    /// the pending SUBSCRIBE and the filter's index in it.
+    /// the pending SUBSCRIBE and the filter's index in that packet. In the result, `existed` means
+    /// that the session was already subscribed, and `survives_rejection` that it stays subscribed
+    /// even if a command fails.
     fn add_subscription(
         &mut self,
         session: SessionKey,
@@ -85,7 +87,8 @@ impl Reactor {
         let filter = TopicFilter::new(request.filter)
             .unwrap_or_else(|error| panic!("filter was validated by the session: {error}"));
         let mut options = request.options;
-        // A bridge is a client that is itself a broker.
+        // A bridge is a client that is itself a broker. It must not get its own messages back, and
+        // needs the original RETAIN flag to pass on.
         if self.sessions[session].session.negotiated().is_bridge {
             // No Local is not defined for shared subscriptions (MQTT-3.8.3-4).
             options.no_local = filter.share_group().is_none();
@@ -111,7 +114,8 @@ impl Reactor {
                 reason_code: reason.byte(),
             };
         }
-        // A logged subscription stays logged when its QoS is lowered, or its backlog would be lost.
+        // A logged subscription stays logged when its QoS is lowered to 0. Otherwise the messages
+        // waiting for it in the log would be lost.
         let was_logged = is_persistent
             && self
                 .shared
@@ -146,11 +150,12 @@ impl Reactor {
         }
         let mut router = self.shared.router_mut();
         let outcome = router.subscribe(subscriber, session_number, &filter);
+        // A session that has unsent messages joins the group as a backlogged member.
         if self.sessions[session].backlogged_since.is_some() {
             router.set_backlogged(self.session_addr(session), &filter, true);
         }
-        // A logged subscription has replaced the filter's last live one, so the route is not
-        // needed.
+        // `is_last` means that a logged subscription has replaced the filter's last live one. Only
+        // live subscriptions need the route.
         if outcome.is_last {
             let filter = filter.clone();
             self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
@@ -175,16 +180,19 @@ impl Reactor {
                 // cluster rejects this one.
                 survives_rejection: was_logged,
                 is_logged,
+                // A placeholder until the command commits and its revision is known.
                 logged_since: Subscriber::LIVE,
                 reason_code: options.qos as u8,
             };
         }
         let proposals = &self.shared.proposals;
-        // An `AddRoute` in flight for another subscription may still be rejected.
+        // The request is *repeated* if an `AddRoute` for this filter is already in flight. That
+        // command may still be rejected, so this subscription cannot rely on it.
         let is_repeated = proposals.is_route_pending(&filter);
         let is_route_unconfirmed = outcome.is_first || is_repeated;
-        // Also propose if a retain command is in flight, so that the SUBACK is ordered after it, or
-        // if the node is fenced: it has been out of contact with the leader for so long that the
+        // Two other cases need an `AddRoute` even if the route exists. If a change to a retained
+        // message is in flight, the command orders the SUBACK, and so the replay, after that
+        // change. If the node is *fenced* (out of contact with the leader for too long), the
         // cluster may have dropped its routes.
         let needs_route_command =
             is_route_unconfirmed || proposals.has_pending_retains() || self.is_fenced;
@@ -208,6 +216,7 @@ impl Reactor {
             self.sessions[session].filters.insert(filter.clone());
         }
         if filter.share_group().is_some() {
+            // The log may hold messages for the group that the new member can take.
             self.shared.notify_group_member_joined(&filter);
         }
         PendingFilter {
@@ -254,6 +263,7 @@ impl Reactor {
         let is_full = filters.len() >= limits.max_subscriptions
             || bytes > limits.max_subscription_bytes
             || has_too_many_shared;
+        // Replacing an existing subscription uses no further quota.
         (is_full && !filters.contains(filter)).then_some(ReasonCode::QuotaExceeded)
     }
 
@@ -282,6 +292,7 @@ impl Reactor {
                 self.roll_back_subscription(&request);
             }
         }
+        // This `AddRoute` no longer counts as in flight for the filter.
         self.shared.proposals.finish_route(&request.2);
         if is_last {
             self.send_suback(subscribe_slot);
@@ -362,8 +373,8 @@ impl Reactor {
         self.send_packet(pending.session, &Packet::SubAck(suback));
         // The client may have unsubscribed from a filter while the SUBSCRIBE was pending.
         let subscribed = &self.sessions[pending.session].filters;
-        // The replay first waits for the retained messages that other nodes have forwarded so far
-        // to reach this node's view.
+        // Retained messages that other nodes have forwarded may not be in this node's view yet.
+        // They are numbered on arrival, and the replay first waits for all up to this number.
         let last_pending_retained = self.shared.pending_retained.last_seq();
         let replays = pending.filters.into_iter().filter_map(|filter| {
             let is_wanted = filter.wants_retained() && subscribed.contains(&filter.filter);
@@ -422,8 +433,9 @@ impl Reactor {
         }
     }
 
-    /// Tells the session's groups whether it has a queue of unsent messages. `None` clears the
-    /// mark.
+    /// Tells the session's groups whether it is backlogged, so that they can prefer other members.
+    /// `since` is the time at which it became backlogged or last made progress, or `None` if it has
+    /// no unsent messages.
     pub(super) fn set_member_backlogged(
         &mut self,
         session: SessionKey,
@@ -438,7 +450,9 @@ impl Reactor {
         }
     }
 
-    /// Clears the session's backlogged mark if its queue is empty, or refreshes it after an ack.
+    /// Clears the session's backlogged mark if its queue is empty. Otherwise, if the client has
+    /// acknowledged a message, sets the mark again, which tells the router that it is making
+    /// progress.
     pub(super) fn update_member_backlog(&mut self, session: SessionKey, received_ack: bool) {
         let Some(entry) = self.sessions.get(session) else {
             return;

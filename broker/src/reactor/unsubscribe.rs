@@ -21,7 +21,8 @@ use crate::session_table::SessionKey;
 #[derive(Debug)]
 pub(crate) struct Unsubscription {
     session: SessionKey,
-    /// Never reused, unlike the key, so it detects that `session` now refers to another session.
+    /// Session keys are reused but numbers are not, so this shows whether `session` still refers to
+    /// the same session.
     session_number: SessionNumber,
     filter: TopicFilter,
     /// Index in `pending_unsubscribes` of the UNSUBSCRIBE that waits for the removal, if any.
@@ -34,13 +35,14 @@ impl Reactor {
         let Some(connection) = entry.connection else {
             return;
         };
-        // A resumed session buffers its offline messages to sort them. Deliver those now, or they
-        // would follow the UNSUBACK.
+        // A resumed session buffers the messages that arrived while it was offline, in order to
+        // sort them. Deliver those now, or they would follow the UNSUBACK.
         self.flush_resume_merge(session);
         let entry = &self.sessions[session];
         let (session_number, is_persistent) = (entry.session.number(), entry.persistent.is_some());
         // Hold back the connection's later PUBLISH packets until the UNSUBACK has been sent.
         self.begin_subscription_change(connection);
+        // The index that `insert` below will use. The commands need it before then.
         let unsubscribe_slot = self.pending_unsubscribes.next_index();
         let (mut codes, mut pending_commands) = (Vec::new(), 0);
         for filter in unsubscribe.filters.iter() {
@@ -105,8 +107,8 @@ impl Reactor {
         let Some(entry) = entry else {
             return self.on_unsubscribe_done(unsubscription.unsubscribe_slot);
         };
-        // The epoch proves to the cluster that this node still owns the session. The continuation
-        // says how to handle the reply.
+        // The epoch identifies this node's ownership of the client ID; the cluster rejects the
+        // command if it is outdated. The continuation says how to handle the reply.
         let command = Command::Unsubscribe {
             client: entry.session.client_id().clone(),
             epoch: entry.epoch,

@@ -31,8 +31,8 @@ pub(crate) struct DueWill {
     pub(crate) message: Arc<Message>,
 }
 
-/// A will to publish or a claim to release. It is deferred while this node is claiming the client
-/// again (a *reclaim*), because the commands need the new epoch.
+/// A will to publish, a claim to release, or both. The commands are proposed at once, unless this
+/// node is claiming the client again (a *reclaim*): they then have to wait for the new epoch.
 #[derive(Debug)]
 pub(super) struct DeferredRelease {
     session_number: SessionNumber,
@@ -65,6 +65,7 @@ impl Reactor {
     /// Removes the stored will if the session no longer has one, as after a normal DISCONNECT.
     pub(super) fn drop_cancelled_will(&mut self, session: SessionKey) {
         let entry = &self.sessions[session];
+        // During a reclaim, the epoch that `TakeWill` must carry is not known yet.
         if !entry.is_reclaiming && entry.has_stored_will && entry.session.will().is_none() {
             self.drop_stored_will(session);
         }
@@ -81,7 +82,8 @@ impl Reactor {
         self.propose(take_will, Continuation::Nothing);
     }
 
-    /// Releases the claim of an ended session, and requests its will if one is due.
+    /// Releases the claim of an ended session, and requests the right to publish its will if one is
+    /// due.
     pub(super) fn release_claim(
         &mut self,
         entry: &SessionEntry,
@@ -119,8 +121,8 @@ impl Reactor {
         }
         if let Some(cost) = deferred.release_cost {
             let release = Command::Release { client, epoch };
-            // As `propose` does, but with an explicit cost. `self.number` identifies this reactor,
-            // and `Continuation::Nothing` ignores the reply.
+            // Queue the command as `propose` would, but with an explicit cost. `self.number`
+            // identifies this reactor, and `Continuation::Nothing` ignores the reply.
             self.has_proposed.set(true);
             let proposals = &self.shared.proposals;
             proposals.add_with_cost(release, cost, self.number, Continuation::Nothing);
@@ -173,7 +175,8 @@ impl Reactor {
         self.publish_will(&message);
     }
 
-    /// Requests a due will that no live node has published.
+    /// Requests the right to publish a will that the cluster has offered to this node, because it
+    /// is due and no live node has published it.
     pub(super) fn on_orphaned_will(&self, client: ClientId, epoch: Epoch, will: &StoredWill) {
         let message = Arc::new(Will::message_from_stored(will, self.now));
         self.request_will(DueWill {

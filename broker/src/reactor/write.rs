@@ -42,11 +42,13 @@ impl Reactor {
             return;
         };
         connection.is_dirty = false;
+        // Nothing can be written to a failed socket. `on_socket_error` lets its remaining input be
+        // read before the connection closes.
         if connection.has_failed {
             return self.on_socket_error(key);
         }
-        // Reads pause while a client is slow to take its output, so its PINGREQs go unseen. Count
-        // write progress as activity instead.
+        // Reads pause while a client is slow to take its output, so its PINGREQs go unseen. If the
+        // socket may hold such unread input, count write progress as activity instead.
         let pending_before = connection
             .may_have_unread
             .then(|| connection.pending_bytes());
@@ -95,7 +97,8 @@ impl Reactor {
         }
     }
 
-    /// Lets the session send its queued messages, or half-closes a closing connection.
+    /// Called when all output has been written. Lets the session send its queued messages, or
+    /// half-closes a closing connection.
     pub(super) fn on_output_flushed(&mut self, key: ConnectionKey) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -106,7 +109,8 @@ impl Reactor {
                     let output = self.drive_session(session, Input::Writable);
                     self.on_session_output(session, output);
                     // If the session's queue is now empty, its shared subscriptions stop treating
-                    // it as backlogged. `false`: this was not prompted by an ack from the client.
+                    // it as a slow member. The `false` says that no ack from the client prompted
+                    // this.
                     self.update_member_backlog(session, false);
                 }
                 // Continue sending retained messages for the session's new subscriptions.

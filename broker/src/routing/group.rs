@@ -31,8 +31,8 @@ pub(super) struct Group {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) subscriber: Subscriber,
-    /// Distinguishes the session from a later one that reuses its `SessionAddr`, its slot in a
-    /// reactor's session table.
+    /// Distinguishes the session from a later one with the same `subscriber.addr`. That address is
+    /// a slot in a reactor's session table, and slots are reused.
     pub(super) session_number: SessionNumber,
     pub(super) is_connected: AtomicBool,
     /// Zero if no messages are queued for the member. Otherwise it counts the messages assigned
@@ -129,8 +129,8 @@ impl Group {
         }
     }
 
-    /// Resets a member's backlog count. Called when its first message is queued and when it
-    /// consumes one.
+    /// Resets a member's backlog count to 1 if messages are queued for it, and to 0 otherwise.
+    /// Called when the first message is queued for the member and whenever the member consumes one.
     pub(super) fn set_backlogged(&self, addr: SessionAddr, is_backlogged: bool) {
         if let Some(index) = self.index_of(addr) {
             let backlog = u32::from(is_backlogged);
@@ -156,8 +156,9 @@ impl Group {
             .position(|candidate| candidate.subscriber.addr == addr)
     }
 
-    /// Chooses the member for a message, preferring connected ones. Unless the strategy ties the
-    /// message to a member, it also prefers one with no backlog, or else the smallest.
+    /// Chooses the member for a message, preferring connected ones. Among those it prefers the
+    /// member with the smallest backlog, unless the strategy ties the message to a member or
+    /// another member has refused the message.
     pub(super) fn choose(&self, context: &SelectionContext<'_>) -> Option<&Member> {
         let count = self.members.len();
         let start = self.start_index(context)? % count;

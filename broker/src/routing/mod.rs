@@ -1,8 +1,8 @@
 //! Matches a message's topic against the subscriptions of this node's sessions.
 //!
 //! All reactors (broker threads) share one `Router`. A reactor routes the messages of its own
-//! clients and delivers them to its own sessions. Any other reactor with subscribers gets the
-//! message once and looks them up itself.
+//! clients and delivers them to its own sessions. Every other reactor with matching subscribers
+//! gets one copy of the message and looks up those subscribers itself.
 //!
 //! A subscription is either *live*, served as messages are published, or *logged*, served from the
 //! *message log*, the replicated store of messages for persistent sessions. The node needs a
@@ -48,6 +48,7 @@ use crate::slab::Slab;
 
 /// How many topics each reactor caches with their matching patterns.
 const MATCH_CACHE_CAPACITY: usize = 4096;
+/// How many entries `Router::removed_groups` keeps; the oldest is dropped first.
 const MAX_REMOVED_GROUPS: usize = 256;
 
 /// An index into `Router::patterns`.
@@ -64,8 +65,8 @@ pub(crate) struct Router {
     patterns: Slab<Pattern>,
     /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
-    /// Groups that recently lost their last local member. Their undelivered messages may still go
-    /// to members on other nodes.
+    /// Groups that recently lost their last local member. Their filters are kept because their
+    /// undelivered messages may still have to go to members on other nodes.
     removed_groups: VecDeque<(GroupNumber, TopicFilter)>,
     last_group_number: NonZeroU64,
 }
@@ -204,8 +205,8 @@ impl Router {
         was_last
     }
 
-    /// Records whether a group member's client is connected, and records that no messages are
-    /// queued for it.
+    /// Records whether a group member's client is connected, and resets the member to having no
+    /// queued messages.
     pub(crate) fn set_connected(
         &self,
         addr: SessionAddr,
@@ -218,8 +219,8 @@ impl Router {
         }
     }
 
-    /// Records whether messages are queued for a group member. Called when the first is queued and
-    /// when the member consumes one.
+    /// Records whether messages are queued for a group member. Called when the first is queued, and
+    /// again when the member consumes one, to show that it is making progress.
     pub(crate) fn set_backlogged(
         &self,
         addr: SessionAddr,
@@ -290,6 +291,7 @@ impl Router {
         // If several patterns match, a stamp unique to this message lets `Recipients::add` merge a
         // session's overlapping subscriptions into one target.
         let match_stamp = (matching.len() > 1).then(|| sessions.next_match_stamp());
+        // Whether logged subscriptions get this message from the log rather than from here.
         let is_logged = self.is_logged_qos(message.meta.qos);
         for key in matching {
             let pattern = &self.patterns[key.0];
@@ -351,7 +353,8 @@ impl Router {
         });
     }
 
-    /// Like [`Self::route_from_log`], restricted to the sessions that are keys of `readers`.
+    /// Like [`Self::route_from_log`], but considers only the sessions for which the message was
+    /// read. Those are the keys of `readers`; its values are ignored.
     pub(crate) fn route_from_log_among<V>(
         &self,
         message: &MessageRef<'_>,
@@ -401,8 +404,8 @@ impl Router {
         });
     }
 
-    /// Returns whether the session has a matching logged subscription that predates the message and
-    /// does not exclude it through No Local.
+    /// Returns whether the session has a logged subscription to one of the `matching` patterns that
+    /// predates the message and does not exclude it through the No Local option.
     fn wants_logged_message(
         &self,
         matching: &[PatternKey],
@@ -440,7 +443,8 @@ impl Router {
     }
 
     /// Finds the recipients of a message passed on by another reactor. Covers only the sessions of
-    /// `this_reactor` and no groups, because the sender has already chosen their members.
+    /// `this_reactor`. Groups are skipped, because the sending reactor has already chosen a member
+    /// of each.
     pub(crate) fn route_dispatched(
         &self,
         message: &MessageRef<'_>,
@@ -464,7 +468,10 @@ impl Router {
         this_reactor: ReactorNumber,
         recipients: &mut Recipients,
     ) {
-        // A disconnected member is an acceptable fallback only for one whose queue was full.
+        // `choose` may return a disconnected member or, as a last resort, the failed one. The
+        // failed one is never accepted. A disconnected one is accepted only for `QueueFull`, where
+        // the message would otherwise be dropped. For `Disconnected` it would be no improvement,
+        // and for `Declined` the message is still in the log.
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)
@@ -477,7 +484,8 @@ impl Router {
         {
             recipients.add_member(member, group.number, this_reactor);
         }
-        // Carry over how many members have failed to take the message.
+        // Record on the new target how many members have been tried, so that retries are bounded.
+        // `remote_members` are members on other reactors of this node.
         let remote_targets = recipients
             .remote_members
             .iter_mut()

@@ -15,7 +15,7 @@ pub(super) struct Pattern {
     subscribers: Subscribers,
     /// The number of live subscribers.
     live_count: u32,
-    /// Boxed to save space, because most patterns have no groups.
+    /// The shared subscription groups. Boxed to save space, because most patterns have no groups.
     pub(super) groups: Option<Box<Groups>>,
 }
 
@@ -30,12 +30,14 @@ impl Pattern {
     }
 
     /// Returns whether other nodes must forward matching messages here for individual subscribers.
+    /// Logged subscribers do not count, because they read the log instead.
     pub(super) const fn has_live_subscribers(&self) -> bool {
         self.live_count > 0
     }
 
     /// Adds or replaces a session's subscription and returns the previous one. Repeating a logged
-    /// subscription keeps `logged_since`, the point from which it reads the log.
+    /// subscription keeps its original `logged_since`, the version of the cluster state from which
+    /// its messages are logged.
     pub(super) fn insert(&mut self, mut subscriber: Subscriber) -> Option<Subscriber> {
         let previous = self.subscribers.get(subscriber.addr).copied();
         if let Some(previous) =

@@ -40,9 +40,9 @@ impl Recipients {
             || !self.other_reactors.is_empty()
     }
 
-    /// Adds sessions of this reactor, honouring No Local. Pass a `stamp` unique to the message if
-    /// several filters match: a session's overlapping subscriptions are then merged into one
-    /// target.
+    /// Adds sessions of this reactor, honouring No Local. If several filters match the message,
+    /// pass the same `stamp`, a number unique to the message, in each call: a session's overlapping
+    /// subscriptions are then merged into one target.
     pub(super) fn add(
         &mut self,
         subscribers: &[Subscriber],
@@ -67,7 +67,7 @@ impl Recipients {
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
                 Some(existing_index) => self.targets[existing_index].merge(subscriber),
-                // The target belongs to no shared subscription group.
+                // `None`: the target belongs to no shared subscription group.
                 None => self.targets.push(Target::from_subscriber(subscriber, None)),
             }
         }

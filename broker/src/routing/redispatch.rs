@@ -1,17 +1,22 @@
-//! Reasons for passing a shared subscription's message on to another member, that is, another
+//! Reasons for passing a shared subscription's message on to another *member*, that is, another
 //! session that subscribes to the same `$share/GROUP/FILTER`.
+//!
+//! The reason decides whether an offline member may take the message. It depends partly on where
+//! the message came from: either *directly* from a publisher, or from the *message log*, the
+//! replicated store of messages for persistent sessions.
 
 /// Why the chosen member did not take a message. `attempts` counts the members tried so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RedispatchReason {
-    /// The member lost its connection. Only a connected member can replace it.
+    /// A direct message was routed to a member that is offline. Only a connected member may take it
+    /// instead, because another offline member would deliver it no sooner.
     Disconnected { attempts: u8 },
-    /// The member's queue is full. Any other member can replace it, even an offline one.
+    /// A direct message did not fit into the member's queue. Any other member may take it, even an
+    /// offline one, because the message would otherwise be dropped.
     QueueFull { attempts: u8 },
-    /// The member could not take the message, because its queue is full or the message is too
-    /// large. The message is still in the message log, the replicated store for persistent
-    /// sessions, so it need not be queued for an offline member: only a connected one can take
-    /// over.
+    /// A message from the log did not fit into the member's queue, or was too large for its client.
+    /// Only a connected member may take it instead. The log keeps the message and offers it again
+    /// later, so there is no need to queue it for an offline member.
     Declined { attempts: u8 },
 }
 

@@ -18,8 +18,9 @@ pub(crate) struct Subscriber {
     pub(crate) subscription_id: Option<NonZeroU32>,
     pub(crate) options: SubscriptionOptions,
     /// The revision (version number) of the cluster state from which the subscription is logged, or
-    /// [`Self::LIVE`] if it is live. May be slightly earlier than the revision that the cluster
-    /// recorded. By default, QoS 0 messages bypass the log even for a logged subscription.
+    /// [`Self::LIVE`] if it is live. For a new subscription this is the earliest revision at which
+    /// it could commit, so it may be slightly earlier than the one that the cluster recorded. By
+    /// default, QoS 0 messages bypass the log even for a logged subscription.
     pub(crate) logged_since: Revision,
 }
 
@@ -31,8 +32,8 @@ impl Subscriber {
         self.logged_since != Self::LIVE
     }
 
-    /// Returns whether the subscription is served from the log and existed at `revision`, the
-    /// revision that a message's publishing node had applied.
+    /// Returns whether the subscription is served from the log and existed at `revision`. Callers
+    /// pass the revision that a node had applied when it published a message.
     pub(super) fn was_subscribed_at(&self, revision: Revision) -> bool {
         self.is_logged() && self.logged_since <= revision
     }

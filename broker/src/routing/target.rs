@@ -26,7 +26,8 @@ pub(crate) struct Target {
     /// How many members of the shared subscription have already failed to take the message.
     pub(crate) attempts: u8,
     /// Present if the shared subscription got the message from the message log. The lease reserves
-    /// the message for this delivery; if it is dropped without an ack, the message is redelivered.
+    /// the message for this delivery. Dropping the lease without an ack makes the message due for
+    /// redelivery.
     pub(crate) lease: Option<Arc<DeliveryLease>>,
 }
 
@@ -42,7 +43,8 @@ impl Target {
             subscription_id: subscriber.subscription_id,
             extra_subscription_ids: Vec::new(),
             group,
-            // `LIVE` is the `logged_since` of a subscription that does not use the log.
+            // `logged_since` says from when a subscription uses the log, and is `LIVE` if it does
+            // not.
             is_logged: subscriber.logged_since.get() != Subscriber::LIVE.get(),
             attempts: 0,
             lease: None,

@@ -111,6 +111,8 @@ impl Fixture {
         recipients
     }
 
+    /// Routes a message and returns its deliveries on `THIS_REACTOR`: one per session, with the QoS
+    /// and subscription IDs to use.
     fn targets(&mut self, topic: &str, publisher: u64) -> Vec<Target> {
         self.route(topic, publisher).targets
     }
@@ -350,13 +352,14 @@ fn group_avoids_backlogged_members() {
 #[test]
 fn refused_message_is_offered_to_every_member() {
     // `route_to_fallback_member` picks another member after one has failed to take the message, and
-    // `attempts` counts the members tried so far.
+    // `attempts` counts the members tried so far. Each case is (strategy, number of backlogged
+    // members).
     //
-    // These strategies always pick the same member first. Each case is (strategy, number of
-    // backlogged members).
+    // The following two strategies always pick the same member first.
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
     let with_affinity = with_affinity.map(|strategy| (strategy, 4));
-    // The members without a backlog may be the ones that refuse the message.
+    // Round robin normally prefers members without a backlog, but those may be the ones that refuse
+    // the message, so the backlogged members must be tried too.
     let round_robin =
         [4, 2, 1, 0].map(|backlogged_count| (SharedStrategy::RoundRobin, backlogged_count));
     for (strategy, backlogged_count) in with_affinity.into_iter().chain(round_robin) {
@@ -428,8 +431,8 @@ fn fallback_is_never_the_failed_member() {
     let shared = filter("$share/g/t");
     fixture.subscribe(session_b, "$share/g/t", with_qos(QoS::AtLeastOnce));
     assert_eq!(fallback(&fixture, disconnected), Some((session_b, 1)));
-    // An offline member is a fallback only when the first member's queue was full. It is not one
-    // for a `Declined` message, which remains in the durable message log and need not be queued.
+    // An offline member is a fallback only for `QueueFull`. `Declined` is used for messages from
+    // the durable message log: they remain there, so they need not be queued for an offline member.
     fixture
         .router
         .set_connected(local_addr(session_b), &shared, false);
@@ -507,6 +510,8 @@ fn group_balances_across_reactors() {
             1
         );
         counts[0] += recipients.targets.len();
+        // `remote_members` are the chosen group members that belong to other reactors. They are
+        // addressed directly, so `other_reactors` stays empty.
         for member in recipients.remote_members {
             assert_eq!(
                 (member.reactor, member.session_number),

@@ -23,8 +23,8 @@ const LONG_FORM_LENGTH: u8 = 0x80;
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientNames {
-    /// Also `None` if the name contains control characters, or appears twice, in which case parsers
-    /// disagree on which one counts.
+    /// `None` if the common name is missing, is empty or contains control characters. Also `None`
+    /// if it appears twice, because parsers disagree on which one counts.
     pub(crate) common_name: Option<String>,
     /// The DNS names among the subject alternative names.
     pub(crate) dns_names: Vec<String>,
@@ -68,6 +68,7 @@ fn parse_string(value: &[u8]) -> Option<&str> {
     (is_utf8 && rest.is_empty()).then(|| std::str::from_utf8(content).ok())?
 }
 
+/// Returns the content of the first DER element and the bytes after it, if the element has `tag`.
 fn expect_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (actual_tag, content, rest) = split_element(bytes)?;
     (actual_tag == tag).then_some((content, rest))

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 pub struct TlsConfig {
     /// The listener's certificate, followed by any intermediate certificates.
     pub cert: PathBuf,
+    /// The private key for `cert`.
     pub key: PathBuf,
     pub min_version: TlsVersion,
     pub client_certificates: ClientCertificates,

@@ -18,6 +18,7 @@ pub enum CertificateError {
     NoKey { file: PathBuf },
     #[error("the key in {} does not match the first certificate in {}", key.display(), cert.display())]
     KeyMismatch { cert: PathBuf, key: PathBuf },
+    /// rustls rejected the certificate and key for a reason other than a mismatch.
     #[error("{} and {} cannot be used: {cause}", cert.display(), key.display())]
     Unusable {
         cert: PathBuf,

@@ -51,10 +51,11 @@ pub(crate) fn load(
     if has_websocket {
         tls.alpn_protocols.push(ALPN_WEBSOCKET.to_vec());
     }
+    // Keep no server-side session cache, so sessions can be resumed only with tickets.
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     if verifies_clients {
-        // Disable resumption: a resumed session does not present its certificate again, so an
-        // expired or no longer trusted one would keep working for hours.
+        // Disable resumption: a client that resumes a session does not present its certificate
+        // again, so an expired or no longer trusted certificate would keep working for hours.
         tls.send_tls13_tickets = 0;
     } else {
         // Session tickets halve the handshake work when many clients reconnect at once, and need no

@@ -10,9 +10,11 @@ use super::load::load;
 
 #[derive(Debug)]
 pub(crate) struct ReloadableTls {
+    /// The listener's TLS settings, including the paths of the certificate and key files.
     config: TlsConfig,
     /// Whether the listener speaks WebSocket, and so also offers HTTP/1.1 in ALPN.
     has_websocket: bool,
+    /// The rustls configuration built from `config` and the contents of those files.
     current: Mutex<Arc<ServerConfig>>,
 }
 
@@ -31,7 +33,8 @@ impl ReloadableTls {
         Arc::clone(&self.lock())
     }
 
-    /// Reads the files again. The result takes effect only when passed to [`Self::replace`].
+    /// Reads the files again. The result takes effect only when passed to [`Self::replace`], so the
+    /// caller can check the files of all listeners before it changes any listener.
     pub(crate) fn load_from_files(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         load(&self.config, self.has_websocket)
     }

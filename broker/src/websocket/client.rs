@@ -1,4 +1,5 @@
-//! Client side of the WebSocket opening handshake (RFC 6455, 4.1).
+//! Client side of the WebSocket opening handshake (RFC 6455, 4.1). The broker itself is only a
+//! server; tests and fuzzers use this module to act as its client.
 
 use data_encoding::BASE64;
 use thiserror::Error;
@@ -60,6 +61,7 @@ pub fn request(host: &str, path: &str, key: [u8; 16]) -> Result<Vec<u8>, ClientE
 /// Returns `None` until the response is complete, and then its length. Any further bytes of `input`
 /// are WebSocket frames.
 pub fn check_response(input: &[u8], key: [u8; 16]) -> Result<Option<usize>, ClientError> {
+    // The head of an HTTP message is its start line and header fields.
     let Some(head) = Head::parse(input)? else {
         return Ok(None);
     };

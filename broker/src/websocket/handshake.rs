@@ -160,6 +160,7 @@ fn check_request_line(line: &[u8], path: &str) -> Result<(), HandshakeError> {
     if method != b"GET" {
         return Err(HandshakeError::Method);
     }
+    // `matches_path` returns `None` if the target is malformed.
     match matches_path(target, path) {
         None => Err(HandshakeError::Target),
         Some(false) => Err(HandshakeError::Path),

@@ -273,6 +273,7 @@ fn refuses_ambiguous_requests() {
     let duplicated = request_adding(&["Content-Length: 0", "content-length: 0"]);
     assert_eq!(expect_refused(&duplicated).0, duplicate("Content-Length"));
     let (error, _) = expect_refused(b"GET /mqtt HTTP/1.1\nHost: a\n\n");
+    // The first line ends at byte 18 with a bare LF instead of CRLF.
     assert_eq!(error, HeadError::BrokenLineEnd { offset: 18 }.into());
 }
 
@@ -306,6 +307,7 @@ proptest! {
         suffix in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
         let mut fields = FIELDS.to_vec();
+        // An index past the end keeps all fields.
         if dropped_index < fields.len() {
             fields.remove(dropped_index);
         }
@@ -322,6 +324,7 @@ proptest! {
     #[test]
     fn arbitrary_input_does_not_panic(input in proptest::collection::vec(any::<u8>(), 0..100)) {
         let _ = accept(&input, "/mqtt");
+        // Also try a nearly valid request: it lacks its last field and its first two bytes.
         let mangled_request = [request(REQUEST_LINE, &FIELDS[..5]).as_slice(), &input].concat();
         let _ = accept(&mangled_request[2..], "/mqtt");
     }

@@ -102,6 +102,7 @@ fn find_end(input: &[u8]) -> Result<Option<usize>, HeadError> {
     let mut after_cr = false;
     for (offset, byte) in head.iter().copied().enumerate() {
         match (byte, after_cr) {
+            // A line that holds only CRLF is the empty line.
             (b'\n', true) if line_start + 1 == offset => return Ok(Some(offset + 1)),
             (b'\n', true) => line_start = offset + 1,
             (b'\n', false) => return Err(HeadError::BrokenLineEnd { offset }),

@@ -1,9 +1,13 @@
 //! Tests of MQTT 5 enhanced authentication and re-authentication with SCRAM-SHA-256, over real
 //! sockets.
 //!
-//! The argument of `auth_config` says whether anonymous clients are allowed too. To accept a
-//! client, the broker must first commit a claim on its client ID to the cluster state, which
-//! `control_plane` fakes here. A client ID in use by one user cannot be taken over by another.
+//! The argument of `auth_config` says whether anonymous clients are allowed too.
+//! `expect_nothing_pending` checks with a ping that a connection is alive and has no packet
+//! waiting.
+//!
+//! To accept a client, the broker must first commit a claim on its client ID to the cluster state,
+//! which `control_plane` fakes here. A client ID in use by one user cannot be taken over by
+//! another.
 
 use std::time::Duration;
 
@@ -255,6 +259,7 @@ fn unexpected_auth_packet_closes_connection() {
     let reauth_packet = auth_packet(ReasonCode::ReAuthenticate, METHOD, &client_first);
     let continue_packet = auth_packet(ReasonCode::ContinueAuthentication, METHOD, &client_first);
     for packet in [&reauth_packet, &continue_packet] {
+        // AUTH from a client that connected without an authentication method, then before CONNECT.
         let mut client = broker.client(Version::V5, "without a method");
         client.send(packet);
         client.expect_disconnect(ReasonCode::ProtocolError);
@@ -262,6 +267,7 @@ fn unexpected_auth_packet_closes_connection() {
         client.send(packet);
         client.expect_closed();
     }
+    // After authentication, the only valid AUTH is Re-authenticate with the original method.
     let invalid_packets = [
         continue_packet,
         auth_packet(ReasonCode::Success, METHOD, &client_first),
@@ -272,11 +278,13 @@ fn unexpected_auth_packet_closes_connection() {
         client.send(packet);
         client.expect_disconnect(ReasonCode::ProtocolError);
     }
+    // A second re-authentication starts before the first has finished.
     let mut client = authenticate(&broker, "alice", alice());
     start_reauth(&mut client, &alice());
     expect_challenge(&mut client);
     start_reauth(&mut client, &alice());
     client.expect_disconnect(ReasonCode::ProtocolError);
+    // The method changes in the middle of a re-authentication.
     let mut client = authenticate(&broker, "alice", alice());
     start_reauth(&mut client, &alice());
     expect_challenge(&mut client);
@@ -325,11 +333,13 @@ fn messages_flow_during_reauthentication() {
 fn failed_reauthentication_disconnects_client() {
     let (broker, users) = start_broker("failed");
     let mut client = authenticate(&broker, "alice", alice());
+    // A malformed client-first message is refused without a challenge.
     start_reauth(
         &mut client,
         &ScramClient::new("alice,", "pencil", "bad nonce"),
     );
     client.expect_disconnect(ReasonCode::NotAuthorized);
+    // A wrong password, valid credentials of a different user, and an unknown user.
     for (user, password) in [("alice", "Pencil"), ("bob", "rubber"), ("nobody", "pencil")] {
         let mut client = authenticate(&broker, "alice", alice());
         let mut scram = ScramClient::new(user, password, NONCE);
@@ -394,8 +404,8 @@ fn only_one_of_two_racing_users_gets_the_client_id() {
         let (mut authenticated, challenge) = start_auth(&broker, id, &scram);
         let mut anonymous = broker.open_socket(Version::V5);
         let connect = Packet::Connect(Connect::new(Version::V5, id));
-        // `view` holds the lock on the fake cluster state, so the bystander's SUBSCRIBE blocks the
-        // event loop until both clients' packets have been sent.
+        // `view` holds the lock on the fake cluster state, so the bystander's SUBSCRIBE (the raw
+        // bytes below) blocks the event loop until both clients' packets have been sent.
         broker.control_plane.view(&mut |_| {
             bystander.send_bytes(&[0x82, 0x07, 0, 1, 0, 0, 1, id.as_bytes()[0], 0]);
             std::thread::sleep(Duration::from_millis(50));
@@ -427,6 +437,7 @@ fn client_id_claimed_by_another_user_during_authentication_is_refused() {
     send_proof(&mut authenticated, &mut scram, &challenge);
     broker.control_plane.wait_for_pending_proposals(2);
     broker.control_plane.resume_commits();
+    // The reason code in the anonymous client's CONNACK is Success.
     assert_eq!(anonymous.receive().body[1], 0);
     authenticated.expect_refusal(ReasonCode::NotAuthorized);
 }

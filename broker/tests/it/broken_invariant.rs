@@ -1,5 +1,5 @@
-//! Checks that a broken internal invariant stops the broker and that `Broker::drain` propagates the
-//! panic.
+//! Checks that a broken internal invariant stops the broker and that `Broker::drain`, the graceful
+//! shutdown that joins its threads, propagates the panic.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ const NO_REPLIES: Committed = Committed {
 /// A stand-in for the cluster that violates the `ControlPlane` contract: it returns fewer replies
 /// than there were commands. The methods that read the cluster state are stubs.
 struct FaultyControlPlane {
-    /// Whether to run the callback on a detached thread, where a panic would go unnoticed.
+    /// Whether `propose` calls `done` on a detached thread, where a panic would go unnoticed,
+    /// instead of on the caller's.
     replies_on_other_thread: bool,
 }
 
@@ -37,6 +38,7 @@ impl ControlPlane for FaultyControlPlane {
 
     fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
 
+    /// Reports at once that all nodes have applied the revision.
     fn when_visible(&self, _: Revision, _: VisibilityWait, done: Box<dyn FnOnce(bool) + Send>) {
         done(true);
     }

@@ -2,9 +2,14 @@
 //!
 //! They run a real broker on loopback sockets against an in-memory cluster (see `support`).
 //! `conformance` checks the normative statements of the MQTT standard; each other module covers one
-//! feature. Among them, `operator` covers broker-wide settings such as bans, `peers` messages from
-//! other nodes, `reactors` the broker's event-loop threads, and `replays` bulk deliveries of
-//! retained or retransmitted messages.
+//! feature. The less obvious ones are:
+//!
+//! - `bridges`: clients that are themselves brokers (a Mosquitto extension).
+//! - `catch_up`: persistent sessions that resume with a large backlog.
+//! - `operator`: broker-wide settings such as bans.
+//! - `peers`: messages forwarded by other nodes, and losing contact with the cluster.
+//! - `reactors`: a broker with several event-loop threads.
+//! - `replays`: bulk deliveries of retained or retransmitted messages.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

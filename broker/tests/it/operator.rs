@@ -141,6 +141,7 @@ fn shutdown_disconnect_carries_server_reference() {
         TestBroker::with_config(|config| config.server_reference = Some("other.example".into()));
     let mut client = broker.client(Version::V5, "client");
     let mut v3_client = broker.client(Version::V3_1_1, "old");
+    // Shut the broker down gracefully.
     broker.drain();
     match client.receive().packet() {
         Packet::Disconnect(disconnect) => {
@@ -186,7 +187,7 @@ fn is_accepted(broker: &TestBroker, connect: &Connect<'_>) -> bool {
 #[test]
 fn banned_client_id_user_or_address_is_refused() {
     let users = UserFile::new("banned", &[("alice", "pencil"), ("bob", "pen")]);
-    // Ban expiry times.
+    // Ban expiry times, in milliseconds since the Unix epoch. A ban without one is permanent.
     let past = 1_000;
     let far_future = u64::MAX / 2;
     let subjects = [

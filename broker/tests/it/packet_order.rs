@@ -31,9 +31,9 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 /// of any size overflow it.
 const BACKLOG_PACKETS: u16 = 1_024;
 
-/// Starts a broker that supports persistent sessions, with `transport` as its second listener. It
-/// uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that nothing
-/// is in transit.
+/// Starts a broker that supports persistent sessions, with `transport` as its second listener. The
+/// broker uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that
+/// nothing is in transit.
 fn broker_on(transport: ListenerTransport) -> TestBroker {
     let broker = TestBroker::with_config(|config| {
         config.threads = 1;
@@ -47,6 +47,8 @@ fn broker() -> TestBroker {
     broker_on(ListenerTransport::TCP)
 }
 
+/// The requester's CONNECT. Its will goes to `request`, so the responder sees whether the will is
+/// published, and in what order.
 fn requester_connect(is_persistent: bool) -> Connect<'static> {
     let mut connect = Connect::new(Version::V5, "requester");
     connect.clean_start = !is_persistent;
@@ -95,8 +97,8 @@ fn expect_puback(client: &mut Client, number: u16) {
     }
 }
 
-/// Sends a request while commits are paused and checks that it waits, but PINGREQ does not.
-/// Returns the responder.
+/// Pauses commits and sends a request. Checks that the PUBLISH waits behind the uncommitted
+/// SUBSCRIBE, while a PINGREQ is still answered. Returns the responder, with commits still paused.
 fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
     let mut responder = connect_responder(broker);
     broker.control_plane.pause_commits();
@@ -194,10 +196,12 @@ fn subscribe_burst_is_pipelined() {
     for _ in 0..=100 {
         expect_suback(&mut client);
     }
+    // The 100 queued SUBSCRIBEs did not wait for each other: they shared a single proposal.
     assert_eq!(broker.control_plane.proposal_count(), before + 1);
 }
 
-/// Disconnects behind a waiting request, resumes the session and expects the reply.
+/// Sends DISCONNECT while the request is still waiting. Checks that the request is delivered, that
+/// the will is not, and that the requester gets the reply when it resumes its session.
 fn check_disconnect(broker: &TestBroker, mut client: Client) {
     let mut responder = block_request(broker, &mut client, QoS::AtMostOnce);
     send_disconnect(&mut client);
@@ -262,6 +266,7 @@ fn eof_delivers_waiting_publish_before_will() {
             .unwrap()
             .shutdown(Shutdown::Both)
             .unwrap();
+        // A round trip through the broker's only thread lets it notice the closed socket first.
         other.expect_nothing_pending();
         broker.control_plane.resume_commits();
         responder.expect_message("request", b"question");
@@ -306,7 +311,7 @@ fn full_backlog_loses_nothing_and_suspends_keep_alive() {
             &payload,
         )));
     }
-    // Longer than the keep-alive timeout.
+    // The full backlog pauses reads. Keep it full for longer than the keep-alive timeout.
     thread::sleep(Duration::from_secs(2));
     responder.expect_nothing_pending();
     broker.control_plane.resume_commits();
@@ -354,15 +359,15 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
     encode(Version::V5, &disconnect, &mut bytes);
     client.send_bytes(&bytes);
-    // The PINGRESP shows that the broker has read the segment. Closing with it unread resets the
-    // connection.
+    // The PINGRESP shows that the broker has read the segment. Closing the socket with the PINGRESP
+    // still unread resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
     drop(client);
     for _ in 0..MESSAGES {
         responder.expect_message("request", b"x");
     }
     broker.control_plane.resume_commits();
-    // A takeover would publish a will that is still pending.
+    // Check that the DISCONNECT discarded the will: otherwise reconnecting would publish it.
     let _client = broker.connect(&requester_connect(false));
     responder.expect_nothing_pending();
 }
@@ -378,7 +383,7 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
             Client::from_stream(connector.open(broker.broker().addresses()[1]), Version::V5);
         client.connect(&requester_connect(false));
         client.subscribe_to("flood", QoS::AtMostOnce);
-        // More than the socket buffers hold, so the broker stops reading from the client.
+        // Send more than the socket buffers hold, so that the broker stops reading from the client.
         for _ in 0..128 {
             responder.publish(&message("flood", QoS::AtMostOnce, &payload));
         }
@@ -388,7 +393,7 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
         // Closing with unread messages resets the connection, and the broker's next write fails.
         drop(client);
         responder.expect_message("request", b"last");
-        // A takeover would publish a will that is still pending.
+        // Check that the DISCONNECT discarded the will: otherwise reconnecting would publish it.
         let _client = broker.connect(&requester_connect(false));
         responder.expect_nothing_pending();
     }
@@ -402,7 +407,8 @@ fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
     let mut responder = connect_responder(&broker);
     let mut client = Client::open(broker.broker().addresses()[1], Version::V5);
     client.connect(&requester_connect(false));
-    // At this rate, reading them takes at least 100 s, far longer than the test waits.
+    // At 10 messages per second, reading these 1,000 publishes takes about 100 s, far longer than
+    // the test waits for the will.
     let mut bytes = Vec::new();
     for _ in 0..1_000 {
         encode(Version::V5, &Packet::PingReq, &mut bytes);
@@ -410,6 +416,7 @@ fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
         encode(Version::V5, &publish, &mut bytes);
     }
     client.send_bytes(&bytes);
+    // Wait for a PINGRESP and leave it unread, so that closing the socket resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
     drop(client);
     responder.expect_message("request", b"will");

@@ -187,6 +187,7 @@ fn session_cannot_be_taken_over_by_another_user() {
     clean.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     clean.expect_closed();
     let mut anonymous = broker.connect(&Connect::new(Version::V5, "id"));
+    // An anonymous client's session is protected too: no user may take it over.
     let bob = connect_as(Version::V5, "id", "bob", "rubber");
     assert_refused(&broker, &bob, ReasonCode::NotAuthorized);
     anonymous.expect_nothing_pending();
@@ -218,7 +219,8 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
     }
     bystander.expect_nothing_pending();
     for version in VERSIONS {
-        // Each finished hash frees a slot, so a client may be queued instead of refused.
+        // Each finished check frees a slot in the queue, so a client may be queued instead of
+        // refused. Keep connecting until one gets a prompt answer.
         wait_until(|| {
             let mut client = broker.open_socket(version);
             client.send(&Packet::Connect(late_connect(version)));
@@ -277,6 +279,7 @@ fn queued_password_check_times_out() {
 fn disconnect_during_password_check_is_harmless() {
     let users = UserFile::with_iterations("gone", &USERS, 100_000);
     let broker = TestBroker::with_authentication(users.auth_config(false));
+    // Each socket is dropped, and so closed, straight after its CONNECT.
     for _ in 0..3 {
         let mut aborted = broker.open_socket(Version::V5);
         aborted.send(&Packet::Connect(persistent_connect_as(
@@ -314,6 +317,7 @@ fn reload_applies_valid_user_file_and_rejects_invalid_one() {
         broker.connect(&carol).expect_nothing_pending();
         assert_refused(&broker, &alice, ReasonCode::BadUserNameOrPassword);
     }
+    // A broker without a user file has nothing to reload.
     assert_eq!(TestBroker::start().broker().reload_users().unwrap(), 0);
 }
 

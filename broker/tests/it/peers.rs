@@ -69,7 +69,8 @@ fn two_node_view() -> ClusterView {
             key: [0; 32],
             addresses: Vec::new(),
             version: String::new(),
-            // Only Raft members have one; a replicant serves MQTT clients outside Raft.
+            // Only Raft members have an election slot; a replicant serves MQTT clients outside
+            // Raft.
             election_slot: None,
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,
@@ -82,7 +83,8 @@ fn two_node_view() -> ClusterView {
 /// An arbitrary ID for the sender's link to the node under test.
 const LINK_ID: u64 = 7;
 
-/// Encodes the frame that starts a forwarding stream: kind 0, link ID and incarnation.
+/// Encodes the frame that starts a forwarding stream: kind 0, the link ID and the incarnation of
+/// the receiving node.
 fn opening_frame() -> Vec<u8> {
     [&[0], &LINK_ID.to_le_bytes()[..], &1_u64.to_le_bytes()[..]].concat()
 }
@@ -127,8 +129,8 @@ fn expired_lease_withholds_acks() {
     broker.drain().unwrap();
 }
 
-/// The subscriber may have moved to another node by now, and receive its messages from the message
-/// log there.
+/// A node whose lease has expired delivers nothing from the message log, because the subscriber may
+/// have moved to another node and be receiving the same messages there.
 #[test]
 fn expired_lease_withholds_logged_messages() {
     let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
@@ -155,9 +157,9 @@ fn expired_lease_withholds_logged_messages() {
     broker.drain().unwrap();
 }
 
-/// The SUBACK waits for a commit even though another client has the same filter, because the
-/// cluster may have removed this node's route for that filter. A QoS 2 publish waits for the lease,
-/// but PINGREQ is still answered.
+/// While the lease is expired, a SUBACK waits for a commit even though another client has the same
+/// filter, because the cluster may have removed this node's route (its registration for that
+/// filter). A QoS 2 publish waits for the lease, but PINGREQ is still answered.
 #[test]
 fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
@@ -343,7 +345,7 @@ async fn invalid_peer_frames_are_rejected_without_affecting_others() {
         vec![9, 9, 9],
         vec![1, 0, 1],
         [batch_frame(1, "t", b"1"), vec![0xff; 9]].concat(),
-        // Leaves a gap in the sequence numbers.
+        // A batch that leaves a gap in the sequence numbers.
         batch_frame(40, "t", b"early"),
         batch_frame(2, "", b"empty topic"),
         batch_frame(3, "t/#", b"wildcard in topic"),

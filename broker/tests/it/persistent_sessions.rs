@@ -1,10 +1,12 @@
 //! Tests of persistent sessions: what the broker stores in the cluster, and what clients see when
 //! they resume.
 //!
-//! The replicated cluster state holds each session's subscriptions and progress. Its messages go to
-//! a separate replicated store, the message log, and its `lag` is the number of logged messages
-//! that it has not consumed. `control_plane` is a fake of both stores, which can pause or fail the
-//! changes that the broker proposes.
+//! The replicated cluster state holds each session's subscriptions and progress. Messages go to a
+//! separate replicated store, the message log. A session's `lag` is the number of logged messages
+//! that the session has not consumed. `control_plane` is a fake of both stores, which can pause or
+//! fail the changes that the broker proposes.
+//!
+//! `expect_nothing_pending` checks with a ping that the broker has sent no further packet.
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
@@ -105,6 +107,7 @@ fn session_without_expiry_interval_is_not_persisted() {
     let mut subscriber = broker.connect(&persistent_connect("subscriber"));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
     subscriber.expect_nothing_pending();
+    // Only the new, empty session remains, and only "two" was ever logged.
     assert_eq!(broker.control_plane.session_and_message_counts(), (1, 1));
 }
 
@@ -158,8 +161,8 @@ fn publish_is_not_acked_without_a_cluster_view() {
         publisher.publish(&message("t", qos, b"x"));
         broker.control_plane.set_view_hidden(true);
         publisher.send(&Packet::Publish(message("t", qos, b"x")));
-        // The broker disconnects instead of refusing, because a refused message may be republished
-        // as a new one.
+        // The broker disconnects instead of refusing, because the client might publish a refused
+        // message again as a new one.
         publisher.expect_disconnect(ReasonCode::ServerBusy);
         broker.control_plane.set_view_hidden(false);
         publisher = broker.client(Version::V5, "publisher");

@@ -5,6 +5,9 @@
 //! client ID, and a *route* to receive the messages that match a topic filter. `control_plane` is a
 //! fake of the cluster. After `pause_commits` it queues proposals, and the test commits or fails
 //! them one at a time, oldest first.
+//!
+//! `expect_nothing_pending` checks with a ping that a connection is alive and has no packet
+//! waiting.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -206,6 +209,7 @@ fn route_exists_exactly_while_it_has_subscribers() {
         }
     });
     assert_eq!(broker.control_plane.route_count(), 1);
+    // The SUBACK for "other" follows the commit that removes "wanted", so one route remains.
     clients[0].unsubscribe(&["wanted"]);
     clients[0].subscribe_to("other", QoS::AtMostOnce);
     assert_eq!(broker.control_plane.route_count(), 1);
@@ -225,8 +229,9 @@ fn failed_route_proposal_is_not_shared_with_later_subscribers() {
         .collect();
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     control_plane.pause_commits();
-    // Queue two proposals. After the first result, the reactor reads the cluster state and blocks
-    // on the lock that the test holds, so it cannot yet handle the second.
+    // Queue two route proposals, then commit the first and keep the cluster state locked. The
+    // reactor of `refused` blocks on that lock while handling the result, so it cannot yet handle
+    // the failure of the second.
     for (id, filter) in [(1, "granted"), (2, "t")] {
         refused.send_subscribe(id, &[(filter, options)]);
         control_plane.wait_for_pending_proposals(id.into());
@@ -304,6 +309,7 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
                 client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"quick")));
             }
         }
+        // In every case but `StayConnected`, this drops `client` and so closes its socket.
         let _open_connection = matches!(action, AfterConnect::StayConnected).then_some(client);
         // Once `other` has its CONNACK, the broker has also handled the earlier rejection.
         let mut other = broker.open_socket(Version::V5);
@@ -325,6 +331,7 @@ fn backpressure_suspends_keep_alive() {
         config.limits.max_subscriptions = usize::MAX;
         config.limits.max_subscription_bytes = usize::MAX;
     });
+    // These clients propose nothing, so the broker must keep serving them.
     let mut others = [(); 2].map(|()| broker.client(Version::V5, ""));
     let mut subscriber = broker.open_socket(Version::V5);
     subscriber.connect(&Connect {
@@ -502,7 +509,8 @@ fn last_of_three_racing_connections_wins() {
     assert!(matches!(first.receive().packet(), Packet::ConnAck(_)));
     let mut third = start_connect();
     broker.control_plane.wait_for_pending_proposals(2);
-    // The second connection loses its claim and retries, which queues it behind the third.
+    // The second connection's claim is rejected, because the client ID has gained an owner since
+    // the claim was made. The retry is queued behind the third connection's claim.
     broker.control_plane.commit_next();
     broker.control_plane.wait_for_pending_proposals(2);
     broker.control_plane.commit_next();

@@ -93,7 +93,8 @@ fn repeated_subscribe_queues_one_retained_replay() {
     assert_eq!(receive_topics(&mut client, 2), ["t", "retained"]);
 }
 
-/// The client of a persistent session does not subscribe again, so the replay must continue.
+/// A client that resumes a persistent session does not subscribe again, so the interrupted replay
+/// must continue by itself.
 #[test]
 fn retained_replay_resumes_after_reconnect() {
     const RETAINED: usize = 100;
@@ -117,8 +118,8 @@ fn retained_replay_resumes_after_reconnect() {
     }
 }
 
-/// The retransmissions exceed what the broker writes at once, and it must not wait for acks to send
-/// the rest.
+/// The retransmissions are more than the broker writes at once. It must send the rest without
+/// waiting for acks.
 #[test]
 fn large_retransmissions_do_not_wait_for_acks() {
     const MESSAGES: usize = 32;

@@ -41,8 +41,8 @@ fn pending_payloads(client: &mut Client) -> Vec<Vec<u8>> {
     }
 }
 
-/// The subscriber receives the newer message live, but the older one is still the retained message
-/// when its subscription commits.
+/// The subscriber receives the newer message live, while the older one is still the retained
+/// message when the subscription commits. The older one must not be sent afterwards.
 #[test]
 fn stale_retained_message_is_not_sent_after_newer_live_one() {
     // The newer message either replaces the old one or, if it is empty, deletes it.
@@ -52,6 +52,7 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         let mut subscriber = broker.client(Version::V5, "subscriber");
         let mut late_subscriber = broker.client(Version::V5, "later");
         publisher.publish(&retained_message("t", b"old"));
+        // QoS 0 has no ack, so a ping shows that the broker has processed the publish.
         publisher.send(&Packet::PingReq);
         assert_eq!(publisher.receive().packet(), Packet::PingResp);
         broker.control_plane.pause_commits();
@@ -60,14 +61,15 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         publisher.publish(&retained_message("t", newer));
         broker.control_plane.wait_for_pending_proposals(2);
         assert_eq!(pending_payloads(&mut subscriber), [newer]);
-        // Commit the subscription.
+        // Commit the subscription. No message may follow the SUBACK (`[b""; 0]` is an empty list).
         broker.control_plane.commit_next();
         while !matches!(subscriber.receive().packet(), Packet::SubAck(_)) {}
         assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
         // Commit the newer retained message.
         broker.control_plane.commit_next();
         assert_eq!(pending_payloads(&mut subscriber), [b""; 0]);
-        // A later subscriber gets the current retained message, if any.
+        // A later subscriber gets the current retained message, if any. It needs no commit, because
+        // the cluster already knows that this node has a subscriber for `t`.
         send_subscribe(&mut late_subscriber, "t");
         let expected: &[&[u8]] = if newer.is_empty() { &[] } else { &[newer] };
         assert_eq!(pending_payloads(&mut late_subscriber), expected);

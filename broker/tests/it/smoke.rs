@@ -68,6 +68,7 @@ fn retained_messages_reach_later_subscribers() {
         assert!(received.as_publish().retain);
     }
     subscriber.expect_nothing_pending();
+    // An empty retained message deletes the stored one, and is also delivered as a live message.
     let mut tombstone = message("r/1", QoS::AtLeastOnce, b"");
     tombstone.retain = true;
     publisher.publish(&tombstone);
@@ -136,6 +137,7 @@ fn max_sessions_limits_persistent_sessions() {
     // A clean start discards this session and frees its slot.
     broker.client(Version::V5, "two").disconnect();
     let deadline = Instant::now() + TEST_TIMEOUT;
+    // `try_connect` returns the CONNACK's code, which is 0 once the client is accepted.
     while broker.open_socket(Version::V3_1_1).try_connect(&third) != 0 {
         assert!(Instant::now() < deadline, "session slot was not freed");
     }
@@ -259,6 +261,7 @@ fn slowly_sent_packet_keeps_connection_alive() {
     let mut bytes = Vec::new();
     let publish = message("t", QoS::AtLeastOnce, &payload);
     encode(Version::V5, &Packet::Publish(publish), &mut bytes);
+    // Sending takes over 6 seconds, well beyond the keep-alive timeout of 3 seconds.
     for chunk in bytes.chunks(bytes.len() / 16 + 1) {
         thread::sleep(Duration::from_millis(400));
         slow.send_bytes(chunk);

@@ -1,23 +1,30 @@
-//! The leader's lease table: tracks which client-serving nodes are alive and which revision (Raft
-//! index) each has processed, that is, applied and acted on. The lowest of those revisions is the
-//! *visibility watermark*: every such node knows of the changes up to it. A SUBACK is delayed until
-//! the watermark reaches the revision of the subscription.
+//! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
+//! each has caught up with the cluster state.
 //!
-//! A node may serve clients only while it holds a lease, which belongs to one *incarnation* (run)
-//! of that node; an `Origin` names both. Nodes that serve clients have the *replicant* role. Unless
-//! they are also *cores* (Raft members), they renew their lease through a core:
+//! # Leases
+//!
+//! A node may serve clients only while it holds a lease. A lease belongs to one *incarnation* (run)
+//! of a node; an `Origin` is a node ID together with an incarnation. If a lease is not renewed in
+//! time, the leader marks the node down.
+//!
+//! Nodes that serve clients have the *replicant* role. Unless they are also *cores* (Raft members),
+//! they renew their leases and report their progress through a core:
 //!
 //! ```text
-//! replicant ── poll ──> its core ── RenewLeases, Progress ──> leader ── no renewal ──> ExpireLease
-//!     ^                    ^                                    |
-//!     `────────────────────┴───────── lease, watermark ─────────'
+//! replicant ── poll ──> its core ── renewals, progress ──> leader
+//!     ^                    ^                                 |
+//!     `────────────────────┴─────── lease, watermark ────────'
 //! ```
-//!
-//! `RenewLeases` and `Progress` pass on the renewals and the processed revisions. `ExpireLease` is
-//! the Raft command that marks a node down.
 //!
 //! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
 //! and the leader from when the request arrived, so the node's lease always ends first.
+//!
+//! # Visibility watermark
+//!
+//! Each serving node reports the latest *revision* (Raft index) that it has *processed*, that is,
+//! applied and acted on. The lowest of those revisions is the watermark: every serving node knows
+//! of the changes up to it. A SUBACK is delayed until the watermark reaches the revision of the
+//! subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -79,8 +86,8 @@ impl LeaseTable {
         origins
     }
 
-    /// Discards all deadlines, so that every node starts a full lease. Called when this leader was
-    /// cut off or stalled and may have missed renewals.
+    /// Discards all deadlines, so that every node gets a fresh, full-length lease. Called when this
+    /// leader was cut off or stalled and may have missed renewals.
     pub(crate) fn reset_deadlines(&self, term: u64) {
         self.lock_term(term).deadlines.clear();
     }
@@ -103,8 +110,9 @@ impl LeaseTable {
         self.publish_watermark(&term_state, state);
     }
 
-    /// Returns the serving nodes whose leases have expired, and raises the watermark if possible. A
-    /// node has no deadline if it or the leader is new; such a node starts a full lease.
+    /// Updates the table to match the members in `state`, raises the watermark if possible, and
+    /// returns the serving nodes whose leases have expired. A node that has no deadline yet,
+    /// because it or the leader is new, gets a fresh, full-length lease.
     pub(crate) fn expired(&self, term: u64, state: &ClusterState) -> Vec<Origin> {
         let now = Instant::now();
         let mut term_state = self.lock_term(term);
@@ -123,11 +131,11 @@ impl LeaseTable {
         for (node, incarnation) in serving {
             let lease = term_state.deadlines.entry(node);
             let (leased_incarnation, deadline) = lease.or_insert((incarnation, now + self.expiry));
-            // A new incarnation starts a full lease.
+            // A new incarnation does not inherit the previous one's deadline.
             if *leased_incarnation < incarnation {
                 (*leased_incarnation, *deadline) = (incarnation, now + self.expiry);
             }
-            // A mutant is a deliberate bug that tests enable to prove that they detect it.
+            // A mutant is a deliberate bug, switched on to check that the test suite catches it.
             let is_expired = *deadline <= now && !state.mutant().is(Mutant::NoLeaseExpiry);
             if is_expired {
                 expired.push(Origin { node, incarnation });
@@ -229,6 +237,7 @@ mod tests {
 
     use super::*;
 
+    /// A member that is up. Only its ID, roles, incarnation and liveness matter to these tests.
     fn member(id: u64, roles: Roles) -> Member {
         Member {
             id: NodeId::new(id),

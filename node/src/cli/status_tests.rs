@@ -103,6 +103,9 @@ fn lost_quorum_is_marked_stale_with_a_warning() {
         "no quorum, so this status may be stale: 1 of 2 cores responding, 2 required; \
          down: core1@127.0.0.1"
     );
+    // A majority responds but has not elected a leader yet.
+    status.quorum.alive = 2;
+    assert!(stale_warning(&status).unwrap().starts_with("no leader, so"));
 }
 
 #[test]

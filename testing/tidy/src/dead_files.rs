@@ -7,7 +7,7 @@ use crate::finding::Finding;
 use crate::tree::Tree;
 use crate::{manifest, rust_text};
 
-/// Directories in which Cargo discovers targets automatically.
+/// Folders in which Cargo discovers targets automatically.
 const TARGET_FOLDERS: &[&str] = &["tests", "benches", "examples", "src/bin"];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -78,8 +78,8 @@ fn child_candidates(path: &str, source: &str) -> Vec<String> {
             continue;
         }
         let name = module.name;
-        // Children of a target root or `mod.rs` are in the same directory; children of any other
-        // file are in a directory named after it. Accept both instead of working out which applies.
+        // Children of a target root or `mod.rs` are in the same folder; children of any other
+        // file are in a folder named after it. Accept both instead of working out which applies.
         for directory in [folder.to_owned(), format!("{folder}/{stem}")] {
             candidates.push(format!("{directory}/{name}.rs"));
             candidates.push(format!("{directory}/{name}/mod.rs"));
@@ -103,6 +103,8 @@ fn module_declarations(source: &str) -> Vec<Module> {
     let mut depth = 0_usize;
     let mut explicit_path = None;
     for (line, original) in rust_text::lines(source).iter().zip(source.lines()) {
+        // `line.code` has no comments and its strings are blanked out, so a quoted path must be
+        // read from `original`.
         let code = line.code.trim();
         if code.contains("#[path") || code.starts_with("include!") {
             explicit_path = original.split('"').nth(1).map(str::to_owned);
@@ -148,6 +150,7 @@ fn module_declarations(source: &str) -> Vec<Module> {
 fn parse_mod_line(code: &str) -> Option<(&str, bool)> {
     let offset = rust_text::word_positions(code, "mod").next()?;
     let before = code[..offset].trim_end();
+    // `)` ends a visibility such as `pub(crate)`, and `]` ends an attribute.
     if !(before.is_empty() || before.ends_with("pub") || before.ends_with([')', ']'])) {
         return None;
     }

@@ -12,6 +12,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
         if lines > MAX_LINES {
             findings.push(Finding::new(
                 &file.path,
+                // The line number to report: the file's last line.
                 lines,
                 format!("file has {lines} lines; the limit is {MAX_LINES}"),
                 "move a responsibility, with its state, into a separate module",

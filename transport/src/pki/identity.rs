@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
 const SCHEME: &str = "quorate://";
-/// Replaces the cluster ID in certificates issued by the operator's own (external) CA.
+/// Stands in for the cluster ID in certificates issued by the operator's own (external) CA.
 const EXTERNAL_CA_MARKER: &str = "pki";
 
 /// The identity and roles in a node certificate's URI:
@@ -43,7 +43,9 @@ pub enum IdentityError {
     WrongNameCount { found: usize },
     #[error("the certificate's name {name:?} is malformed: {expected}")]
     Malformed {
+        /// The whole URI, not just the node name in it.
         name: String,
+        /// The expected form of the URI, or the rule that one of its parts breaks.
         expected: &'static str,
     },
 }
@@ -75,6 +77,7 @@ impl PeerIdentity {
 impl FromStr for PeerIdentity {
     type Err = IdentityError;
 
+    /// Parses `name`, which is a whole URI: one of a certificate's subject alternative names.
     fn from_str(name: &str) -> Result<Self, IdentityError> {
         let malformed = |expected| IdentityError::Malformed {
             name: name.to_owned(),

@@ -1,8 +1,8 @@
 //! The services that nodes offer each other, the rules for which callers may use them, and the
 //! [`Serve`] trait that handles their requests.
 //!
-//! Access depends on a node's role: *cores* run Raft, and *replicants* only follow the cores'
-//! state.
+//! Access depends on a node's roles: *cores* run Raft, and *replicants* follow the cores' state and
+//! serve MQTT clients. A node can have both roles.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -17,11 +17,11 @@ use crate::stream::one_way::OneWayReceiver;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Service {
-    /// Requests from nodes that are not members yet.
+    /// Requests from nodes that are not members yet and want to join or create a cluster.
     Admission = 1,
     /// Traffic of the Raft group that replicates the cluster state. Cores only.
     Raft = 2,
-    /// Cluster management, such as joining, leaving and status.
+    /// Cluster management among members, such as status reports, certificate renewal and leaving.
     Control = 3,
     /// The feed of cluster state changes that replicants poll from cores.
     Feed = 4,
@@ -32,16 +32,18 @@ pub enum Service {
     Relay = 6,
     /// Second hop of relayed MQTT messages: from the core to the destination.
     Relayed = 7,
-    /// Raft traffic of the message log (see `Log`), whose shards are each a Raft group. Cores only.
+    /// Raft traffic of the message log, which stores messages for persistent sessions. Each shard
+    /// of that log is a separate Raft group. Cores only.
     Shard = 8,
-    /// Appends to and reads from the message log, which stores messages for persistent sessions.
+    /// Appends to and reads from the message log.
     Log = 9,
 }
 
 /// The remote side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caller {
-    /// A caller without a certificate. Any proof that it sends must be bound to this TLS session.
+    /// A caller without a certificate, such as a joining node. Its proof that it holds a join
+    /// credential must be bound to this TLS session, so that the proof cannot be replayed.
     Unauthenticated(SessionBinding),
     Node(KnownPeer),
 }

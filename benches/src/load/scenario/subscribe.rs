@@ -59,6 +59,7 @@ impl Subscribe {
         };
         let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
 
+        // `concurrent` limits the number of simultaneous connection attempts.
         group.connect_all(&mut pool, target.concurrent)?;
         // Broker memory (`.0`), broker CPU time (`.1`) and this load generator's CPU time (`.2`).
         let before = (
@@ -76,6 +77,8 @@ impl Subscribe {
         );
 
         let granted = group.filters_granted as f64;
+        // Each entry has a key, a label and a value; `add_number` also takes the number of decimal
+        // places. In the keys, a "subscribe" is one granted filter, not one SUBSCRIBE packet.
         let mut report = Report::new("subscribe");
         report.add_text("mqtt", "MQTT", target.version().to_string());
         report.add_count(

@@ -9,7 +9,8 @@ use crate::authentication::method::Refusal;
 /// A parsed `c=biws,r=nonce,p=proof`. `biws` is the base64 of `n,,`, the GS2 header of a client
 /// that uses no channel binding.
 pub(super) struct ClientFinal<'a> {
-    /// Must repeat the GS2 header of client-first; this copy is covered by the proof.
+    /// The decoded `c=` attribute. It must repeat the GS2 header of the client-first message, so
+    /// that the proof covers that header too.
     pub(super) channel_binding: Vec<u8>,
     pub(super) nonce: &'a str,
     pub(super) proof: Digest,
@@ -29,6 +30,7 @@ impl<'a> ClientFinal<'a> {
         let nonce = attributes.next().ok_or(MISSING_ATTRIBUTE)?;
         let nonce = nonce.strip_prefix("r=").ok_or(MISSING_ATTRIBUTE)?;
         check_nonce(nonce)?;
+        // Any further attributes are extensions: optional ones are ignored, mandatory ones refused.
         check_extensions(attributes)?;
         let proof = decode_base64(proof)?.try_into();
         let proof = proof.map_err(|_| Refusal::Malformed("proof is not 32 bytes long"))?;

@@ -5,10 +5,11 @@ use super::attributes::{check_extensions, check_nonce, parse_utf8};
 use crate::authentication::method::Refusal;
 use crate::authentication::password::check_name;
 
-/// A parsed `n,,n=user,r=nonce`.
+/// A parsed client-first message, such as `n,,n=user,r=nonce`.
 #[derive(Debug)]
 pub(super) struct ClientFirst<'a> {
-    /// The message up to and including the second comma.
+    /// The message up to and including the second comma: the channel binding flag and the optional
+    /// authorisation identity (`authzid`).
     pub(super) gs2_header: &'a str,
     /// The message after the GS2 header (`client-first-message-bare`).
     pub(super) bare: &'a str,
@@ -21,8 +22,8 @@ impl<'a> ClientFirst<'a> {
         let text = parse_utf8(bytes)?;
         let (flag, rest) = text.split_once(',').ok_or(MISSING_ATTRIBUTE)?;
         match flag {
-            // `y` means that the client supports channel binding but believes that the server does
-            // not.
+            // `n` means that the client does not support channel binding. `y` means that it does,
+            // but believes that the server does not.
             "n" | "y" => {}
             _ if flag.starts_with("p=") => {
                 return Err(Refusal::Unsupported("channel binding"));

@@ -35,8 +35,10 @@ pub(super) struct Scram {
 
 /// An exchange that has sent server-first and waits for client-final.
 struct AwaitingProof {
+    /// The user named in client-first and their stored keys, or decoy keys for an unknown name.
     identity: ClaimedIdentity,
     gs2_header: Box<str>,
+    /// The combined nonce: the client's part, then the server's.
     nonce: Box<str>,
     /// The `AuthMessage` of RFC 5802 so far: client-first without its GS2 header, then
     /// server-first.

@@ -3,8 +3,8 @@
 //!
 //! The client's first message starts with a *GS2 header* (RFC 5802): a channel binding flag and,
 //! optionally, a user to act as (`a=`). The flag is `n` if the client does not support channel
-//! binding, `y` if it does but thinks that the server does not, and `p` if it requires it. The
-//! client's final message repeats the header in base64, so `n,,` becomes `c=biws`.
+//! binding, `y` if it does but thinks that the server does not, and `p` if it requires channel
+//! binding. The client's final message repeats the header in base64, so `n,,` becomes `c=biws`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -36,6 +36,7 @@ fn scram() -> Scram {
     Scram::new(Arc::new(Users::from_file(file)))
 }
 
+/// Returns the server's challenge, and the exchange that waits for the client's answer.
 fn expect_challenge(step: Step) -> (Vec<u8>, Box<dyn Exchange>) {
     match step {
         Step::Challenge { data, next } => (data, next),

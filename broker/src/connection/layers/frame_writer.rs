@@ -38,7 +38,7 @@ enum CloseState {
     Open,
     /// The close code is fixed, but responses to the client's packets may still be sent.
     CodeChosen(Option<CloseCode>),
-    /// The close frame is to be sent once all other output has been.
+    /// The close frame will be sent after all other output.
     Requested(Option<CloseCode>),
     /// The close frame is being sent or has been sent.
     Started,
@@ -91,6 +91,7 @@ impl FrameWriter {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(sent) => self.advance(sent, output),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    // Free the part of the buffer that has been sent, if it is large.
                     output.compact();
                     return Ok(WriteStatus::Blocked);
                 }

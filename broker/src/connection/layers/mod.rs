@@ -45,7 +45,7 @@ pub(crate) struct Layers {
     rate_limiter: Option<RateLimiter>,
     /// Set once a layer has closed or failed and passes no more input.
     close_reason: Option<LayerCloseReason>,
-    /// The broker is closing the connection.
+    /// The broker has called `close`. In contrast, `close_reason` is caused by the client's input.
     is_closing: bool,
     /// The names in the client's verified certificate.
     client_names: Option<Box<ClientNames>>,
@@ -113,6 +113,7 @@ impl Layers {
             bytes = plaintext.as_mut_slice();
         }
         if let Some(websocket) = &mut self.websocket {
+            // Joins the frames' payloads in place and returns their range within `bytes`.
             let payload = websocket.decode(bytes, &mut self.close_reason);
             bytes = &mut bytes[payload];
         }
@@ -230,6 +231,7 @@ impl Layers {
         rate_limiter.map_or(usize::MAX, |rate_limiter| rate_limiter.read_budget(now))
     }
 
+    /// Counts `count` bytes read from the socket against the byte rate limit.
     pub(crate) fn charge_bytes(&mut self, count: usize) {
         if let Some(rate_limiter) = &mut self.rate_limiter {
             rate_limiter.charge_bytes(count);
@@ -271,6 +273,7 @@ impl Layers {
     }
 }
 
+/// Writes `output` in WebSocket frames, or unframed if there is no WebSocket layer.
 fn write_frames(
     websocket: Option<&mut WebSocketLayer>,
     output: &mut Output,

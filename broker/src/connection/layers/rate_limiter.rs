@@ -9,8 +9,8 @@ use quorate_mqtt::time::MonotonicTime;
 use crate::token_bucket::TokenBucket;
 
 const PUBLISH_TYPE: u8 = 3;
-/// A throttled connection resumes once 1/16 of a second's byte allowance has been refilled, which
-/// takes about one tick of the event loop's timers.
+/// A connection that has used up its byte allowance resumes reading once 1/16 of a second's worth
+/// is available again. That takes about one tick of the event loop's timers.
 const REFILLS_PER_SECOND: u64 = 16;
 
 #[derive(Debug)]
@@ -66,7 +66,8 @@ impl RateLimiter {
         }
     }
 
-    /// Length of the prefix of `bytes` whose PUBLISH packets are within the message rate limit.
+    /// Returns how many leading bytes of `bytes` may be processed now: everything before the first
+    /// PUBLISH that would exceed the message rate limit. Also updates `has_delayed_packets`.
     pub(super) fn allowed_prefix_len(&mut self, bytes: &[u8], now: MonotonicTime) -> usize {
         let Some(message_bucket) = &mut self.message_bucket else {
             return bytes.len();
@@ -114,6 +115,7 @@ impl RateLimiter {
             let is_exhausted = byte_bucket.available(now) == 0;
             is_exhausted.then(|| byte_bucket.ready_at(refill_bytes))
         });
+        // `None` sorts first, so this is the later of the two times, or the only one.
         let resume_at = messages_ready_at.max(bytes_ready_at)?;
         self.is_throttled = true;
         Some(resume_at)
@@ -131,7 +133,7 @@ impl RateLimiter {
 }
 
 /// Returns whether the first packet is a PUBLISH, and its length. Returns `None` for a partial or
-/// malformed packet; the MQTT decoder reports the latter.
+/// malformed packet; reporting a malformed one is left to the MQTT decoder.
 fn next_packet(bytes: &[u8]) -> Option<(bool, usize)> {
     match split(bytes, usize::MAX) {
         Ok(Split::Complete {
@@ -196,6 +198,7 @@ mod tests {
         assert_eq!(limiter.read_budget(at_ms(0)), 1600);
         limiter.charge_bytes(1600);
         assert_eq!(limiter.allowed_prefix_len(&PUBLISH_PACKET, at_ms(0)), 5);
+        // Refilling 1/16 of the allowance, 100 bytes, takes 62.5 ms.
         assert_eq!(limiter.begin_throttle(at_ms(0)), Some(at_ms(63)));
         assert_eq!(limiter.read_budget(at_ms(63)), 0);
         limiter.end_throttle();

@@ -18,6 +18,7 @@ use crate::websocket::writer::client_header;
 const PROXY_HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n";
 const MASK_KEY: [u8; 4] = [5, 6, 7, 8];
 
+/// The socket's own peer address, which applies until a PROXY header replaces it.
 fn local_addr() -> SocketAddr {
     ([127, 0, 0, 1], 1).into()
 }
@@ -89,6 +90,7 @@ fn input_decodes_the_same_at_any_split_point() {
     assert_eq!(decode_chunks(&mut layers, &bytes, &mut local_addr()), data);
 }
 
+/// A preamble is what precedes the MQTT bytes: a PROXY header or a WebSocket upgrade request.
 #[test]
 fn partial_preambles_count_as_buffered_bytes() {
     let mut layers = build_layers(LayersBuilder {
@@ -112,6 +114,7 @@ fn no_input_passes_after_an_error() {
         has_proxy_protocol: true,
         ..LayersBuilder::default()
     });
+    // The start of a CONNECT arrives where the PROXY header should be.
     assert_eq!(
         decode_chunks(&mut layers, &[b"\x10\x20"], &mut local_addr()),
         []

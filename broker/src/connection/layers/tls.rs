@@ -24,6 +24,7 @@ pub(super) struct TlsLayer {
     session: ServerConnection,
     /// Estimate of the input that rustls is buffering until the rest of a record arrives.
     buffered_bytes: usize,
+    /// `poll_established` has already reported the end of the handshake.
     is_established: bool,
 }
 
@@ -53,6 +54,7 @@ impl TlsLayer {
                     self.buffered_bytes = (self.buffered_bytes + unread_before - records.len())
                         .min(MAX_BUFFERED_INPUT_BYTES);
                 }
+                // Reading from a slice cannot fail, so rustls's input buffer must be full.
                 Err(_) => return Some(LayerCloseReason::TlsTooLong),
             }
             let processed = self.session.process_new_packets();
@@ -162,6 +164,8 @@ impl<S: Write> Write for TlsWriter<'_, S> {
             match self.send_records() {
                 Ok(()) if encrypted > 0 && !remaining.is_empty() => {}
                 Ok(()) => return Ok(total),
+                // The socket is full. What was encrypted counts as written: rustls keeps the
+                // records for the next `send_records`.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(total),
                 Err(error) => return Err(error),
             }

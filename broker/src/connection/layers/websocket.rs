@@ -44,6 +44,7 @@ impl WebSocketLayer {
         }
     }
 
+    /// The size of the incomplete upgrade request that is held in memory.
     pub(super) fn buffered_bytes(&self) -> usize {
         match &self.state {
             State::Handshaking(preamble, _) => preamble.buffered_bytes(),
@@ -82,6 +83,8 @@ impl WebSocketLayer {
         let State::Handshaking(preamble, config) = &mut self.state else {
             return Ok(0);
         };
+        // `feed` passes all bytes received so far to the closure. It converts the request's total
+        // length into the number of bytes that the request takes from this call's `bytes`.
         let parsed = preamble.feed(bytes, |buffered| {
             match handshake::accept(buffered, &config.path) {
                 Handshake::NeedMore => Ok(None),
@@ -149,6 +152,8 @@ impl WebSocketLayer {
     }
 }
 
+/// Prepares the reply to a ping or close frame, and reduces the event to an outcome that no longer
+/// borrows the input.
 fn on_event(event: Event<'_>, writer: &mut FrameWriter) -> ReadOutcome {
     match event {
         Event::Data(payload) => return ReadOutcome::Payload(payload.len()),

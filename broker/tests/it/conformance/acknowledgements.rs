@@ -28,8 +28,9 @@ const PUBACK_PUBREC_CODES: [u8; 9] = [0x00, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 
 /// Reason codes that the standard allows in PUBREL and PUBCOMP.
 const PUBREL_PUBCOMP_CODES: [u8; 2] = [0x00, 0x92];
 
-/// Sends an ack for the unknown packet ID 9 with every possible reason code. Codes outside
-/// `valid_codes` must close the connection.
+/// Sends an ack for the unknown packet ID 9 with every possible reason code. `first_byte` is the
+/// start of the fixed header and selects the packet type. Codes outside `valid_codes` must close
+/// the connection.
 fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
@@ -127,9 +128,10 @@ fn pubrel_uses_only_valid_reason_codes() {
     let received = client.expect_message("t", b"x");
     let id = received.as_publish().packet_id.unwrap().get();
     client.send_bytes(&acknowledgement(PUBREC, id));
+    // The PUBREL holds only the packet ID: the reason code Success is omitted.
     assert_eq!(client.receive().body, id.to_be_bytes());
     client.send_bytes(&acknowledgement(PUBREC, 777));
-    // The unknown packet ID 777 (0x0309), then Packet Identifier not found.
+    // The PUBREL holds the unknown packet ID 777 (0x0309), then Packet Identifier not found.
     assert_eq!(client.receive().body, [3, 9, 0x92]);
 }
 

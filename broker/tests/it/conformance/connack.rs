@@ -6,7 +6,9 @@
 //! tests use to make the cluster unavailable.
 //!
 //! A CONNACK's first byte is 0x20, and its body starts with Session Present and the reason code.
-//! The last argument of `persistent_connect` is Clean Start.
+//! The last argument of `persistent_connect` is Clean Start. `expect_any_refusal` expects the
+//! connection to close, and returns the code of the refusing CONNACK if there was one.
+//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
 //!
 //! The raw `subscribe` encoder takes the version, packet ID, properties, and pairs of a filter and
 //! its options byte. `publish` takes the version, flags (`0b0010` is QoS 1 and `0b0100` is QoS 2),
@@ -113,6 +115,7 @@ fn only_one_connack_is_sent() {
     // After a refusing CONNACK, a pipelined second CONNECT gets no response.
     let mut refused = broker.open_socket(Version::V3_1_1);
     let mut connect = RawConnect::new(Version::V5, "client");
+    // No MQTT version has this protocol level.
     connect.protocol_level = 6;
     refused.send_bytes(&connect.encode().repeat(2));
     // 1 is the MQTT 3 return code for an unacceptable protocol version.
@@ -129,7 +132,7 @@ fn refusal_clears_session_present_and_closes() {
         let mut client = broker.open_socket(version);
         client.send(&Packet::Connect(connect.clone()));
         let received = client.receive();
-        // Server unavailable: 0x88 in MQTT 5, 3 in MQTT 3.
+        // Server unavailable: 0x88 (followed by a property length of 0) in MQTT 5, 3 in MQTT 3.
         let expected: &[u8] = if version.is_v5() {
             &[0, 0x88, 0]
         } else {

@@ -177,7 +177,8 @@ fn clean_start_discards_session() {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"no subscriber"));
         client.expect_nothing_pending();
         client.close_without_disconnect();
-        // The discarded state does not reappear on the next connection.
+        // The discarded state does not reappear on the next connection. The new, empty session is
+        // present only in MQTT 5, because an MQTT 3 clean session ends with its connection.
         let mut client = broker.open_socket(version);
         let connack = client.connect(&persistent_connect(version, "client", false));
         assert_session_present(&connack, version, version.is_v5());
@@ -421,6 +422,7 @@ fn packets_after_refused_connect_are_ignored() {
         }
     }
     watcher.expect_nothing_pending();
+    // The ignored publishes had RETAIN set, so check that none was stored either.
     let mut later = broker.client(Version::V5, "later");
     later.subscribe_to("#", QoS::AtMostOnce);
     later.expect_nothing_pending();

@@ -208,7 +208,8 @@ fn non_minimal_variable_integer_closes_connection() {
     let broker = TestBroker::start();
     let malformed = ReasonCode::MalformedPacket;
     for bytes in [
-        // Non-minimal remaining lengths (two PINGREQs, one PUBLISH), then a property length.
+        // Two PINGREQs and a PUBLISH with a non-minimal Remaining Length, then a PUBLISH with a
+        // non-minimal Property Length.
         vec![0xc0, 0x80, 0x00],
         vec![0xc0, 0x80, 0x80, 0x80, 0x00],
         vec![0x30, 0x85, 0x00, 0, 1, b'a', 0, b'x'],
@@ -232,6 +233,7 @@ fn broker_encodes_variable_integers_minimally() {
         &subscription_id_128,
         &[(b"t", 0)],
     ));
+    // 0x90 is SUBACK.
     assert_eq!(subscriber.receive().first_byte, 0x90);
     let mut publisher = broker.client(Version::V5, "publisher");
     // The rest of the body takes 7 bytes, so these straddle the remaining lengths 128 and 16,384,

@@ -40,6 +40,7 @@ fn no_disconnect_before_connack() {
     client.send_bytes(&unknown_level.encode());
     // Return code 1 is Unacceptable Protocol Version.
     assert_eq!(client.expect_any_refusal(), Some(1));
+    // The Authentication Method property (0x15), for the AUTH packet below.
     let auth_method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
     for bytes in [
         malformed.encode(),
@@ -159,6 +160,7 @@ fn broker_disconnect_reports_cause() {
     );
     let mut client_at_shutdown = broker.client(Version::V5, "last");
     client_at_shutdown.expect_nothing_pending();
+    // Dropping the broker shuts it down gracefully, and blocks until it has stopped.
     let shutdown = std::thread::spawn(move || drop(broker));
     let received = client_at_shutdown.receive();
     assert_eq!(
@@ -212,7 +214,7 @@ fn broker_sends_nothing_after_disconnect() {
         client.send_bytes(&join(&[&bytes, &PINGREQ, &own_publish]));
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
         let mut received = client.receive();
-        // The publisher's message may arrive before the DISCONNECT.
+        // The publisher's message (packet type 3, PUBLISH) may arrive before the DISCONNECT.
         if received.first_byte >> 4 == 3 {
             assert_eq!(received.as_publish().payload, b"x");
             received = client.receive();

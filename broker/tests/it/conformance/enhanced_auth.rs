@@ -46,8 +46,8 @@ fn client_without_auth_method_gets_no_auth() {
         expect_connack_without_auth_method(&mut client, ReasonCode::Success);
         client.expect_nothing_pending();
     }
-    // The same holds when the broker checks passwords and refuses anonymous clients.
-    // A temporary file of user names and passwords; the first argument starts its file name.
+    // The CONNACK also names no method when the broker checks passwords and refuses anonymous
+    // clients. `UserFile` is a temporary file of users, whose name starts with the first argument.
     let users = UserFile::new("conformance-no-method", &[("user", "secret")]);
     // `false` is `allow_anonymous`.
     let broker_with_auth = TestBroker::with_authentication(users.auth_config(false));
@@ -67,7 +67,7 @@ fn client_without_auth_method_gets_no_auth() {
             _ => client.expect_closed(),
         }
     }
-    // Authentication Data without an Authentication Method is refused.
+    // Authentication Data (property 0x16) without an Authentication Method is refused.
     let auth_data = string_property(0x16, b"data");
     let connect = RawConnect::new(Version::V5, "client").property(&auth_data);
     let mut client = broker.open_socket(Version::V5);
@@ -85,6 +85,7 @@ fn auth_without_method_in_connect_closes_connection() {
         client.send_bytes(&packet(0xf0, &body));
         client.expect_disconnect(ReasonCode::ProtocolError);
     }
+    // An AUTH with an empty body, which implies Success.
     let mut client = broker.client(Version::V5, "client");
     client.send_bytes(&packet(0xf0, &[]));
     client.expect_disconnect(ReasonCode::ProtocolError);

@@ -9,6 +9,10 @@
 //! the version, flags, topic, packet ID, properties and payload. `subscribe` encodes a raw
 //! SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options byte,
 //! whose lowest two bits are the QoS. The last argument of `persistent_connect` is Clean Start.
+//!
+//! `expect_disconnect` expects the connection to close, in MQTT 5 after a DISCONNECT with the given
+//! reason. `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next
+//! packet.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -188,6 +192,7 @@ fn malformed_packet_does_not_affect_other_clients() {
         for bytes in malformed_packets(version) {
             let mut client = broker.client(version, "hostile");
             client.send_bytes(&bytes);
+            // Read until the broker closes the connection.
             while client.try_receive().is_some() {}
             for other in &mut others {
                 other.expect_nothing_pending();

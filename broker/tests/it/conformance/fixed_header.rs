@@ -8,10 +8,11 @@
 //! PUBREC, 6 PUBREL, 7 PUBCOMP, 8 SUBSCRIBE, 9 SUBACK, a UNSUBSCRIBE, b UNSUBACK, c PINGREQ, e
 //! DISCONNECT and f AUTH. The low four bits are its flags.
 //!
-//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
-//! payload. The flags `0b0010` mean QoS 1 and `0b0100` QoS 2. `subscribe` encodes a raw SUBSCRIBE
-//! from the version, packet ID, properties, and pairs of a filter and its options byte, whose
-//! lowest two bits are the QoS.
+//! `packet` encodes a packet from its first byte and body, and `acknowledgement` from its first
+//! byte and packet ID. `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID,
+//! properties and payload. The flags `0b0010` mean QoS 1 and `0b0100` QoS 2. `subscribe` encodes a
+//! raw SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options
+//! byte, whose lowest two bits are the QoS.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -174,6 +175,7 @@ fn broker_sets_no_reserved_flags() {
         assert_eq!(first_bytes, [0x34, 0x50]);
         client.send_bytes(&acknowledgement(PUBREL, 9));
         assert_eq!(client.receive().first_byte, 0x70);
+        // The broker's own PUBLISH (0x34) was its first on this connection, so it has packet ID 1.
         client.send_bytes(&acknowledgement(PUBREC, 1));
         assert_eq!(client.receive().first_byte, 0x62);
         let mut other = broker.client(version, "other");

@@ -7,7 +7,8 @@
 //! tests use to delay commits to the cluster state.
 //!
 //! The raw `publish` takes the version, the flags (bit 0 is RETAIN and bits 1 and 2 are the QoS),
-//! topic, packet ID, properties and payload.
+//! topic, packet ID, properties and payload. `expect_nothing_pending` checks with a ping that the
+//! broker has sent no further packet.
 
 use std::num::NonZeroU16;
 
@@ -245,7 +246,8 @@ fn unacked_qos1_publishes_count_against_quota() {
 fn acks_restore_client_quota() {
     let broker = start_broker_with_receive_maximum(2);
     let mut client = broker.client(Version::V5, "client");
-    // This message is never released, so it holds one of the two units of quota throughout.
+    // The client never sends PUBREL for this message, so it holds one of the two units of quota
+    // throughout.
     client.send_bytes(&qos2_publish(1));
     assert_eq!(client.receive().first_byte, PUBREC);
     for _ in 0..10 {
@@ -260,7 +262,7 @@ fn acks_restore_client_quota() {
         client.send_bytes(&invalid_utf8);
         assert_eq!(client.receive().body, [0, 2, 0x99]);
     }
-    // Resending an unreleased packet ID uses no additional quota.
+    // Resending a message that still awaits its PUBREL uses no additional quota.
     client.send_bytes(&qos2_publish(1));
     assert_eq!(client.receive().first_byte, PUBREC);
     client.send_bytes(&qos2_publish(2));

@@ -2,7 +2,8 @@
 //! times the keep-alive interval.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
+//! 5.0, `v3` is MQTT 3.1.1). `expect_nothing_pending` checks with a PINGREQ that the client is
+//! still connected and has no other packet to receive.
 
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -124,7 +125,7 @@ fn deliveries_do_not_extend_keep_alive() {
 /// Every packet counts as activity, not only PINGREQ; even an ack for an unknown packet ID does.
 fn any_client_packet_extends_keep_alive() {
     let broker = TestBroker::start();
-    // Two intervals exceed 1.5 times the keep-alive, so each packet must reset the timer.
+    // Twice `send_interval` exceeds 1.5 times the keep-alive, so each packet must reset the timer.
     let send_interval = Duration::from_millis(3_500);
     scope(|scope| {
         for version in VERSIONS {

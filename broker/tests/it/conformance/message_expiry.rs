@@ -42,6 +42,7 @@ fn expired_message_is_not_delivered() {
     throttled.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"first"));
+    // `throttled` does not acknowledge this message yet, so the later ones wait in the broker.
     let first = throttled.expect_message("t", b"first");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         publisher.publish(&expiring_message("t", qos, b"brief", 1));
@@ -121,8 +122,8 @@ fn in_flight_qos2_message_does_not_expire() {
     client.subscribe_to("t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     // Both messages expire while the client is away: the first after the broker has sent its
-    // PUBREL, the second still unacknowledged. `SHORT_TIMEOUT_S` is `SHORT_TIMEOUT` in seconds, and
-    // leaves enough time to get that far.
+    // PUBREL, the second still unacknowledged. Their expiry interval, `SHORT_TIMEOUT_S`
+    // (`SHORT_TIMEOUT` in seconds), is long enough for the client to receive both first.
     for payload in [b"released", b"inflight"] {
         publisher.publish(&expiring_message(
             "t",

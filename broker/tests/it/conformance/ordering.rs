@@ -108,6 +108,7 @@ fn receive_in_order(client: &mut Client, sequences: std::ops::Range<u16>) {
     for sequence in sequences {
         let received = loop {
             let received = client.receive();
+            // Packet type 3 is PUBLISH.
             if received.first_byte >> 4 == 3 {
                 break received;
             }
@@ -162,6 +163,7 @@ fn resent_messages_keep_their_order() {
         client.subscribe_to("t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for sequence in 0..9 {
+            // Alternate between QoS 1 and QoS 2.
             let qos = EVERY_QOS[1 + usize::from(sequence % 2)];
             publisher.publish(&message("t", qos, &sequence_payload(sequence)));
             let received = client.expect_message("t", &sequence_payload(sequence));

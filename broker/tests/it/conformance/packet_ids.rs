@@ -4,6 +4,10 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). The raw `publish` encoder takes the fixed header flags after the
 //! version: `0b0010` is QoS 1 and `0b0100` is QoS 2.
+//!
+//! `expect_disconnect` expects the connection to close, in MQTT 5 after a DISCONNECT with the given
+//! reason. `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next
+//! packet.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
@@ -240,7 +244,8 @@ fn receive_response_id(client: &mut crate::support::Client, first_byte: u8) -> u
     u16::from_be_bytes([received.body[0], received.body[1]])
 }
 
-/// `message` gives every QoS 1 and 2 PUBLISH the packet ID 1.
+/// The `message` helper gives every QoS 1 and 2 PUBLISH the packet ID 1, so the publisher reuses
+/// that ID each time.
 fn packet_id_is_reusable_after_ack() {
     let broker = TestBroker::start();
     for version in VERSIONS {

@@ -3,8 +3,8 @@
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which stands in for the
-//! cluster. While that is unavailable, subscriptions and retained messages cannot be committed and
-//! fail with Unspecified error (0x80).
+//! cluster. While a test makes the control plane unavailable, subscriptions and retained messages
+//! cannot be committed and fail with Unspecified error (0x80).
 //!
 //! Other reason codes used here are No matching subscribers (0x10), No subscription existed (0x11)
 //! and Packet Identifier not found (0x92). In the flags of a raw PUBLISH, `0b0010` is QoS 1,
@@ -211,8 +211,8 @@ fn assert_ack_fits(received: &ReceivedPacket, first_byte: u8, reason: u8, limit:
     assert!(packet_size(received) <= limit, "{received:?}");
 }
 
-/// Encodes a PUBLISH that declares its payload as UTF-8 although it is not. The broker rejects it
-/// with Payload format invalid (0x99).
+/// Encodes a PUBLISH whose Payload Format Indicator (0x01) declares UTF-8, although the payload is
+/// not UTF-8. The broker rejects it with Payload format invalid (0x99).
 fn invalid_utf8_publish(flags: u8) -> Vec<u8> {
     publish(Version::V5, flags, "t", Some(9), &[0x01, 1], b"\xff")
 }
@@ -340,7 +340,9 @@ fn disconnect_omits_reason_string_to_fit() {
     );
 }
 
-/// With Request Problem Information set to 0, acknowledgements carry only a reason code.
+/// With Request Problem Information set to 0, acknowledgements carry only a reason code. Each
+/// expected body is the packet ID (9), an empty Property Length in a SUBACK or UNSUBACK, and the
+/// reason code.
 fn problem_information_is_omitted_on_request() {
     let broker = TestBroker::start();
     let mut connect = persistent_connect(Version::V5, "client", true);

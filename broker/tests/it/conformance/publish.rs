@@ -7,9 +7,10 @@
 //! `expect_disconnect` expects the connection to close. In MQTT 5 it first expects a DISCONNECT
 //! with the given reason; in MQTT 3, where the server sends no DISCONNECT, it ignores the reason.
 //!
-//! `publish` encodes a raw packet, valid or not. Its `flags` are the low four bits of the first
-//! byte: DUP, two QoS bits, then RETAIN. The high bits give the packet type: 0x30 is PUBLISH, 0x40
-//! PUBACK, 0x50 PUBREC and 0x70 PUBCOMP.
+//! The `publish` function encodes a raw packet, valid or not, from the version, flags, topic,
+//! packet ID, properties and payload. The flags are the low four bits of the first byte: DUP, two
+//! QoS bits, then RETAIN. The high bits give the packet type: 0x30 is PUBLISH, 0x40 PUBACK, 0x50
+//! PUBREC and 0x70 PUBCOMP.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -56,7 +57,7 @@ fn qos0_delivery_never_sets_dup() {
         let mut client = broker.client(version, "client");
         client.subscribe_to("t", QoS::AtMostOnce);
         let mut publisher = broker.client(version, "publisher");
-        // DUP is 0 whatever the QoS and DUP flag of the original PUBLISH.
+        // The delivery's DUP flag is 0 whatever the QoS and DUP flag of the original PUBLISH.
         for flags in [0, 0b0010, 0b1010, 0b0100, 0b1100] {
             let id = (flags > 0).then_some(u16::from(flags));
             publisher.send_bytes(&publish(version, flags, "t", id, &[], b"x"));
@@ -75,6 +76,7 @@ fn publisher_dup_flag_is_not_forwarded() {
         for (flags, id) in [(0b1010, 1), (0b0010, 2), (0b1100, 3), (0b0100, 4)] {
             publisher.send_bytes(&publish(version, flags, "t", Some(id), &[], b"x"));
             let received = client.expect_and_ack("t", b"x");
+            // The QoS bits are kept, and DUP is cleared.
             assert_eq!(received.first_byte, 0x30 | flags & 0b0110);
         }
     }

@@ -159,6 +159,7 @@ fn will_properties_are_forwarded() {
     // The flags are Will Flag and Clean Start.
     let connect = RawConnect::new(Version::V5, "with-will").flags(0b0000_0110);
     let connect = connect.will_properties(&property_bytes);
+    // The will topic and the will payload.
     let connect =
         connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]));
     let mut client = broker.open_socket(Version::V5);

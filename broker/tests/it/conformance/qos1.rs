@@ -45,7 +45,8 @@ fn first_qos1_delivery_has_no_dup_flag() {
                 .first_byte,
             0x32
         );
-        // A clean start discards the session, so that the next version starts without one.
+        // `client` connects with Clean Start, which discards the session, so that the next MQTT
+        // version starts without one.
         broker.client(version, "offline").disconnect();
     }
 }
@@ -63,6 +64,7 @@ fn qos1_message_is_in_flight_until_puback() {
         client.send_bytes(&acknowledgement(PUBACK, id + 1));
         client.send_bytes(&acknowledgement(PUBREC, id));
         client.close_without_disconnect();
+        // The message is resent on every reconnect until it is acknowledged.
         for _ in 0..2 {
             let mut client = broker.connect(&connect);
             let resent = client.expect_message("t", b"x");
@@ -95,6 +97,7 @@ fn puback_transfers_ownership_to_broker() {
         offline.disconnect();
         let mut publisher = broker.client(version, "publisher");
         publisher.send_bytes(&publish(version, 0b0010, "t", Some(0x0708), &[], b"x"));
+        // The body of the PUBACK is the packet ID, 0x0708.
         let puback = publisher.receive();
         assert_eq!((puback.first_byte, &puback.body[..]), (PUBACK, &[7, 8][..]));
         publisher.close_without_disconnect();

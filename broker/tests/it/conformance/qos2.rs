@@ -9,8 +9,9 @@
 //! payload. The flags `0b0100` mean QoS 2, and `0b1100` adds DUP. The last argument of
 //! `persistent_connect` is Clean Start.
 //!
-//! The body of an acknowledgement is its two-byte packet ID and an optional reason code, so `[0,
-//! 9]` reports success for packet ID 9. `broker.client` always connects with a clean start.
+//! The body of an acknowledgement is its two-byte packet ID and an optional reason code. For
+//! example, `[0, 9]` reports success for packet ID 9. `broker.client` always connects with a clean
+//! start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
@@ -183,6 +184,7 @@ fn packet_id_reused_after_error_is_new_message() {
         (pubrec.first_byte, &pubrec.body[..]),
         (PUBREC, &[0, 9, 0x99][..])
     );
+    // The error has freed packet ID 9, so the next PUBLISH with that ID is a new message.
     for flags in [0b0100, 0b1100] {
         publisher.send_bytes(&publish(Version::V5, flags, "t", Some(9), &[], b"x"));
         assert_eq!(publisher.receive().body, [0, 9]);
@@ -190,8 +192,8 @@ fn packet_id_reused_after_error_is_new_message() {
         publisher.send_bytes(&acknowledgement(PUBREL, 9));
         assert_eq!(publisher.receive().body, [0, 9]);
     }
-    // The same holds when the error comes from an unreachable cluster. This message has RETAIN set,
-    // so it needs a commit.
+    // The packet ID is also freed when the error, Unspecified error (0x80), comes from an
+    // unreachable cluster. This message has RETAIN set, so it needs a commit.
     broker.control_plane.set_unavailable(true);
     publisher.send_bytes(&publish(Version::V5, 0b0101, "u", Some(9), &[], b"x"));
     let pubrec = publisher.receive();

@@ -4,7 +4,9 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1).
 //!
-//! The last argument of `persistent_connect` is Clean Start.
+//! The last argument of `persistent_connect` is Clean Start. `expect_message` receives a message
+//! without acknowledging it, and `expect_nothing_pending` checks with a ping that the broker has
+//! sent no further packet.
 
 use std::thread::sleep;
 use std::time::Duration;

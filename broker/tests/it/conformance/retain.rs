@@ -37,7 +37,8 @@ fn retained_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<
 /// Publishes and waits until the cluster has committed any resulting change to retained messages.
 fn publish_and_wait(publisher: &mut Client, publish: &Publish<'_>) {
     publisher.publish(publish);
-    // QoS 0 has no ack. Commits are ordered, so the ack of a later retained publish covers it.
+    // QoS 0 has no ack to wait for. Commits are ordered, so the ack of this later retained publish
+    // shows that the first one has committed too.
     let barrier = retained_message("barrier", QoS::AtLeastOnce, b"");
     publisher.publish(&barrier);
 }
@@ -268,7 +269,8 @@ fn retain_as_published_preserves_flag() {
             );
         }
     }
-    // Subscribing again without the option restores the default.
+    // Subscribing again resends the retained message. Without the option, live deliveries have
+    // RETAIN cleared again.
     client.subscribe(&[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
     client.expect_and_ack("t", b"x");
     publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"y"));

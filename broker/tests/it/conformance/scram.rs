@@ -151,6 +151,7 @@ fn client_response_must_use_continue_code() {
     let (mut client, _) = start_exchange(&broker, &alice_scram_client(), None);
     client.send(&Packet::PingReq);
     client.expect_any_refusal();
+    // A correct exchange still succeeds.
     connect_authenticated(&broker).disconnect();
 }
 
@@ -159,6 +160,7 @@ fn bad_auth_data_is_refused_at_any_step() {
     let mut client = broker.open_socket(Version::V5);
     client.send(&Packet::Connect(Connect {
         auth_method: Some(METHOD),
+        // This is not a valid client-first message.
         auth_data: Some(b"no first step"),
         ..Connect::new(Version::V5, "client")
     }));
@@ -217,7 +219,7 @@ fn every_auth_step_names_the_method() {
         assert_eq!((step.reason.byte(), step.method), (code, Some(METHOD)));
     }
     client.expect_nothing_pending();
-    // A client that changes the method during an exchange is refused.
+    // A client that changes the method, during an exchange or when re-authenticating, is refused.
     let mut scram = alice_scram_client();
     let (mut client, server_first) = start_exchange(&broker, &scram, None);
     let client_final = scram.client_final(&challenge_data(&server_first));
@@ -261,11 +263,14 @@ fn failed_reauthentication_closes_connection() {
     client.expect_closed();
 }
 
+/// The challenge must still arrive if the client's Maximum Packet Size leaves no room for optional
+/// properties.
 fn auth_omits_properties_to_fit() {
     let (broker, _users) = start_broker_with_auth("large");
     let min_size = min_challenge_size(&broker, &alice_scram_client());
     let (_client, server_first) = start_exchange(&broker, &alice_scram_client(), Some(min_size));
     assert!(server_first.body.len() as u32 + 2 <= min_size);
+    // Panics unless the packet is an AUTH.
     challenge_data(&server_first);
 }
 

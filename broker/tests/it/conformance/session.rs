@@ -3,6 +3,7 @@
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
 //! 5.0, `v3` is MQTT 3.1.1). `connect` on a socket returns the CONNACK, whose `body[0]` is the
 //! Session Present flag. The last argument of `persistent_connect` is the Clean Start flag.
+//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -87,7 +88,7 @@ fn watch_session_ends(broker: &TestBroker) -> Client {
     watcher
 }
 
-/// Waits for the session to end, and asserts that it lasted `SHORT_TIMEOUT` from `since`.
+/// Waits for the session to end, and asserts that it lasted at least `SHORT_TIMEOUT` from `since`.
 fn expect_session_expiry(watcher: &mut Client, since: Instant) {
     watcher.expect_message("session-ended", b"x");
     let elapsed = since.elapsed();
@@ -162,6 +163,7 @@ fn disconnect_can_change_expiry() {
     let mut watcher = watch_session_ends(&broker);
     let disconnect_with_expiry = |connect: &Connect<'_>, session_expiry_s| {
         let mut client = broker.connect(connect);
+        // This reason code keeps the will, which signals the session's end to the watcher.
         let disconnect = Disconnect::new(ReasonCode::DisconnectWithWill);
         client.send(&Packet::Disconnect(Disconnect {
             session_expiry_s: Some(session_expiry_s),

@@ -54,6 +54,7 @@ fn subscribe_without_filter_closes_connection() {
         let mut client = broker.client(version, "hostile");
         let mut bytes = subscribe(version, 1, &[], &[(b"t", 0)]);
         bytes.pop();
+        // Shorten the Remaining Length to match.
         bytes[1] -= 1;
         client.send_bytes(&bytes);
         client.expect_disconnect(ReasonCode::MalformedPacket);
@@ -253,8 +254,8 @@ fn delivery_qos_is_capped_by_granted_qos() {
     }
 }
 
-/// If the cluster cannot commit the subscription, other nodes would not forward messages for it, so
-/// it must fail.
+/// A subscription that the cluster cannot commit must fail, because other nodes would not forward
+/// messages for it.
 fn failed_subscription_is_reported_in_suback() {
     let broker = TestBroker::start();
     for version in [Version::V3_1_1, Version::V5] {
@@ -280,6 +281,8 @@ fn suback_waits_for_commit() {
         let mut first = broker.client(version, "first");
         let mut second = broker.client(version, "second");
         broker.control_plane.pause_commits();
+        // `expect_nothing_pending` is a PINGREQ round trip, so it also shows that the broker has
+        // read the SUBSCRIBE.
         let subscribe_without_suback = |client: &mut Client, id| {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 1)]));
             client.expect_nothing_pending();

@@ -112,8 +112,8 @@ fn alias_zero_closes_connection() {
 
 fn unmapped_alias_closes_connection() {
     let broker = TestBroker::start();
-    // Using alias 1 without setting it, using alias 2 after setting only alias 1, and sending
-    // neither a topic nor an alias.
+    // The three cases are: using alias 1 without setting it, using alias 2 after setting only alias
+    // 1, and sending neither a topic nor an alias.
     for bytes in [
         publish_with_alias(0, "", 1, b"x"),
         [
@@ -251,7 +251,7 @@ fn client_without_alias_support_gets_no_aliases() {
         let mut client = broker.open_socket(Version::V5);
         let connect = RawConnect::new(Version::V5, "client").property(property);
         client.send_bytes(&connect.encode());
-        // A CONNACK.
+        // 0x20 is CONNACK.
         assert_eq!(client.receive().first_byte, 0x20);
         client.subscribe_to("t/+", QoS::AtMostOnce);
         for topic in publish_to_topics_twice(&broker) {

@@ -73,9 +73,11 @@ fn packets_may_be_pipelined() {
                 &sequence.to_be_bytes(),
             )
         });
-        // Only MQTT 3 has no Receive Maximum, so send fewer messages in MQTT 5.
+        // In MQTT 5, send fewer messages to stay within the broker's Receive Maximum. MQTT 3 has no
+        // such limit.
         let count = if version.is_v5() { 1_000 } else { 5_000 };
         let packets: Vec<u8> = messages.take(count).flatten().collect();
+        // Write from another thread, so that this one can read the PUBACKs meanwhile.
         let mut stream = client.socket.as_ref().unwrap().try_clone().unwrap();
         let writer = spawn(move || std::io::Write::write_all(&mut stream, &packets).unwrap());
         for id in 1..=count as u16 {

@@ -105,7 +105,7 @@ fn unsubscribe_stops_pending_retained_messages() {
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         // Pipeline both packets, so that the UNSUBSCRIBE is handled before the subscription is
-        // committed to the cluster state.
+        // committed to the cluster state. No retained message may then be sent.
         client.send_bytes(&join(&[
             &subscribe(version, 1, &[], &[(b"r/#", 0)]),
             &unsubscribe(version, 2, &[b"r/#"]),

@@ -209,6 +209,8 @@ fn packets_need_not_align_with_frames() {
                 let mut parts = packets.chunks(size).peekable();
                 let mut opcode = BINARY;
                 while let Some(part) = parts.next() {
+                    // Each part is either a WebSocket message of its own or a fragment of a single
+                    // message.
                     let is_final = !is_fragmented || parts.peek().is_none();
                     let first_byte = opcode | if is_final { FINAL } else { 0 };
                     stream.write_all(&client_frame(first_byte, part)).unwrap();
@@ -227,6 +229,7 @@ fn packets_need_not_align_with_frames() {
                     assert!(bytes.len() < 200);
                 }
                 assert_eq!(bytes[0], 0x20);
+                // A SUBACK for packet ID 1.
                 assert!(contains(&bytes, &[0x90, suback_len, 0, 1]), "{bytes:?}");
             }
         }

@@ -126,7 +126,8 @@ fn normal_disconnect_discards_will() {
         let mut connect = persistent_connect(version, "with-will", false);
         connect.will = Some(default_will());
         broker.connect(&connect).disconnect();
-        // The will is also removed from the persistent session.
+        // The will has also been removed from the persistent session, so neither a later network
+        // failure nor a clean start publishes it.
         broker
             .connect(&persistent_connect(version, "with-will", false))
             .close_without_disconnect();
@@ -155,7 +156,7 @@ fn reconnect_racing_disconnect_discards_will() {
     for version in VERSIONS {
         let mut old_connection = broker.connect(&connect_with_will(version, "with-will"));
         let mut new_connection = broker.open_socket(version);
-        // Once this client is connected, the broker has also accepted the earlier socket.
+        // Once `other` is connected, the broker has also accepted the socket of `new_connection`.
         let mut other = broker.client(version, "other");
         // The control plane is the test's stand-in for Raft. Holding its lock blocks the broker
         // when it proposes the subscription below.
@@ -296,7 +297,8 @@ fn will_waits_for_delay_interval() {
 fn delayed_will_is_published_when_session_ends() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
-    // The session ends first with its connection (expiry 0), then through a clean start.
+    // The first session ends with its connection (expiry 0). The second ends when its client
+    // reconnects with a clean start.
     broker
         .connect(&connect_with_delayed_will("with-will", 60, 0))
         .close_without_disconnect();
@@ -307,7 +309,7 @@ fn delayed_will_is_published_when_session_ends() {
     watcher.expect_nothing_pending();
     drop(broker.client(Version::V5, "with-will"));
     watcher.expect_and_ack("will", b"bye");
-    // Finally, the session ends by expiring.
+    // The third session ends by expiring.
     let since = Instant::now();
     broker
         .connect(&connect_with_delayed_will("with-will", 60, 1))

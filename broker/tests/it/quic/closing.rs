@@ -3,6 +3,10 @@
 //! Closing the control stream (the one that carried CONNECT) ends the MQTT connection. Closing any
 //! other stream, a data stream, normally does not. A client closes a stream with `finish` (FIN),
 //! `reset` (RESET_STREAM) or `stop` (STOP_SENDING).
+//!
+//! `QuicFixture` runs a broker with a QUIC listener and a TCP listener. Its `open` method only
+//! completes the QUIC handshake, whereas `client` also connects an MQTT client and returns the
+//! connection and its control stream.
 
 use std::io::Read;
 
@@ -86,7 +90,8 @@ fn closing_control_stream_closes_connection() {
         watcher.expect_message("a", b"x");
         control.subscribe_to("b", QoS::AtMostOnce);
         close(&stream);
-        // The broker notices STOP_SENDING when it has something to write to the stream.
+        // Give the broker something to write to the closed stream. The watcher receives this
+        // message too, before or after the will.
         watcher.send(&Packet::Publish(message("b", QoS::AtMostOnce, b"y")));
         let mut topics = [watcher.receive(), watcher.receive()].map(|received| {
             let publish = received.as_publish();
@@ -247,6 +252,8 @@ fn stopping_stream_with_unacked_message_forces_reconnect() {
     let mut publisher = fixture.tcp_client("publisher");
     publisher.publish(&message("a", QoS::AtLeastOnce, b"once"));
     data.expect_message("a", b"once");
+    // The unacknowledged message may have been lost with the stream. MQTT resends only after a
+    // reconnect, so the broker disconnects the client.
     stream.stop();
     control.expect_disconnect(ReasonCode::ProtocolError);
     let reconnected = fixture.open();

@@ -54,7 +54,7 @@ fn idle_connections_do_not_block_new_clients() {
     client.expect_nothing_pending();
     // Only the connection that sent CONNECT is counted.
     assert_eq!(fixture.connection_count(), 1);
-    // Each close waits out the QUIC draining period.
+    // Close the connections in parallel, because each close waits out the QUIC draining period.
     std::thread::scope(|scope| {
         for connection in silent {
             scope.spawn(move || drop(connection));

@@ -2,7 +2,8 @@
 //! carried CONNECT). Responses and deliveries use the stream of the packet that caused them.
 //!
 //! `fixture.client` returns a QUIC connection and a client on its control stream, already past
-//! CONNACK. `publish` waits for the acknowledgement, whereas `send` only writes the packet.
+//! CONNACK. `client_on_new_stream` opens another stream of the same connection and wraps it in a
+//! `Client`. `publish` waits for the acknowledgement, whereas `send` only writes the packet.
 
 use std::io::Write;
 use std::time::Duration;
@@ -252,6 +253,7 @@ fn concurrent_large_packets_are_all_delivered() {
 fn unread_stream_with_small_backlog_does_not_block_others() {
     let fixture = QuicFixture::start();
     let mut transport = quinn::TransportConfig::default();
+    // The window is smaller than one message, so the broker must queue for an unread stream.
     transport.stream_receive_window(quinn::VarInt::from_u32(2000));
     let connection = fixture.try_open(&["mqtt"], transport).unwrap();
     let mut control = connection.connect(&Connect::new(Version::V5, "subscriber"));

@@ -1,5 +1,8 @@
 //! Tests of packets that are invalid on a QUIC data stream, which is any stream other than the
 //! control stream that carried CONNECT.
+//!
+//! `fixture.client` returns a QUIC connection and an MQTT client on its control stream.
+//! `client_on_new_stream` opens a data stream of the same MQTT connection.
 
 use std::num::NonZeroU16;
 
@@ -18,6 +21,7 @@ fn assert_rejected(fixture: &QuicFixture, bytes: &[u8], reason: ReasonCode) {
     for version in [Version::V5, Version::V3_1_1] {
         let (connection, mut control) = fixture.client(version, "misusing");
         let mut data = connection.client_on_new_stream(version);
+        // A valid PUBLISH first shows that the stream works.
         data.publish(&message("a", QoS::AtLeastOnce, b"fine"));
         data.send_bytes(bytes);
         control.expect_disconnect(reason);
@@ -49,6 +53,7 @@ fn disconnect_on_data_stream_publishes_will() {
     watcher.subscribe_to("will", QoS::AtMostOnce);
     let connection = fixture.open();
     let mut connect = Connect::new(Version::V5, "with-will");
+    // The will has the topic `will` and the payload `gone`.
     connect.will = Some(super::closing::will());
     let mut control = connection.connect(&connect);
     let mut data = connection.client_on_new_stream(Version::V5);

@@ -1,5 +1,9 @@
 //! Tests of QUIC clients that use a single stream like a TCP connection, and of the listener's TLS
 //! handshake.
+//!
+//! `QuicFixture` runs a broker with a QUIC and a TCP listener. Its `open` returns a QUIC connection
+//! that has not sent CONNECT. Its `client` returns a QUIC connection and an MQTT client connected
+//! over the first stream, the *control stream*.
 
 use std::io::Write;
 
@@ -111,6 +115,8 @@ fn certificate_reload_affects_only_new_connections() {
     };
     let (old_connection, mut control) = fixture.client(Version::V5, "old");
     let old_certificate = server_certificate(&old_connection);
+    // Overwrite the certificate files. The broker does not use the new ones until it is told to
+    // reload.
     fixture.ca.issue_server_certificate();
     assert_eq!(server_certificate(&fixture.open()), old_certificate);
     fixture.broker.broker().reload_certificates().unwrap();

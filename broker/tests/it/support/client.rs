@@ -26,7 +26,8 @@ pub(crate) struct Client {
     pub(crate) version: Version,
     /// Bytes that have been read but not yet split into packets.
     input: Vec<u8>,
-    /// PUBLISH packets that arrived while waiting for a PUBREL; returned by the next receives.
+    /// PUBLISH packets that arrived while `acknowledge` waited for a PUBREL. `receive` returns
+    /// these first.
     deferred: VecDeque<ReceivedPacket>,
 }
 
@@ -347,8 +348,8 @@ impl Client {
         }
     }
 
-    /// Shuts down the socket's write half and waits for the broker to close its side, which shows
-    /// that it has noticed.
+    /// Ends the connection without a DISCONNECT by shutting down the socket's write half. Returns
+    /// once the broker has noticed and closed its side.
     pub(crate) fn close_without_disconnect(mut self) {
         let socket = self.socket.as_ref().expect("client must use plain TCP");
         socket.shutdown(Shutdown::Write).unwrap();

@@ -32,7 +32,8 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// Returns every combination of layers, each with the matching listener transport. The first
-    /// four use no PROXY header.
+    /// four use no PROXY header. `ca` is the certificate authority that provides the TLS
+    /// configurations of both sides.
     pub(crate) fn all(ca: &TestCa) -> Vec<(ListenerTransport, Self)> {
         let mut combinations = Vec::new();
         for proxy_header in [None, Some(proxy_v1_header()), Some(proxy_v2_header())] {

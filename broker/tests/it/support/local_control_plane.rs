@@ -337,6 +337,7 @@ impl ControlPlane for LocalControlPlane {
         done(true);
     }
 
+    /// Ignores the shard number, because there is only one shard.
     fn write_log(&self, _: u8, commands: Vec<Command>, done: ProposalCallback) {
         self.log.write(commands, done);
     }

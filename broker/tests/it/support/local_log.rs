@@ -39,7 +39,8 @@ struct State {
 
 struct StoredMessage {
     offset: Offset,
-    /// The cluster state revision at publish time. Later subscriptions do not receive the message.
+    /// The revision of the cluster state at publish time. Subscriptions made after it do not
+    /// receive the message.
     view_revision: Revision,
     topic: String,
     body: Vec<u8>,
@@ -71,8 +72,9 @@ impl LocalLog {
         }
     }
 
-    /// Assigns the matching messages that are neither acknowledged nor in flight to a shared
-    /// subscription group. Assumes a single group that has existed since the log was empty.
+    /// Records a shared subscription group's acknowledgements, then gives the group the matching
+    /// messages that are neither acknowledged nor in flight. Assumes a single group that has
+    /// existed since the log was empty.
     pub(crate) fn fetch_for_group(&self, request: &GroupFetch, done: AssignmentCallback) {
         let mut state = self.0.lock().unwrap();
         state.acked.extend(&request.acked);

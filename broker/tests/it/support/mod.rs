@@ -45,7 +45,8 @@ pub(crate) use web_socket::WebSocket;
 
 pub(crate) const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
 
-/// A broker timeout for tests that wait for it to expire but need a round trip to finish first.
+/// A timeout to configure in the broker: short enough for a test to wait for, but long enough for a
+/// round trip to finish first.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(SHORT_TIMEOUT_S as u64);
 pub(crate) const SHORT_TIMEOUT_S: u32 = 3;
 
@@ -62,7 +63,7 @@ pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A running broker that is drained when dropped.
+/// A running broker that is drained (shut down gracefully) when dropped.
 pub(crate) struct TestBroker {
     /// `None` once drained.
     broker: Option<Broker>,

@@ -36,6 +36,8 @@ impl<'a> ScramClient<'a> {
         format!("{}{}", self.gs2_header, self.client_first_bare).into_bytes()
     }
 
+    /// Answers the server's challenge with the client-final message, which proves knowledge of the
+    /// password. The variable names follow section 3 of the RFC.
     pub(crate) fn client_final(&mut self, server_first: &[u8]) -> Vec<u8> {
         let server_first = str::from_utf8(server_first).unwrap();
         // The message is `r=<nonce>,s=<salt>,i=<iterations>`; strip the two-character prefixes.

@@ -85,6 +85,7 @@ impl<S: Read + Write> WebSocket<S> {
         }
     }
 
+    /// Expects a close frame with `code`, followed by the end of the stream.
     pub(crate) fn expect_close(&mut self, code: CloseCode) {
         let (opcode, payload) = self.receive().expect("expected a close frame");
         assert_eq!(opcode, Opcode::Close);

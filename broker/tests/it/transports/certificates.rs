@@ -117,6 +117,8 @@ fn client_certificates_are_verified_as_configured() {
                 || untrusted_cert_error.contains("DecryptError"),
             "{untrusted_cert_error}"
         );
+        // With optional certificates, a client that has none is anonymous. An untrusted certificate
+        // still fails the handshake.
         tls.client_certificates = ClientCertificates::Optional {
             ca: ca_path.clone(),
         };

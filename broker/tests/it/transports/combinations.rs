@@ -17,8 +17,8 @@ use crate::support::{
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
-/// Starts a broker with one listener per transport. Also returns a connector and the address for
-/// each listener.
+/// Starts a broker with one listener per transport. Also returns each listener's address and
+/// connector, which opens client streams with the matching layers.
 fn broker_with_all_transports(ca: &TestCa) -> (TestBroker, Vec<(Connector, std::net::SocketAddr)>) {
     let (transports, connectors): (Vec<_>, Vec<_>) = Connector::all(ca).into_iter().unzip();
     let broker = TestBroker::with_listeners(transports.into_iter().map(listener).collect());
@@ -76,7 +76,7 @@ fn input_may_arrive_byte_by_byte() {
 fn burst_to_slow_subscriber_arrives_intact() {
     let ca = TestCa::generate();
     let (_broker, endpoints) = broker_with_all_transports(&ca);
-    // The transports without a PROXY header.
+    // The first four transports are those without a PROXY header.
     for endpoint in &endpoints[..4] {
         let mut subscriber = connect_client(endpoint, "subscriber");
         subscriber.subscribe_to("flood", QoS::AtLeastOnce);
@@ -221,7 +221,8 @@ fn wrong_protocol_is_rejected_immediately() {
     };
     let broker = TestBroker::with_listeners(vec![listener(tls(false)), listener(tls(true))]);
     let addresses = broker.broker().addresses();
-    // Plain MQTT gets a TLS alert (record type 21), and plain HTTP gets a 404.
+    // MQTT without TLS gets a TLS alert (record type 21). On the WebSocket listener, an ordinary
+    // HTTPS request for `/` gets a 404.
     let mut client = Client::open(addresses[0], Version::V5);
     client.send(&Packet::Connect(Connect::new(Version::V5, "plain")));
     let mut alert = Vec::new();

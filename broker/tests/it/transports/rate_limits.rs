@@ -81,8 +81,8 @@ fn message_rate_is_limited() {
 #[test]
 fn byte_rate_is_limited() {
     let rate = NonZeroU64::new(50_000);
-    // Of the 150 kB, the first 50 kB pass as a burst; the rest take about two seconds, less up to
-    // one message.
+    // Of the 150 kB, the first 50 kB pass as a burst and the rest take about two seconds. The
+    // threshold allows for one message (0.2 seconds) passing early.
     let elapsed = fastest_burst(|listener| listener.max_bytes_rate = rate, 15, 10_000);
     assert!(elapsed >= Duration::from_millis(1700), "{elapsed:?}");
 }
@@ -139,8 +139,8 @@ fn max_connections_applies_per_listener() {
     Client::open(addresses[0], Version::V5).expect_closed();
     open(1, "three").expect_nothing_pending();
     drop(second);
-    // Once the broker notices the close, the listener accepts a connection again. 0x10 starts a
-    // CONNECT.
+    // Once the broker notices the close, the listener accepts a connection again. Until then it
+    // closes new connections, so either write may fail. 0x10 is the first byte of a CONNECT.
     wait_until(|| {
         let mut client = Client::open(addresses[0], Version::V5);
         client.stream.write_all(&[0x10]).is_ok() && finish_connect(&mut client)

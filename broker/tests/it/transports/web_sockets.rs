@@ -133,7 +133,8 @@ fn broker_sends_close_frame_after_disconnect() {
     let mut web_socket = open_connected(&broker);
     web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
     web_socket.expect_close(CloseCode::NORMAL);
-    // The same happens if the client sends its own close frame right after the DISCONNECT.
+    // The same happens if the client sends its own close frame (code 1000, normal closure) right
+    // after the DISCONNECT.
     let mut web_socket = open_connected(&broker);
     web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
     web_socket.send(true, Opcode::Close, &[0x03, 0xe8]);
@@ -219,7 +220,8 @@ fn last_ping_of_an_unread_flood_is_answered() {
     let broker = broker();
     let mut web_socket = open_connected(&broker);
     let stream = web_socket.stream.try_clone().unwrap();
-    // Delays reading, so that the broker's pongs accumulate.
+    // Joining this thread delays the first read by at least 300 ms from now, so that the broker's
+    // pongs accumulate.
     let read_delay = std::thread::spawn(move || {
         std::thread::sleep(std::time::Duration::from_millis(300));
         stream
@@ -228,6 +230,7 @@ fn last_ping_of_an_unread_flood_is_answered() {
         web_socket.send(true, Opcode::Ping, &number.to_be_bytes());
     }
     drop(read_delay.join().unwrap());
+    // RFC 6455 lets the broker skip pongs, except the one for the most recent ping.
     loop {
         let (opcode, payload) = web_socket.receive().unwrap();
         assert_eq!(opcode, Opcode::Pong);

@@ -34,8 +34,11 @@ impl NameServer {
              zone \"broken\" {{ type master; file \"{dir}/broken.zone\"; }};\n"
         );
         fs::write(temp_dir.path().join("named.conf"), config).unwrap();
+        // Any text that is not a valid zone file will do.
         fs::write(temp_dir.path().join("broken.zone"), "this is no zone\n").unwrap();
         write_zone(&temp_dir.path().join("test.zone"), 1, records);
+        // `-f` keeps BIND in the foreground, `-c` names its configuration file, and `-g` (below)
+        // sends its log to stderr.
         let mut command = Command::new("named");
         command
             .arg("-f")

@@ -59,10 +59,12 @@ fn v5_options_and_properties_round_trip() {
     let mut property_buf = Vec::new();
     let subscribe = Subscribe {
         packet_id: id(1),
+        // The largest variable byte integer, encoded as `ffffff7f`.
         subscription_id: NonZeroU32::new(268_435_455),
         user_properties: UserProperties::build([("k", "v")], &mut property_buf),
         requests: SubscribeRequests { bytes: &filter_buf },
     };
+    // `2d` is the Subscription Options byte that encodes `options`.
     let notation = "82 (0001 (0b ffffff7f 26 [k] [v]) [a] 2d [$share/g/#] 2d)";
     assert_round_trip(V5, notation, &Packet::Subscribe(subscribe));
 }
@@ -104,6 +106,7 @@ fn every_options_byte_round_trips_or_is_rejected() {
             let notation = format!("82 (0001 [a] {byte:02x})");
             match byte {
                 0..=2 => assert!(decode_one(version, &parse_hex(&notation)).is_ok()),
+                // QoS 3 makes the packet malformed in MQTT 3, but is a Protocol Error in MQTT 5.
                 3 => assert_rejected(version, &notation, Malformed::QoS),
                 _ => assert_rejected(version, &notation, Malformed::ReservedBits),
             }
@@ -182,6 +185,7 @@ fn filters_must_be_utf8_without_nul() {
     let invalid_strings = [
         ("0001 00", Malformed::Nul),
         ("0002 'a' ff", Malformed::Utf8),
+        // The surrogate U+D800, which UTF-8 forbids.
         ("0003 eda080", Malformed::Utf8),
     ];
     for (text, error) in invalid_strings {

@@ -32,7 +32,8 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     Some(match output {
         Output::Nothing => return None,
         Output::Publish(inbound) => describe_inbound(inbound),
-        // `dropped` counts the older queued messages that made room for this one.
+        // `outcome` is what happened to this message. `dropped` counts other messages: the older
+        // ones that were evicted from the queue to make room for it.
         Output::Delivered { outcome, dropped } => {
             let dropped = match dropped {
                 0 => String::new(),
@@ -41,13 +42,16 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
             match outcome {
                 DeliveryOutcome::Sent => return None,
                 DeliveryOutcome::Queued => format!("queued{dropped}"),
+                // The session already has this message from the message log.
                 DeliveryOutcome::Duplicate => "duplicate".to_owned(),
                 DeliveryOutcome::Deferred => "deferred".to_owned(),
                 DeliveryOutcome::Dropped(reason) => format!("dropped, {reason:?}{dropped}"),
             }
         }
         Output::CheckpointNeeded => "checkpoint needed".to_owned(),
-        // The client sent PUBREL, so the cluster must forget this QoS 2 packet ID.
+        // The client sent PUBREL, so the cluster must forget this QoS 2 packet ID. It stores the
+        // IDs of a persistent session because the client may retransmit a PUBLISH to another node.
+        // `token` identifies the PUBREL, and `reason` is the reason code for the PUBCOMP.
         Output::Release(token, reason) => {
             format!("releases #{} ({reason})", token.packet_id.get())
         }
@@ -63,13 +67,14 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
         }
         Output::Authenticate(_) => "authenticates".to_owned(),
         Output::Will(message) => describe_will(message),
-        // The broker must close the connection. `Detached` then keeps the session for a reconnect,
-        // while `Ended` discards it.
+        // The broker must close the connection.
         Output::Close(reason) => format!("close ({reason})"),
+        // The connection has closed, and the session waits for the client to reconnect.
         Output::Detached {
             redispatch,
             deferred,
         } => {
+            // The position of the first deferred message in each shard of the message log.
             let deferred = deferred.iter().map(|position| position.offset);
             let deferred = deferred.map(|offset| format!(", defers from {offset}"));
             format!(
@@ -78,6 +83,7 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
                 deferred.collect::<String>()
             )
         }
+        // The session is over, and the broker must discard it.
         Output::Ended { will, redispatch } => {
             let will = will
                 .as_ref()
@@ -91,7 +97,8 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     })
 }
 
-/// Describes a PUBLISH from the client. It has an `ack_token` unless its QoS is 0.
+/// Describes a PUBLISH from the client. It has an `ack_token` unless its QoS is 0, and is
+/// `already_delivered` if it is a retransmission of a message that subscribers have received.
 fn describe_inbound(inbound: &InboundPublish<'_>) -> String {
     let token = inbound.ack_token.as_ref();
     let token = token.map(|token| format!(" #{}", token.packet_id.get()));
@@ -112,7 +119,7 @@ pub(super) fn describe_will(message: &Message) -> String {
 }
 
 /// Describes the shared subscription messages that the session hands back, so that other members of
-/// their groups receive them.
+/// their groups receive them. A group is shown by its numeric ID.
 fn describe_redispatch(redispatch: &[Redispatch]) -> String {
     let mut line = String::new();
     for entry in redispatch {

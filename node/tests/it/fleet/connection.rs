@@ -1,4 +1,5 @@
-//! A minimal asynchronous MQTT 5 connection, cheap enough to open by the thousand.
+//! A minimal asynchronous MQTT 5 connection, cheap enough for tests that simulate a fleet of
+//! thousands of devices.
 
 use std::io;
 use std::net::SocketAddr;
@@ -109,8 +110,10 @@ impl Connection {
     /// Returns the next packet. Cancel safe.
     pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
         let (first_byte, body_bytes) = loop {
+            // `usize::MAX` is the maximum packet size: there is no limit.
             let split = frame::split(&self.input[self.consumed..], usize::MAX).unwrap();
             if let Split::Complete { frame, bytes } = split {
+                // `bytes` is the length of the whole packet, including its fixed header.
                 self.consumed += bytes;
                 break (frame.first_byte, frame.body.len());
             }
