@@ -52,7 +52,7 @@ mod tls;
 mod token_bucket;
 pub mod websocket;
 
-pub use authentication::{LineError, TextError, UserFileError, UserLineError, user_line};
+pub use authentication::{GenerateLineError, ParseLineError, TextError, UserFileError, user_line};
 pub use broker::{Broker, StartError};
 pub use config::{AuthenticationConfig, BrokerConfig, ListenerConfig, SharedStrategy};
 pub use control_plane::{

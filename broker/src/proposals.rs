@@ -301,7 +301,7 @@ impl Proposals {
     }
 
     /// Records that the requester of a route has handled the reply.
-    pub(crate) fn finish_route(&self, filter: &TopicFilter) {
+    pub(crate) fn clear_pending_route(&self, filter: &TopicFilter) {
         self.pending_routes.remove(&self.hash(filter));
     }
 

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use quorate_mqtt::time::MonotonicTime;
 
 /// Milliseconds per second, and thus also millitokens per token.
-const SECOND_MS: u64 = 1000;
+const MILLITOKENS_PER_TOKEN: u64 = 1000;
 
 /// Counts in thousandths of a token, so that a millisecond's refill is never rounded away.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ impl TokenBucket {
         let rate = rate.into();
         Self {
             rate,
-            millitokens: rate.get().saturating_mul(SECOND_MS),
+            millitokens: rate.get().saturating_mul(MILLITOKENS_PER_TOKEN),
             refilled_at: now,
         }
     }
@@ -33,10 +33,10 @@ impl TokenBucket {
             .refilled_at
             .millis_until(now)
             .saturating_mul(self.rate.get());
-        let capacity = self.rate.get().saturating_mul(SECOND_MS);
+        let capacity = self.rate.get().saturating_mul(MILLITOKENS_PER_TOKEN);
         self.millitokens = self.millitokens.saturating_add(added).min(capacity);
         self.refilled_at = self.refilled_at.max(now);
-        self.millitokens / SECOND_MS
+        self.millitokens / MILLITOKENS_PER_TOKEN
     }
 
     /// Removes `tokens` without refilling the bucket first; `available` does the refill.
@@ -44,7 +44,7 @@ impl TokenBucket {
     /// # Panics
     /// If fewer than `tokens` are available.
     pub(crate) fn take(&mut self, tokens: u64) {
-        let millitokens = tokens.saturating_mul(SECOND_MS);
+        let millitokens = tokens.saturating_mul(MILLITOKENS_PER_TOKEN);
         assert!(
             millitokens <= self.millitokens,
             "cannot take {tokens} tokens: only {} millitokens available",
@@ -58,7 +58,7 @@ impl TokenBucket {
     pub(crate) fn ready_at(&self, tokens: u64) -> MonotonicTime {
         let tokens = tokens.min(self.rate.get());
         let missing = tokens
-            .saturating_mul(SECOND_MS)
+            .saturating_mul(MILLITOKENS_PER_TOKEN)
             .saturating_sub(self.millitokens);
         self.refilled_at
             .plus_millis(missing.div_ceil(self.rate.get()))

@@ -22,7 +22,7 @@ pub enum UserFileError {
     Line {
         path: PathBuf,
         line: usize,
-        error: LineError,
+        error: ParseLineError,
     },
     #[error(
         "user file {path:?} contains no users; add a line for each user, or remove the file from \
@@ -33,7 +33,7 @@ pub enum UserFileError {
 
 /// Why a line of the user file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum LineError {
+pub enum ParseLineError {
     #[error(
         "expected 5 fields (`user:salt:iterations:stored-key:server-key`), found {found}; \
          regenerate the line"
@@ -74,7 +74,7 @@ pub enum LineError {
 
 /// Why a user file line could not be generated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum UserLineError {
+pub enum GenerateLineError {
     #[error("the user name {0}; choose a different one")]
     Name(TextError),
     #[error("the password {0}; choose a different one")]

@@ -16,8 +16,8 @@
 //! - `password`, `password_queue`, `password_worker`: checking CONNECT passwords off the reactors.
 //! - `user_file`, `user_line`, `users`: parsing, generating and reloading the user file.
 //! - `credentials`, `digest`: salted keys and the hash functions that derive them.
-//! - `error`: errors in loading the user file, in parsing (`LineError`) or generating
-//!   (`UserLineError`) one of its lines, and in a user name or password (`TextError`).
+//! - `error`: errors in loading the user file, in parsing (`ParseLineError`) or generating
+//!   (`GenerateLineError`) one of its lines, and in a user name or password (`TextError`).
 
 mod authenticator;
 mod bounded;
@@ -35,7 +35,7 @@ mod user_line;
 mod users;
 
 pub(crate) use authenticator::{AuthDecision, Authenticator};
-pub use error::{LineError, TextError, UserFileError, UserLineError};
+pub use error::{GenerateLineError, ParseLineError, TextError, UserFileError};
 pub(crate) use method::{Exchange, Step};
 pub(crate) use password::Password;
 pub(crate) use password_queue::PasswordJob;

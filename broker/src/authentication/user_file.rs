@@ -16,7 +16,7 @@ use data_encoding::BASE64;
 
 use super::credentials::Credentials;
 use super::digest::{DIGEST_BYTES, Digest, hmac, sha256};
-use super::error::{LineError, UserFileError};
+use super::error::{ParseLineError, UserFileError};
 use super::password::{Password, check_name};
 use super::user_line::{SALT_BYTES_RANGE, validate_iterations};
 
@@ -126,19 +126,19 @@ fn add_line(
     line: &str,
     users: &mut BTreeMap<Arc<str>, Credentials>,
     params: &mut Option<KdfParams>,
-) -> Result<(), LineError> {
+) -> Result<(), ParseLineError> {
     let fields: Vec<&str> = line.split(':').collect();
     let [name, salt, iterations, stored_key, server_key] = fields[..] else {
         let found = fields.len();
-        return Err(LineError::FieldCount { found });
+        return Err(ParseLineError::FieldCount { found });
     };
-    check_name(name).map_err(LineError::Name)?;
+    check_name(name).map_err(ParseLineError::Name)?;
     let salt = decode("salt", salt)?;
     if !SALT_BYTES_RANGE.contains(&salt.len()) {
-        return Err(LineError::SaltLength { found: salt.len() });
+        return Err(ParseLineError::SaltLength { found: salt.len() });
     }
     let iterations = iterations.parse().ok().and_then(validate_iterations);
-    let iterations = iterations.ok_or(LineError::Iterations)?;
+    let iterations = iterations.ok_or(ParseLineError::Iterations)?;
     let credentials = Credentials {
         stored_key: decode_key("stored key", stored_key)?,
         server_key: decode_key("server key", server_key)?,
@@ -150,33 +150,33 @@ fn add_line(
         salt_bytes,
     });
     if expected.iterations != iterations {
-        return Err(LineError::IterationsMismatch {
+        return Err(ParseLineError::IterationsMismatch {
             found: iterations.get(),
             expected: expected.iterations.get(),
         });
     }
     if expected.salt_bytes != salt_bytes {
-        return Err(LineError::SaltLengthMismatch {
+        return Err(ParseLineError::SaltLengthMismatch {
             found: salt_bytes,
             expected: expected.salt_bytes,
         });
     }
     match users.insert(name.into(), credentials) {
         None => Ok(()),
-        Some(_) => Err(LineError::DuplicateUser),
+        Some(_) => Err(ParseLineError::DuplicateUser),
     }
 }
 
-fn decode_key(field: &'static str, text: &str) -> Result<Digest, LineError> {
+fn decode_key(field: &'static str, text: &str) -> Result<Digest, ParseLineError> {
     let bytes = decode(field, text)?;
     let found = bytes.len();
     let key: Result<[u8; DIGEST_BYTES], _> = bytes.try_into();
-    key.map_err(|_| LineError::KeyLength { field, found })
+    key.map_err(|_| ParseLineError::KeyLength { field, found })
 }
 
-fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, LineError> {
+fn decode(field: &'static str, text: &str) -> Result<Vec<u8>, ParseLineError> {
     let bytes = BASE64.decode(text.as_bytes());
-    bytes.map_err(|_| LineError::Base64(field))
+    bytes.map_err(|_| ParseLineError::Base64(field))
 }
 
 /// Derives the secret from the keys of all users, so that no single user can compute it.

@@ -54,34 +54,43 @@ fn errors_report_line_number_without_secrets() {
         fields.join(":")
     };
     let cases = [
-        ("user:secret".to_owned(), LineError::FieldCount { found: 2 }),
-        (format!("{valid_line}:"), LineError::FieldCount { found: 6 }),
-        (with_field(0, ""), LineError::Name(TextError::Empty)),
+        (
+            "user:secret".to_owned(),
+            ParseLineError::FieldCount { found: 2 },
+        ),
+        (
+            format!("{valid_line}:"),
+            ParseLineError::FieldCount { found: 6 },
+        ),
+        (with_field(0, ""), ParseLineError::Name(TextError::Empty)),
         (
             with_field(0, "\u{e9}"),
-            LineError::Name(TextError::NotPrintableAscii),
+            ParseLineError::Name(TextError::NotPrintableAscii),
         ),
         (
             with_field(0, &"x".repeat(257)),
-            LineError::Name(TextError::NameTooLong),
+            ParseLineError::Name(TextError::NameTooLong),
         ),
-        (valid_line.clone(), LineError::DuplicateUser),
-        (with_field(1, "secret!"), LineError::Base64("salt")),
-        (with_field(1, "AAAA"), LineError::SaltLength { found: 3 }),
-        (with_field(2, "many"), LineError::Iterations),
-        (with_field(2, "4095"), LineError::Iterations),
-        (with_field(2, "2000001"), LineError::Iterations),
-        (with_field(3, "AAA"), LineError::Base64("stored key")),
+        (valid_line.clone(), ParseLineError::DuplicateUser),
+        (with_field(1, "secret!"), ParseLineError::Base64("salt")),
+        (
+            with_field(1, "AAAA"),
+            ParseLineError::SaltLength { found: 3 },
+        ),
+        (with_field(2, "many"), ParseLineError::Iterations),
+        (with_field(2, "4095"), ParseLineError::Iterations),
+        (with_field(2, "2000001"), ParseLineError::Iterations),
+        (with_field(3, "AAA"), ParseLineError::Base64("stored key")),
         (
             with_field(3, "AAAA"),
-            LineError::KeyLength {
+            ParseLineError::KeyLength {
                 field: "stored key",
                 found: 3,
             },
         ),
         (
             with_field(4, ""),
-            LineError::KeyLength {
+            ParseLineError::KeyLength {
                 field: "server key",
                 found: 0,
             },
@@ -90,14 +99,14 @@ fn errors_report_line_number_without_secrets() {
         // whose values differed from those of the decoys would be known to exist.
         (
             make_line("slow", 5000, &[1; 16]),
-            LineError::IterationsMismatch {
+            ParseLineError::IterationsMismatch {
                 found: 5000,
                 expected: 4096,
             },
         ),
         (
             make_line("salty", 4096, &[1; 12]),
-            LineError::SaltLengthMismatch {
+            ParseLineError::SaltLengthMismatch {
                 found: 12,
                 expected: 16,
             },
@@ -148,7 +157,7 @@ fn decoy_salt_is_stable_across_reloads_and_unique_per_name_and_file() {
 
 #[test]
 fn user_line_validates_input_and_uses_fresh_salt() {
-    use super::super::error::UserLineError::{Iterations, Name, Password as BadPassword};
+    use super::super::error::GenerateLineError::{Iterations, Name, Password as BadPassword};
     let long_password = "x".repeat(1025);
     let cases = [
         ("", "secret", 4096, Name(TextError::Empty)),

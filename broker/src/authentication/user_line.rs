@@ -8,7 +8,7 @@ use data_encoding::BASE64;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::credentials::Credentials;
-use super::error::UserLineError;
+use super::error::GenerateLineError;
 use super::password::{check_name, check_password};
 
 /// Allowed PBKDF2 iteration counts: from the minimum of RFC 7677 up to about one second of work.
@@ -20,11 +20,11 @@ const GENERATED_SALT_BYTES: usize = 16;
 
 /// Returns a user file line with a random salt and no trailing newline. All lines of a file must
 /// use the same `iterations`.
-pub fn user_line(name: &str, password: &str, iterations: u32) -> Result<String, UserLineError> {
+pub fn user_line(name: &str, password: &str, iterations: u32) -> Result<String, GenerateLineError> {
     let mut salt = [0; GENERATED_SALT_BYTES];
     let rng = SystemRandom::new();
     rng.fill(&mut salt)
-        .map_err(|_| UserLineError::RandomUnavailable)?;
+        .map_err(|_| GenerateLineError::RandomUnavailable)?;
     line_with_salt(name, password, iterations, &salt)
 }
 
@@ -33,11 +33,11 @@ pub(super) fn line_with_salt(
     password: &str,
     iterations: u32,
     salt: &[u8],
-) -> Result<String, UserLineError> {
-    check_name(name).map_err(UserLineError::Name)?;
-    check_password(password.as_bytes()).map_err(UserLineError::Password)?;
-    let valid_iterations =
-        validate_iterations(iterations).ok_or(UserLineError::Iterations { found: iterations })?;
+) -> Result<String, GenerateLineError> {
+    check_name(name).map_err(GenerateLineError::Name)?;
+    check_password(password.as_bytes()).map_err(GenerateLineError::Password)?;
+    let valid_iterations = validate_iterations(iterations)
+        .ok_or(GenerateLineError::Iterations { found: iterations })?;
     let credentials = Credentials::derive(password.as_bytes(), salt, valid_iterations);
     Ok(format!(
         "{name}:{}:{iterations}:{}:{}",

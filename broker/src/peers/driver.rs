@@ -96,7 +96,7 @@ fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
 async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if sender.should_probe() && !probe(sender.peer.node, transport).await {
+        if sender.take_probe_due() && !probe(sender.peer.node, transport).await {
             return tracing::debug!(node = %sender.peer.node, "peer is unresponsive");
         }
     }

@@ -93,7 +93,7 @@ struct State {
     bytes: usize,
     /// Acks for the peer's batches that have not been sent yet.
     outgoing_acks: BatchAcks,
-    /// The peer has sent an ack since the last call to `should_probe`.
+    /// The peer has sent an ack since the last call to `take_probe_due`.
     made_progress: bool,
     /// The peer cannot reach this node directly, so the reverse route may be broken too.
     is_suspect: bool,
@@ -171,7 +171,7 @@ impl PeerSender {
         }
     }
 
-    /// Makes the next `should_probe` return true. Called when the peer cannot reach this node
+    /// Makes the next `take_probe_due` return true. Called when the peer cannot reach this node
     /// directly.
     pub(super) fn mark_suspect(&self) {
         self.lock().is_suspect = true;
@@ -180,7 +180,7 @@ impl PeerSender {
     /// Returns whether to check that the peer is alive: it was marked suspect, or batches are in
     /// flight and no ack has arrived since the previous call. Each call clears the suspect mark and
     /// starts a new period of observation.
-    pub(super) fn should_probe(&self) -> bool {
+    pub(super) fn take_probe_due(&self) -> bool {
         let mut state = self.lock();
         let made_progress = mem::take(&mut state.made_progress);
         let mut lanes = state.lanes.values();
@@ -449,20 +449,20 @@ mod tests {
     #[test]
     fn peer_is_probed_when_acks_stall() {
         let sender = new_sender();
-        assert!(!sender.should_probe());
+        assert!(!sender.take_probe_due());
         for _ in 0..2 {
             sender.send(REACTOR_0, batch(1), Vec::new()).unwrap();
         }
-        assert!(!sender.should_probe());
+        assert!(!sender.take_probe_due());
         take_batches(&sender);
-        assert!(sender.should_probe());
+        assert!(sender.take_probe_due());
         receive_ack(&sender, 0, 1);
-        assert!(!sender.should_probe());
-        assert!(sender.should_probe());
+        assert!(!sender.take_probe_due());
+        assert!(sender.take_probe_due());
         receive_ack(&sender, 0, 2);
         sender.mark_suspect();
-        assert!(sender.should_probe());
-        assert!(!sender.should_probe());
+        assert!(sender.take_probe_due());
+        assert!(!sender.take_probe_due());
     }
 
     #[test]

@@ -158,11 +158,11 @@ impl Bridge {
     /// Moves to `target`, unless the bridge is already at that stage or a later one.
     pub(super) fn advance_to(&self, target: Stage) {
         self.stage.send_if_modified(|stage| {
-            let is_ahead = *stage < target;
-            if is_ahead {
+            let is_behind = *stage < target;
+            if is_behind {
                 *stage = target;
             }
-            is_ahead
+            is_behind
         });
     }
 
@@ -231,7 +231,7 @@ impl Bridge {
     }
 
     /// Handles the client finishing its sending side of a data stream.
-    pub(super) fn end_stream(&self, key: StreamKey) {
+    pub(super) fn on_stream_finished(&self, key: StreamKey) {
         if let Some(queues) = self.lock_streams().get() {
             queues.half_close(key);
         }
@@ -240,7 +240,7 @@ impl Bridge {
     /// Handles the client no longer reading a data stream. If that loses responses or
     /// unacknowledged messages, the connection is closed so that the client reconnects and recovers
     /// them. `has_lost_responses` says that the caller already knows of such a loss.
-    pub(super) async fn close_stream(&self, key: StreamKey, has_lost_responses: bool) {
+    pub(super) async fn on_stream_stopped(&self, key: StreamKey, has_lost_responses: bool) {
         // `close` returns whether the stream had unanswered requests or unacknowledged messages.
         let has_lost_packets = match self.lock_streams().get() {
             Some(queues) => queues.close(key) || has_lost_responses,

@@ -42,7 +42,7 @@ pub(super) async fn run(
         let _ = relay_packets(&bridge, source, &mut from_client, Bytes::new(), stop).await;
         // Only the client's sending side has ended; the stream may still carry packets to the
         // client.
-        bridge.end_stream(key);
+        bridge.on_stream_finished(key);
     };
     tokio::join!(writing, reading);
 }
@@ -101,5 +101,5 @@ async fn on_stopped(
     while let Ok(chunk) = receiver.queue.try_recv() {
         has_lost_responses |= chunk.has_responses;
     }
-    bridge.close_stream(key, has_lost_responses).await;
+    bridge.on_stream_stopped(key, has_lost_responses).await;
 }

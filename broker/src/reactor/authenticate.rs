@@ -238,7 +238,7 @@ impl Reactor {
 
     /// Refuses a client that sent an undecodable packet during authentication. Reason codes that a
     /// CONNACK cannot carry become `MalformedPacket`.
-    pub(super) fn on_auth_decode_error(&mut self, key: ConnectionKey, error: DecodeError) {
+    pub(super) fn refuse_undecodable_auth(&mut self, key: ConnectionKey, error: DecodeError) {
         let reason = match error.reason() {
             reason @ (ReasonCode::ProtocolError | ReasonCode::PacketTooLarge) => reason,
             _ => ReasonCode::MalformedPacket,

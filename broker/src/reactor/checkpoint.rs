@@ -255,13 +255,13 @@ impl Reactor {
         self.log.cancel_catch_up(session);
         persistent.is_going_offline = true;
         self.checkpoint_session(session);
-        self.leave_session_when_settled(session);
+        self.mark_offline_if_settled(session);
     }
 
     /// Marks a disconnected session as offline in the cluster, once every QoS 2 publish from its
     /// client has been accepted or rejected. The next node to serve the session must know for each
     /// of them whether it was delivered.
-    pub(super) fn leave_session_when_settled(&mut self, session: SessionKey) {
+    pub(super) fn mark_offline_if_settled(&mut self, session: SessionKey) {
         if let Some(entry) = self.sessions.get_mut(session)
             && entry.connection.is_none()
             && !entry.session.has_pending_qos2()
@@ -290,7 +290,7 @@ impl Reactor {
         let entry = &mut self.sessions[session];
         if let Some(persistent) = &mut entry.persistent {
             persistent.is_going_offline = true;
-            self.leave_session_when_settled(session);
+            self.mark_offline_if_settled(session);
         }
     }
 }

@@ -393,10 +393,10 @@ impl Reactor {
         // the cluster no longer has it (`deleted`).
         match &grant.session_grant {
             Some(session_grant) => {
-                self.end_stale_session(&client, session_grant);
+                self.end_session_if_stale(&client, session_grant);
                 self.drop_unused_routes(session_grant);
             }
-            None => self.end_deleted_session(&client, epoch),
+            None => self.end_session_if_deleted(&client, epoch),
         }
         match self.sessions.find(&client) {
             Some(session) if self.sessions[session].epoch < epoch => {
@@ -410,7 +410,7 @@ impl Reactor {
             Some(_) => {}
             // Mark a session that already existed as offline again. Release one that this claim
             // created, because the client could mistake it for its earlier session.
-            None if grant.resumes_session() => self.return_session(client, epoch),
+            None if grant.resumes_session() => self.mark_session_offline(client, epoch),
             None => self.propose(Command::Release { client, epoch }, Continuation::Nothing),
         }
         if let Some(will) = &grant.previous_will {
@@ -489,8 +489,8 @@ impl Reactor {
             .is_some_and(|will| !is_cancelled(will));
         // End an outdated or deleted local session first, so that it is not resumed.
         match &session_grant {
-            Some(session_grant) => self.end_stale_session(&params.client_id, session_grant),
-            None => self.end_deleted_session(&params.client_id, epoch),
+            Some(session_grant) => self.end_session_if_stale(&params.client_id, session_grant),
+            None => self.end_session_if_deleted(&params.client_id, epoch),
         }
         let resumed_session = self.take_over_local_session(&params);
         let previous_epoch = session_grant

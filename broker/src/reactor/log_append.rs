@@ -280,7 +280,7 @@ impl Reactor {
 
     /// Whether the log may already hold this QoS 2 message. If so, it must not be rejected, because
     /// the client would publish it again as a new message.
-    pub(super) fn may_be_logged(&self, publisher: &Publisher) -> bool {
+    pub(super) fn may_already_be_logged(&self, publisher: &Publisher) -> bool {
         let persistent = self.sessions[publisher.session].persistent.as_ref();
         let is_qos_2 = publisher.ack_token.qos() == QoS::ExactlyOnce;
         is_qos_2
@@ -369,8 +369,8 @@ impl Reactor {
             let is_logged = persistent.unreleased.remove(&ack_token.packet_id());
             // Any `reason` but success means that this node does not know the packet ID, but the
             // log still might.
-            let may_be_logged = is_logged || reason != ReasonCode::Success;
-            may_be_logged.then_some(persistent.id)
+            let may_already_be_logged = is_logged || reason != ReasonCode::Success;
+            may_already_be_logged.then_some(persistent.id)
         });
         // If the log has nothing to release, the session can send its PUBCOMP at once.
         let Some((shard, session_id)) = client_shard.zip(session_id) else {
@@ -392,8 +392,8 @@ impl Reactor {
         }
     }
 
-    /// Releases the log's deduplication entry once an error PUBREC has been sent, because the client
-    /// may now reuse the ID. Until then, the entry must stay to catch a retransmission.
+    /// Releases the log's deduplication entry once an error PUBREC has been sent, because the
+    /// client may now reuse the ID. Until then, the entry must stay to catch a retransmission.
     pub(super) fn release_rejected_publish(&mut self, session: SessionKey, packet_id: PacketId) {
         let (client_shard, entry) = (self.client_shard(session), &mut self.sessions[session]);
         let epoch = entry.epoch;

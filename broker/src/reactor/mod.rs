@@ -94,7 +94,7 @@ use quorate_model::state::command::Command;
 use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::{Context, Input, Output as SessionOutput};
 use quorate_mqtt::time::MonotonicTime;
-use resync::ResyncItem;
+use resync::RetryItem;
 use retained_replay::MAX_SCANNED_TOPICS_PER_TURN;
 use shared_groups::GroupConsumers;
 pub(crate) use unsubscribe::Unsubscription;
@@ -166,7 +166,7 @@ pub(crate) struct Reactor {
     recent_takeovers: VecDeque<(ClientId, Epoch)>,
     /// Commands to propose again when the retry timer fires. Most belong to a *resync*, which
     /// registers this node's clients and topic filters with the cluster again.
-    resync_retries: Vec<ResyncItem>,
+    resync_retries: Vec<RetryItem>,
     /// Wills to publish and claims to release. While this node is claiming a client ID again, these
     /// commands wait, because they must carry the new claim's epoch.
     deferred_releases: Vec<DeferredRelease>,

@@ -15,7 +15,7 @@ use quorate_mqtt::session::{Accepted, Input};
 use tokio::sync::mpsc;
 
 use super::Reactor;
-use super::resync::ResyncItem;
+use super::resync::RetryItem;
 use crate::proposals::{Continuation, ProposalResult, Publisher};
 
 impl Reactor {
@@ -66,12 +66,12 @@ impl Reactor {
                 done: _guard,
             } => {
                 // Mark the request for the route as no longer pending, whatever its result.
-                self.shared.proposals.finish_route(&filter);
+                self.shared.proposals.clear_pending_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that
                     // the resync does not wait for it.
                     let (dummy_guard, _) = mpsc::channel(1);
-                    self.schedule_resync_retry(ResyncItem::Route(filter, dummy_guard));
+                    self.schedule_resync_retry(RetryItem::Route(filter, dummy_guard));
                 }
             }
             // The route for one filter of a SUBSCRIBE.
@@ -98,7 +98,7 @@ impl Reactor {
             Continuation::Unsubscription(unsubscription) => match reply {
                 // The session was claimed again or has ended; the retry handles both cases.
                 Reply::Rejected(_) => {
-                    self.schedule_resync_retry(ResyncItem::Unsubscription(unsubscription));
+                    self.schedule_resync_retry(RetryItem::Unsubscription(unsubscription));
                 }
                 _ => self.on_unsubscribe_done(unsubscription.unsubscribe_slot),
             },
@@ -144,14 +144,14 @@ impl Reactor {
                 session_number,
                 done: guard,
                 ..
-            } => self.schedule_resync_retry(ResyncItem::Client(session, session_number, guard)),
+            } => self.schedule_resync_retry(RetryItem::Client(session, session_number, guard)),
             Continuation::Will(will) => self.on_take_will_result(will, None),
             Continuation::ResyncRoute {
                 filter,
                 done: guard,
             } => {
-                self.shared.proposals.finish_route(&filter);
-                self.schedule_resync_retry(ResyncItem::Route(filter, guard));
+                self.shared.proposals.clear_pending_route(&filter);
+                self.schedule_resync_retry(RetryItem::Route(filter, guard));
             }
             Continuation::Route {
                 subscribe_slot,
@@ -165,7 +165,7 @@ impl Reactor {
                 self.on_persistent_subscribe_result(subscribe_slot, filter_index, None);
             }
             Continuation::Unsubscription(unsubscription) => {
-                self.schedule_resync_retry(ResyncItem::Unsubscription(unsubscription));
+                self.schedule_resync_retry(RetryItem::Unsubscription(unsubscription));
             }
             Continuation::Checkpoint {
                 session,
@@ -249,7 +249,7 @@ impl Reactor {
             self.on_session_output(publisher.session, output);
             // Two things may have waited for this result: marking a disconnected session as offline
             // in the cluster, and a queued subscription change.
-            self.leave_session_when_settled(publisher.session);
+            self.mark_offline_if_settled(publisher.session);
             self.wake_backlog_if_acked(publisher.session);
         }
     }

@@ -161,10 +161,10 @@ impl Reactor {
         {
             drop(router);
             self.scratch.recipients = recipients;
-            if are_routes_unknown || self.may_be_logged(publisher) {
-                // `may_be_logged` means that the log may already hold this QoS 2 message from an
-                // earlier transmission. In either case, disconnect without an ack, so that the
-                // client retransmits the message instead of publishing it as a new one.
+            if are_routes_unknown || self.may_already_be_logged(publisher) {
+                // `may_already_be_logged` means that the log may already hold this QoS 2 message
+                // from an earlier transmission. In either case, disconnect without an ack, so that
+                // the client retransmits the message instead of publishing it as a new one.
                 let disconnect = DisconnectReason::new(ReasonCode::ServerBusy);
                 let output = self.drive_session(publisher.session, Input::Disconnect(disconnect));
                 self.on_session_output(publisher.session, output);

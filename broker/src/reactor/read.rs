@@ -321,7 +321,7 @@ impl Reactor {
         // An acknowledgement may have let the session send more of its queue. Report the queue's
         // state to the session's shared subscriptions, which prefer members that keep up. Then
         // resume sending retained messages to its new subscriptions.
-        self.update_member_backlog(session, frame.is_acknowledgement());
+        self.report_queue_to_groups(session, frame.is_acknowledgement());
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.retained_cursors.is_some()) {
             self.continue_replays(session);
@@ -360,7 +360,7 @@ impl Reactor {
                 self.on_session_output(session, output);
             }
             Phase::AwaitingConnect { .. } => self.on_connect_decode_error(key, error),
-            Phase::Authenticating(_) => self.on_auth_decode_error(key, error),
+            Phase::Authenticating(_) => self.refuse_undecodable_auth(key, error),
             Phase::Migrating { .. } | Phase::Claiming(_) | Phase::Closing { .. } => {
                 self.abort_connection(key);
             }

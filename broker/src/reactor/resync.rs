@@ -38,7 +38,7 @@ const RESYNC_RETRY_DELAY_MS: u64 = 200;
 
 /// Work to retry because its command was rejected or got no reply.
 #[derive(Debug)]
-pub(super) enum ResyncItem {
+pub(super) enum RetryItem {
     /// A client to claim again. Session keys are reused, so the number confirms that it is still
     /// the same session.
     Client(SessionKey, SessionNumber, Option<ResyncGuard>),
@@ -110,7 +110,7 @@ impl Reactor {
         let retries = std::mem::take(&mut self.resync_retries);
         for item in retries {
             match item {
-                ResyncItem::Will(will) => self.request_will(*will),
+                RetryItem::Will(will) => self.request_will(*will),
                 other => self.resync_retries.push(other),
             }
         }
@@ -282,7 +282,7 @@ impl Reactor {
                 };
                 self.propose(take_will, Continuation::Nothing);
                 // Mark the session as offline again.
-                self.return_session(client, epoch);
+                self.mark_session_offline(client, epoch);
             }
         }
         if let Some(will) = &grant.will {
@@ -302,7 +302,7 @@ impl Reactor {
     }
 
     /// Retries `item` after a delay. The item keeps its guard, so the resync stays unfinished.
-    pub(super) fn schedule_resync_retry(&mut self, item: ResyncItem) {
+    pub(super) fn schedule_resync_retry(&mut self, item: RetryItem) {
         if self.resync_retries.is_empty() {
             let retry_at = self.now.plus_millis(RESYNC_RETRY_DELAY_MS);
             self.deadlines.add(retry_at, Timer::ResyncRetry);
@@ -313,7 +313,7 @@ impl Reactor {
     pub(super) fn on_resync_retry_timer(&mut self) {
         for item in std::mem::take(&mut self.resync_retries) {
             match item {
-                ResyncItem::Client(session, session_number, guard) => {
+                RetryItem::Client(session, session_number, guard) => {
                     let entry = self.sessions.get(session);
                     let entry = entry.filter(|entry| entry.session.number() == session_number);
                     match entry.map(|entry| entry.epoch) {
@@ -321,11 +321,11 @@ impl Reactor {
                         None => self.finish_deferred_releases(session_number, None),
                     }
                 }
-                ResyncItem::Route(filter, guard) => self.resync_route(filter, guard),
-                ResyncItem::Unsubscription(unsubscription) => {
+                RetryItem::Route(filter, guard) => self.resync_route(filter, guard),
+                RetryItem::Unsubscription(unsubscription) => {
                     self.propose_unsubscribe(unsubscription);
                 }
-                ResyncItem::Will(will) => self.request_will(*will),
+                RetryItem::Will(will) => self.request_will(*will),
             }
         }
     }

@@ -215,7 +215,7 @@ impl Reactor {
 
     /// Ends this node's copy of the client's session unless `grant` directly succeeds that copy's
     /// epoch. The copy is stale if, for example, another node has served the session since.
-    pub(super) fn end_stale_session(&mut self, client: &ClientId, grant: &SessionGrant) {
+    pub(super) fn end_session_if_stale(&mut self, client: &ClientId, grant: &SessionGrant) {
         let Some(session) = self.sessions.find(client) else {
             return;
         };
@@ -232,7 +232,7 @@ impl Reactor {
 
     /// Ends a local persistent session that the cluster no longer has, as shown by a newer claim,
     /// at `claim_epoch`, that was granted without a persistent session.
-    pub(super) fn end_deleted_session(&mut self, client: &ClientId, claim_epoch: Epoch) {
+    pub(super) fn end_session_if_deleted(&mut self, client: &ClientId, claim_epoch: Epoch) {
         let Some(session) = self.sessions.find(client) else {
             return;
         };
@@ -263,7 +263,7 @@ impl Reactor {
     }
 
     /// Marks a claimed session as offline again because no connection will use it.
-    pub(super) fn return_session(&self, client: ClientId, epoch: Epoch) {
+    pub(super) fn mark_session_offline(&self, client: ClientId, epoch: Epoch) {
         let leave = Command::LeaveSession {
             client,
             epoch,

@@ -270,7 +270,7 @@ impl Reactor {
             && let Some(group) = target.group
             && target.attempts < MAX_MEMBER_ATTEMPTS
         {
-            let reason = RedispatchReason::Declined {
+            let reason = RedispatchReason::LoggedMessageRefused {
                 attempts: target.attempts + 1,
             };
             if self.deliver_to_fallback_member(message, target.session, group, reason, Some(lease))

@@ -293,7 +293,7 @@ impl Reactor {
             }
         }
         // This `AddRoute` no longer counts as in flight for the filter.
-        self.shared.proposals.finish_route(&request.2);
+        self.shared.proposals.clear_pending_route(&request.2);
         if is_last {
             self.send_suback(subscribe_slot);
         }
@@ -453,7 +453,7 @@ impl Reactor {
     /// Clears the session's backlogged mark if its queue is empty. Otherwise, if the client has
     /// acknowledged a message, sets the mark again, which tells the router that it is making
     /// progress.
-    pub(super) fn update_member_backlog(&mut self, session: SessionKey, received_ack: bool) {
+    pub(super) fn report_queue_to_groups(&mut self, session: SessionKey, received_ack: bool) {
         let Some(entry) = self.sessions.get(session) else {
             return;
         };

@@ -18,7 +18,7 @@ use quorate_mqtt::message::{Message, MessageRef, SessionNumber};
 use quorate_mqtt::session::Will;
 
 use super::Reactor;
-use super::resync::ResyncItem;
+use super::resync::RetryItem;
 use crate::proposals::Continuation;
 use crate::session_table::{SessionEntry, SessionKey};
 
@@ -165,7 +165,7 @@ impl Reactor {
                 tracing::debug!(client = %will.client, %rejection, "will not published: request rejected");
             }
             Some(_) => self.publish_will(&will.message),
-            None => self.schedule_resync_retry(ResyncItem::Will(will)),
+            None => self.schedule_resync_retry(RetryItem::Will(will)),
         }
     }
 

@@ -111,7 +111,7 @@ impl Reactor {
                     // If the session's queue is now empty, its shared subscriptions stop treating
                     // it as a slow member. The `false` says that no ack from the client prompted
                     // this.
-                    self.update_member_backlog(session, false);
+                    self.report_queue_to_groups(session, false);
                 }
                 // Continue sending retained messages for the session's new subscriptions.
                 self.continue_replays(session);

@@ -81,7 +81,7 @@ impl SelectionContext<'_> {
             self.failed_member,
             Some((
                 _,
-                RedispatchReason::QueueFull { .. } | RedispatchReason::Declined { .. }
+                RedispatchReason::QueueFull { .. } | RedispatchReason::LoggedMessageRefused { .. }
             ))
         )
     }

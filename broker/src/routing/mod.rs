@@ -471,12 +471,13 @@ impl Router {
         // `choose` may return a disconnected member or, as a last resort, the failed one. The
         // failed one is never accepted. A disconnected one is accepted only for `QueueFull`, where
         // the message would otherwise be dropped. For `Disconnected` it would be no improvement,
-        // and for `Declined` the message is still in the log.
+        // and for `LoggedMessageRefused` the message is still in the log.
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)
             && match reason {
-                RedispatchReason::Disconnected { .. } | RedispatchReason::Declined { .. } => {
+                RedispatchReason::Disconnected { .. }
+                | RedispatchReason::LoggedMessageRefused { .. } => {
                     member.subscriber.addr != failed_member && member.is_connected()
                 }
                 RedispatchReason::QueueFull { .. } => member.subscriber.addr != failed_member,

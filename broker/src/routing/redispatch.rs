@@ -17,7 +17,7 @@ pub(crate) enum RedispatchReason {
     /// A message from the log did not fit into the member's queue, or was too large for its client.
     /// Only a connected member may take it instead. The log keeps the message and offers it again
     /// later, so there is no need to queue it for an offline member.
-    Declined { attempts: u8 },
+    LoggedMessageRefused { attempts: u8 },
 }
 
 impl RedispatchReason {
@@ -25,7 +25,7 @@ impl RedispatchReason {
         match self {
             Self::Disconnected { attempts }
             | Self::QueueFull { attempts }
-            | Self::Declined { attempts } => attempts,
+            | Self::LoggedMessageRefused { attempts } => attempts,
         }
     }
 }

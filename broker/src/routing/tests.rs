@@ -431,15 +431,19 @@ fn fallback_is_never_the_failed_member() {
     let shared = filter("$share/g/t");
     fixture.subscribe(session_b, "$share/g/t", with_qos(QoS::AtLeastOnce));
     assert_eq!(fallback(&fixture, disconnected), Some((session_b, 1)));
-    // An offline member is a fallback only for `QueueFull`. `Declined` is used for messages from
-    // the durable message log: they remain there, so they need not be queued for an offline member.
+    // An offline member is a fallback only for `QueueFull`. `LoggedMessageRefused` is used for
+    // messages from the durable message log: they remain there, so they need not be queued for an
+    // offline member.
     fixture
         .router
         .set_connected(local_addr(session_b), &shared, false);
     assert_eq!(fallback(&fixture, disconnected), None);
     assert_eq!(fallback(&fixture, full), Some((session_b, 1)));
     assert_eq!(
-        fallback(&fixture, RedispatchReason::Declined { attempts: 1 }),
+        fallback(
+            &fixture,
+            RedispatchReason::LoggedMessageRefused { attempts: 1 }
+        ),
         None
     );
     assert!(fixture.router.has_connected_member(group));

@@ -128,7 +128,7 @@ fn options_of_every_filter_are_validated() {
 }
 
 #[test]
-fn subscription_id_must_be_single_and_nonzero() {
+fn subscription_id_must_be_nonzero_and_appear_at_most_once() {
     let zero_id_error = DecodeError::PropertyValue { id: 0x0b, value: 0 };
     assert_rejected(V5, "82 (0001 (0b 00) [a] 00)", zero_id_error);
     let duplicate_error = DecodeError::DuplicateProperty { id: 0x0b };
