@@ -16,6 +16,18 @@
 //! | Sessions | `session_table`, `persistent_session`, `resume_merge`, `message_log` |
 //! | Delivery | `routing`, `peers`, `retained_cursor`, `pending_retained` |
 //! | Cluster state | `control_plane`, `proposals` |
+//!
+//! The modules whose names are less obvious:
+//!
+//! - `shared`: the state that all reactors share.
+//! - `mailbox`, `deadlines`: a reactor's event queue and timer queue.
+//! - `session_addr`: the location of a session within the node.
+//! - `resume_merge`: orders the stored messages of a persistent session that has just reconnected.
+//! - `proposals`: queues the commands that change the cluster state. `in_flight_commands` counts
+//!   those that have not completed.
+//! - `filter_set`: the topic filters of one session.
+//! - `ban_set`: new bans, used to find the clients that must be disconnected.
+//! - `partial_packets`: limits the memory used by partially received packets.
 
 mod authentication;
 mod ban_set;

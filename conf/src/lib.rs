@@ -15,9 +15,19 @@
 //!
 //! Problems from all steps are collected and reported together in one [`ConfigError`].
 //!
-//! `show` renders the effective configuration as TOML, `example` holds the annotated example files
-//! and `unknown` suggests corrections for misspelt keys. Most other modules define one section or
-//! value type.
+//! - Loading: `sources` (the inputs), `setting` (the contents of one layer), `origin`, and `loaded`
+//!   (the result, with its warnings).
+//! - Errors: `problem` (one error or warning), `unknown` and `suggest` (corrections for misspelt
+//!   keys), and `bound_socket` (port conflicts).
+//! - Secrets: `secret` keeps them out of all output. `cookie` reads them from files and detects a
+//!   weak *cookie*, the secret that the nodes of a cluster share.
+//! - Output: `show` renders the effective configuration as TOML, and `example` holds the annotated
+//!   example files.
+//! - Tests: `*_tests`, and their `fixture`.
+//!
+//! The remaining modules each define a section or value type. Among them are `core_address` (the
+//! address of a Raft member), `pki` (the operator's own node certificates), `server_url` (of etcd
+//! or Kubernetes) and `shared_strategy` (load balancing for shared subscriptions).
 
 mod bound_socket;
 mod byte_size;

@@ -7,8 +7,8 @@ const DAY_MS: u64 = 86_400_000;
 const MAX_TIMESTAMP_MS: u64 = 253_402_300_799_999;
 
 impl Timestamp {
-    /// Formats the time in UTC, such as `2026-02-28T23:59:59.250Z`. Later times than the year 9999
-    /// are clamped to its last millisecond.
+    /// Formats the time in UTC, such as `2026-02-28T23:59:59.250Z`. Times after the year 9999 are
+    /// clamped to its last millisecond.
     pub fn rfc3339(self) -> String {
         let millis = self.get().min(MAX_TIMESTAMP_MS);
         let (year, month, day) = civil_date(millis / DAY_MS);
@@ -21,18 +21,23 @@ impl Timestamp {
 
 /// Converts days since 1970-01-01 to a Gregorian (year, month, day), with month and day counted
 /// from 1. Internally years start in March, so that the leap day is the last day of a year.
+///
+/// This is Howard Hinnant's `civil_from_days` algorithm. An *era* is a 400-year cycle.
 fn civil_date(days_since_1970: u64) -> (u64, u64, u64) {
     const DAYS_PER_400_YEARS: u64 = 146_097;
+    // 1970-01-01 is 719,468 days after 0000-03-01.
     let since_march_0000 = days_since_1970 + 719_468;
     let era = since_march_0000 / DAYS_PER_400_YEARS;
     let day_of_era = since_march_0000 % DAYS_PER_400_YEARS;
-    // Every 4th year has a leap day, except every 100th, but including every 400th.
+    // A leap day is added every 4 years (1,460 days without it), omitted every 100 years (36,524
+    // days), and added after all on the last day of the era (day 146,096).
     let leap_days = day_of_era / 1_460 - day_of_era / 36_524 + day_of_era / 146_096;
     let year_of_era = (day_of_era - leap_days) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     // From March on, month lengths repeat in groups of five (31, 30, 31, 30, 31): 153 days.
     let month_from_march = (5 * day_of_year + 2) / 153;
     let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    // January and February belong to the next calendar year, so `next_year` is a carry of 0 or 1.
     let (month, next_year) = match month_from_march {
         0..=9 => (month_from_march + 3, 0),
         _ => (month_from_march - 9, 1),

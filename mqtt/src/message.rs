@@ -1,5 +1,7 @@
 //! Application messages inside the broker: the owned [`Message`], and the borrowed [`MessageRef`],
-//! which is copied only if a receiver has to store it.
+//! which is copied only if it has to be stored, for example in a subscriber's queue.
+//!
+//! The module also defines `SessionNumber`, the identifier of a session.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -22,8 +24,9 @@ pub struct MessageMeta {
     pub retain: bool,
     /// `MonotonicTime::NEVER` if the message has no expiry interval.
     pub expires: MonotonicTime,
-    /// Hash of the publisher's client ID. `None` if the broker sends the message on a client's
-    /// behalf.
+    /// Hash of the publisher's client ID, used for the No Local option and to choose a member of a
+    /// shared subscription. `None` if the publisher is not known, as for a retained message or a
+    /// will that was read from the cluster state.
     pub publisher: Option<ClientHash>,
 }
 
@@ -39,8 +42,8 @@ pub struct Message {
 
 /// A message that borrows from the buffer in which it was received.
 ///
-/// Most messages are written straight to their receivers' buffers and never allocated. The first
-/// call to `to_shared` makes an owned copy, which later calls reuse.
+/// Most messages are written straight to the subscribers' output buffers and never allocated. The
+/// first call to `to_shared` makes an owned copy, which later calls reuse.
 #[derive(Debug)]
 pub struct MessageRef<'a> {
     pub meta: MessageMeta,

@@ -47,6 +47,7 @@ pub enum CloseCause {
     SubscriptionRefused(ReasonCode),
     #[error("the broker refused a message: {0}")]
     MessageRefused(ReasonCode),
+    /// The inner error reads "an unexpected ... for packet ID ...".
     #[error("the broker sent {0}")]
     UnexpectedAck(#[from] UnexpectedAck),
     #[error("the broker sent an unexpected {0}")]

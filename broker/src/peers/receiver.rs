@@ -2,7 +2,8 @@
 //! and in order, across reconnects.
 //!
 //! The peer sends over a *link*, identified by an increasing ID. A link has one *lane* per sending
-//! thread, and batches are numbered consecutively within a lane.
+//! thread, and batches are numbered consecutively within a lane. After a lost connection, the peer
+//! resumes the same link. It opens a new one when either node has restarted or been marked down.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -82,8 +83,9 @@ impl PeerReceiver {
         self.lock().acks.clone()
     }
 
-    /// Calls `deliver` if the batch is the next one in its lane. Two connections can carry the same
-    /// batches concurrently, so `deliver` runs under the lock to keep the order.
+    /// Calls `deliver` if the batch is the next one in its lane. After a reconnect, the old
+    /// connection may still be read while the new one resends the same batches, so `deliver` runs
+    /// under the lock to keep the order.
     pub(super) fn receive(
         &self,
         link_id: u64,
@@ -95,9 +97,10 @@ impl PeerReceiver {
         if state.link_id != link_id {
             return BatchStatus::StaleLink;
         }
-        // Accept any sequence number for a lane's first batch. Numbering starts at 1, but if either
-        // node has changed its node ID, the peer continues after batches that were acknowledged
-        // under the old ID.
+        // Accept any sequence number for a lane's first batch. Numbering starts at 1, but this
+        // receiver can be newer than the link: a node gets a new node ID whenever it joins a
+        // cluster. If either node has done so, the peer continues numbering after the batches that
+        // were acknowledged under the old ID.
         let last_received = state
             .last_received
             .entry(lane)

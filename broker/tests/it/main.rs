@@ -4,12 +4,15 @@
 //! `conformance` checks the normative statements of the MQTT standard; each other module covers one
 //! feature. The less obvious ones are:
 //!
+//! - `authentication`: MQTT 5 enhanced authentication with SCRAM, as opposed to `passwords`.
 //! - `bridges`: clients that are themselves brokers (a Mosquitto extension).
+//! - `broken_invariant`: a violated internal invariant stops the broker.
 //! - `catch_up`: persistent sessions that resume with a large backlog.
 //! - `operator`: broker-wide settings such as bans.
 //! - `peers`: messages forwarded by other nodes, and losing contact with the cluster.
 //! - `reactors`: a broker with several event-loop threads.
 //! - `replays`: bulk deliveries of retained or retransmitted messages.
+//! - `retained_order`: races between publishing a retained message and subscribing to its topic.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

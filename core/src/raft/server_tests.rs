@@ -1,8 +1,8 @@
 //! Tests of the Raft RPC server: a single follower receives hand-built snapshot and vote requests.
 //!
 //! The follower is a `Core`, one node's Raft replica. A snapshot is sent as `SnapshotBegin`, its
-//! chunks and `SnapshotFinish`. As in openraft, a request carries its sender's vote: a term and a
-//! node, which is the leader if the vote is committed.
+//! chunks and `SnapshotFinish`. As in openraft, a request carries its sender's vote: a term and the
+//! node voted for. A vote is *committed* once a quorum has granted it, making that node the leader.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -38,8 +38,10 @@ async fn start_follower() -> Core {
     // Incarnation 1 is the node's first start. The 0 is its election slot, which staggers the
     // nodes' election timeouts.
     let config = CoreConfig::new(node, Incarnation::new(1), 0);
+    // The node's connection to an in-memory network that has no other nodes.
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
+    // An observer is notified of each applied entry; these tests need none.
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     // `IoMode::Thread` runs disk I/O on a thread of its own.
     let starting = Core::start(config, engine, IoMode::Thread, link, clock, observer);
@@ -107,8 +109,8 @@ async fn repeated_finish_reports_snapshot_installed() {
     core.shutdown().await;
 }
 
-/// A leader with a higher term appears during the transfer. The response to `FINISH` carries that
-/// leader's vote, and a retry must not report the snapshot as installed.
+/// During the transfer, `SENDER` becomes the leader of a higher term. The response to `FINISH`
+/// carries the new vote, and a retry must not report the snapshot as installed.
 #[tokio::test]
 async fn rejected_snapshot_is_not_reported_as_installed() {
     let core = start_follower().await;
@@ -136,7 +138,10 @@ async fn rejected_snapshot_is_not_reported_as_installed() {
 }
 
 /// A follower that rejects a candidate for its shorter log must campaign in a higher term than the
-/// candidate's. `TERM` is so high that ordinary election timeouts would need days to reach it.
+/// candidate's. openraft 0.9 does not adopt the term of a rejected candidate, so the group would
+/// otherwise stay leaderless for several more election timeouts.
+///
+/// `TERM` is so high that ordinary election timeouts would need days to reach it.
 #[tokio::test]
 async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
     const TERM: u64 = 1_000_000;

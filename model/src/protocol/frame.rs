@@ -1,8 +1,8 @@
 //! The versioned, checksummed frame format for data written to disk or sent between nodes.
 //!
 //! ```text
-//! 0      4        6     8                 16
-//! | kind | version | 0 0 | xxh3-64 (LE)    | body, aligned to 16 ...
+//! 0      4         6     8                       16    (offset in bytes)
+//! | kind | version | 0 0 | checksum: xxh3-64, LE | body, aligned to 16 bytes ...
 //! ```
 //!
 //! The checksum covers kind, version and body, so corruption can be distinguished from a version
@@ -25,7 +25,8 @@ pub const HEADER_BYTES: usize = 16;
 /// The largest alignment that any archived type requires.
 const BODY_ALIGNMENT: usize = 16;
 
-/// Identifies a frame's content: a four-letter tag and the version of the body's layout.
+/// Identifies a frame's content: a four-letter `kind`, such as `QLOG`, and the version of the
+/// body's layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Format {
     pub kind: [u8; 4],
@@ -45,6 +46,8 @@ pub enum FrameError {
     },
     #[error("expected a frame of kind {expected}, found {found}")]
     WrongKind { expected: String, found: String },
+    /// The text addresses an operator who has started an older build on a newer build's data:
+    /// "nothing was changed" means that the data is still intact.
     #[error(
         "{kind}: written in format version {found}, but this build supports up to {supported}; \
 nothing was changed: run the version that wrote it, or a later one"
@@ -77,7 +80,7 @@ impl Format {
         kind_name(&self.kind)
     }
 
-    /// Whether `bytes` start with this format's tag. Nothing else is checked.
+    /// Whether `bytes` start with this format's `kind`. Nothing else is checked.
     pub(crate) fn matches_kind(self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.kind)
     }
@@ -219,7 +222,7 @@ fn write_header(format: Format, bytes: &mut [u8]) {
     bytes[8..16].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// Formats a tag as text if it is alphanumeric, otherwise in hexadecimal: tags can come from
+/// Formats `kind` as text if it is alphanumeric, otherwise in hexadecimal: it can come from
 /// untrusted input and end up on terminals.
 fn kind_name(kind: &[u8; 4]) -> String {
     if kind.iter().all(u8::is_ascii_alphanumeric) {
@@ -238,6 +241,7 @@ mod tests {
 
     #[test]
     fn round_trips_at_any_alignment() {
+        // rkyv stores a short string inline and a longer one behind a pointer. This covers both.
         let value = vec![
             String::from("a"),
             String::from("longer than inline strings"),
@@ -253,6 +257,7 @@ mod tests {
 
     #[test]
     fn every_bit_flip_and_truncation_is_detected() {
+        // The string is too long for rkyv to store inline, so the body also contains a pointer.
         let encoded = encode(TEST, &String::from("a value that is long enough to matter"));
         for bit in 0..encoded.len() * 8 {
             let mut corrupt = encoded.clone();

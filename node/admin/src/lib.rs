@@ -8,6 +8,11 @@
 //! ```text
 //! quorate cluster status -> AdminClient -> admin.sock -> serve_unix -> routes -> AdminService
 //! ```
+//!
+//! - `server`, `client`: the two ends of the HTTP connection.
+//! - `service`, `client_service`: the two traits that the node implements.
+//! - `metric`: Prometheus counters and gauges.
+//! - `socket_path`: checks that a Unix socket path fits the kernel's length limit.
 
 pub mod api;
 mod client;

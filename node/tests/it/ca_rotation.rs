@@ -1,9 +1,9 @@
 //! Tests rotating the cluster's built-in certificate authority (CA) while one core (Raft member) is
 //! down.
 //!
-//! Starting a rotation adds a second trusted CA, from which the nodes then renew their
-//! certificates. Finishing it removes the old one. The original CA has serial number 1, and its
-//! replacement 2.
+//! Starting a rotation adds a second trusted CA. Once every core trusts the new CA, the nodes get
+//! new certificates from it. Finishing the rotation removes the old CA. The original CA has serial
+//! number 1, and its replacement 2.
 //!
 //! `assert_refused` checks a command's exit code, parts of its error message, and its hint.
 
@@ -58,6 +58,7 @@ fn rotation_waits_for_a_core_that_is_down() {
         &error,
         "quorate cluster rotate-ca",
     );
+    // A join token is the credential that admits a new node. This one predates the rotation.
     let old_token = cluster.nodes[0].create_core_token();
     let stopped = cluster.follower_index();
     cluster.nodes[stopped].kill();
@@ -68,7 +69,8 @@ fn rotation_waits_for_a_core_that_is_down() {
     let output = cluster.nodes[running].run_cli(&START_ROTATION);
     let error = ["two certificate authorities are trusted already"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "rotate-ca --finish");
-    // Watch for three of the intervals at which a core considers renewing its certificate.
+    // The stopped core does not trust the new CA yet, so the others must keep their certificates.
+    // Each core considers switching once per `certificate_check`, so watch for three such checks.
     holds_for(3 * Timing::DEFAULT.certificate_check, || {
         for node in cluster.others(stopped) {
             assert_eq!(
@@ -118,6 +120,7 @@ fn rotation_waits_for_a_core_that_is_down() {
         &error,
         "use a token created by the cluster",
     );
+    // `add` joins the node with a new token.
     cluster.add(node);
     assert_eq!(issuer_serials(&cluster), [2, 2, 2, 2]);
 }

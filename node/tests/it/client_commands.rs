@@ -1,8 +1,8 @@
 //! Tests the output and admin API calls of `quorate client`, `session`, `route` and `ban`, using a
 //! fake node that returns canned responses and records each call as a string.
 //!
-//! A recorded call is the method name followed by its arguments. Those of a listing end with the
-//! key to start from and the page size, which defaults to 100.
+//! A recorded call is the method name followed by its arguments. The last two arguments of a
+//! paginated call are the key to start from and the page size, which defaults to 100.
 
 use quorate_admin::api::ClientPage;
 
@@ -58,7 +58,8 @@ subscriptions  2
 }
 
 /// A session's lag counts all stored messages after its read position, and its backlog only those
-/// that match its subscriptions. Dropping a session kicks its client, which also deletes it.
+/// that match its subscriptions. `session drop` makes the same API call as `client kick`, because
+/// kicking a client also deletes its session.
 #[tokio::test]
 async fn session_list_show_and_drop() {
     let server = ScriptedServer::start().await;
@@ -96,6 +97,7 @@ subscriptions  1
     server.stop().await;
 }
 
+/// A route is a topic filter together with the nodes that have subscribers for it.
 #[tokio::test]
 async fn route_list_and_match_print_filters_and_nodes() {
     let server = ScriptedServer::start().await;

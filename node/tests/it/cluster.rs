@@ -1,9 +1,9 @@
 //! Fault tests for a cluster of real core (Raft member) processes under a continuous write load: no
 //! acknowledged write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
 //!
-//! A background `Writer` creates and revokes join tokens, as a convenient kind of replicated write,
-//! and records the acknowledged writes in its `ledger`. `ledger.verify` checks that a node has them
-//! all.
+//! A background `Writer` creates and revokes join tokens (the credentials that admit new nodes), as
+//! a convenient kind of replicated write. It records the acknowledged writes in its `ledger`, and
+//! `ledger.verify` checks that a node has them all.
 //!
 //! The tests also check the cluster's history, its list of recent membership events. Each event has
 //! a revision (a Raft log index), and a node's "is up" event gives its incarnation, a counter that
@@ -48,6 +48,7 @@ fn writes_survive_a_lost_disk() {
 }
 
 /// Runs `fault` on three cores under writes, then checks every acknowledged write on every core.
+/// The path passed to `fault` is the directory in which to create further nodes.
 fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
@@ -107,6 +108,8 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     }
 }
 
+/// Waits until the other nodes have elected a leader and acknowledged a write. Returns how long
+/// each took from `lost_at`, when the node at index `old_leader` was killed or paused.
 fn wait_for_failover(
     cluster: &Cluster,
     old_leader: usize,
@@ -167,6 +170,7 @@ fn restart_all(cluster: &mut Cluster, writer: &Writer) {
     check_history(cluster);
 }
 
+/// Adds two cores, then makes first the leader and then a follower leave the cluster.
 fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
     for short_name in ["core4", "core5"] {
         cluster.add(Node::start_standalone(base_dir, short_name));
@@ -177,9 +181,11 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
             true => cluster.leader_index(),
             false => cluster.follower_index(),
         };
+        // `remove` only makes the fixture stop tracking the node; `node leave` ends its membership.
         let mut node = cluster.remove(index);
         let output = node.run_cli(&["node", "leave"]);
         assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        // Only a leader has to transfer leadership before it leaves.
         if !is_leader {
             assert!(
                 !output.stdout.contains("transferring leadership"),
@@ -204,6 +210,8 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
     }
 }
 
+/// Wipes a follower's data directory, has another node remove it from the cluster, and joins it
+/// again under the same name.
 fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     let index = cluster.follower_index();
     let name = cluster.nodes[index].name.clone();
@@ -218,6 +226,7 @@ fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     assert_eq!((output.code, &output.stdout), (0, &expected), "{output:?}");
     cluster.wait_healthy();
 
+    // With no data, the node forms a single-node cluster of its own, until `add` joins it to ours.
     wiped_node.start();
     wiped_node.wait_until_member();
     cluster.add(wiped_node);
@@ -257,8 +266,9 @@ fn leave_requester<'a>(history: &'a [HistoryEvent], name: &str) -> Option<&'a St
 }
 
 /// Checks the invariants of the cluster's event history and returns the first node's copy: all
-/// nodes agree, events are ordered by revision, the cluster was formed at most once (old events are
-/// discarded), and incarnations never decrease.
+/// nodes agree, events are ordered by revision, the cluster was formed at most once, and
+/// incarnations never decrease. The "was formed" event may be missing, because old events are
+/// discarded.
 fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
     let history = cluster.nodes[0].history();
     assert!(!history.is_empty());
@@ -280,8 +290,8 @@ fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
         );
     }
     for node in &cluster.nodes[1..] {
-        // Writes continue, so compare only the revisions that both histories cover. The first is
-        // left out, since some of its events may have been discarded.
+        // The histories are read at different times, so compare only the revisions that both cover.
+        // Skip the oldest such revision, since some of its events may have been discarded.
         let other = node.history();
         let last_revision = history
             .last()

@@ -2,9 +2,11 @@
 //! a fake node that returns scripted responses and records each call as a string.
 //!
 //! Joining and leaving run in the background on the node. The command polls for their progress, and
-//! the script's `operations` are the successive answers. A join is recorded as `join CORE TOKEN
-//! WIPE`, where the core is the Raft member to contact, and a new token as `create_token
-//! TTL_SECONDS`.
+//! the script's `operations` are the successive answers; the last one repeats.
+//!
+//! A join is recorded as `join CORE TOKEN WIPE`: the core (Raft member) to contact, the token that
+//! admits the node, and whether the node may discard its data. Creating a token is recorded as
+//! `create_token TTL_SECONDS`.
 //!
 //! `running_operation` takes the current step and, optionally, the number of Raft log entries
 //! replicated so far. `finished_operation` takes the final message and the error, if any.
@@ -36,6 +38,7 @@ core2@127.0.0.1  core   follower        42    0        -  0.1.0
     assert_eq!(table.stdout, expected);
     let json = server.run(&["cluster", "status", "--json"]).await;
     let parsed: ClusterStatus = serde_json::from_str(&json.stdout).unwrap();
+    // `status()` is the script's default status.
     assert_eq!(parsed, status());
     server.stop().await;
 }
@@ -81,6 +84,7 @@ async fn status_without_cluster_suggests_init() {
     {
         let mut script = server.node.script.lock().unwrap();
         script.status.nodes.clear();
+        // An idle node belongs to no cluster.
         script.status.this_node.phase = Phase::Idle;
     }
     let output = server.run(&["cluster", "status"]).await;
@@ -185,6 +189,8 @@ async fn command_fails_if_node_forgets_the_operation() {
 #[tokio::test]
 async fn join_cancelled_by_a_leave_fails() {
     let server = ScriptedServer::start().await;
+    // The node reports only its latest operation, and a leave replaces a running join. The join
+    // command must treat this result as a failure, and the leave command as a success.
     let mut cancellation = finished_operation("join cancelled", None);
     cancellation.kind = OperationKind::Leave;
     server.node.script.lock().unwrap().operations = [
@@ -270,6 +276,7 @@ async fn token_create_list_and_revoke() {
     assert_eq!(listed.stdout, "[]\n");
     let revoked = server.run(&["token", "revoke", "t1"]).await;
     assert_eq!(revoked.stdout, "revoked token t1\n");
+    // The second token has the default lifetime of one day.
     let expected_calls = ["create_token 1800", "create_token 86400", "revoke_token t1"];
     assert_eq!(server.mutating_calls(), expected_calls);
     server.stop().await;
@@ -360,6 +367,7 @@ async fn watch_prints_status_only_when_it_changes() {
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
     let (first_table, reader) = spawn_blocking(move || {
         let mut text = String::new();
+        // The table has a summary line, a header and two nodes.
         for _ in 0..4 {
             stdout.read_line(&mut text).unwrap();
         }

@@ -17,7 +17,8 @@ fn check_accepts_default_config() {
     assert_eq!((output.code, output.stderr.as_str()), (0, ""));
 }
 
-/// Without this check, a node would fail on these files only after it had formed a cluster.
+/// If these files were not validated with the configuration, a node would fail on them only after
+/// it had formed a cluster.
 #[test]
 fn check_rejects_invalid_users_and_certificate_files() {
     let temp_dir = tempfile::tempdir().unwrap();
@@ -59,6 +60,7 @@ fn user_prints_a_valid_users_file_entry() {
     fs::write(&file, &entry).unwrap();
     let users = format!("auth.scram_users={}", file.display());
     assert_eq!(run(&["config", "check", "--set", &users]).code, 0);
+    // A colon ends the user name in the file, so a name must not contain one.
     let output = run(&["config", "user", "a:b"]);
     assert_eq!(output.code, 64, "{output:?}");
 }
@@ -76,6 +78,8 @@ fn check_reports_all_errors_at_once() {
         (78, ""),
         "{output:?}"
     );
+    // Each typo gets an error and a hint that suggests the correct spelling. `:2` is the line
+    // number in the file.
     let stderr_lines = lines(&output.stderr);
     let prefixes: Vec<_> = stderr_lines
         .iter()
@@ -99,8 +103,8 @@ fn check_reports_all_errors_at_once() {
 fn check_prints_warning_but_succeeds() {
     let temp_dir = tempfile::tempdir().unwrap();
     let file = temp_dir.path().join("q.toml");
-    // The cookie is the secret that admits nodes to the cluster, so a world-readable file causes a
-    // warning, which must not reveal it.
+    // The cookie is the secret that admits nodes to the cluster, so keeping it in a world-readable
+    // file causes a warning. The warning must not reveal the cookie.
     fs::write(&file, format!("[node]\ncookie = \"{}\"\n", "5e".repeat(32))).unwrap();
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let file = file.display().to_string();
@@ -113,6 +117,7 @@ fn check_prints_warning_but_succeeds() {
 
 #[test]
 fn flags_override_environment() {
+    // `--origin` adds a comment to each value that says where it was set.
     let mut command = quorate(&["config", "show", "--origin"]);
     command.args(["--set", "node.name=core9@127.0.0.1", "--dir", "/d"]);
     command.env("QUORATE_NODE__NAME", "core1@127.0.0.1");

@@ -1,7 +1,8 @@
 //! TCP transport for the MQTT test client.
 //!
-//! The client is shared with the broker's tests and imports `Stream` and `connect` from a sibling
-//! module of this name. These tests need only plain TCP.
+//! The client's source file is shared with the broker's tests. It imports `Stream` and `connect`
+//! from a sibling module called `connector`, which each test suite provides. The node's tests need
+//! only plain TCP.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -37,7 +37,7 @@ fn node_with_matching_cookie_joins() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
         nodes: vec![start_node(base_dir.path(), "core1", &[COOKIE_SETTING])],
-        // Only tests with a background writer need `targets`, its admin clients.
+        // `targets` lists the nodes for a background write load, which this test does not run.
         targets: Default::default(),
     };
     // core3 reads the same cookie from a file with a trailing newline.
@@ -51,6 +51,7 @@ fn node_with_matching_cookie_joins() {
         cluster.nodes.push(node);
         cluster.wait_healthy();
     }
+    // Joining with a cookie leaves no join token behind.
     assert_eq!(cluster.nodes[0].token_ids().unwrap(), Vec::<String>::new());
     for node in &cluster.nodes {
         assert!(
@@ -66,6 +67,8 @@ fn node_without_matching_cookie_is_refused() {
     let target = start_node(base_dir.path(), "core1", &[COOKIE_SETTING]);
     let cookieless = start_node(base_dir.path(), "core5", &[]);
     let other_cluster_name = "cluster.name=other";
+    // Three mismatches: a different cookie, a different cluster name, and a target without a
+    // cookie.
     for (short_name, settings, target) in [
         ("core2", &[OTHER_COOKIE_SETTING][..], &target),
         ("core3", &[COOKIE_SETTING, other_cluster_name], &target),
@@ -75,6 +78,7 @@ fn node_without_matching_cookie_is_refused() {
         let output = join_without_token(&node, target);
         let error = ["that node has a different cookie, or none"];
         assert_refused(&output, EXIT_NOT_ALLOWED, &error, MISMATCH_HINT);
+        // Each node is still the only member of its own cluster.
         assert_standalone(&node);
         assert_standalone(target);
     }

@@ -37,6 +37,8 @@ fn find_entry(directory: &Path, name_part: &str) -> PathBuf {
     entry.unwrap().path()
 }
 
+/// The directory that holds the core's Raft data. Its name contains the node ID, so a core that
+/// starts again with a new ID uses a different directory.
 fn raft_store_dir(node: &Node) -> PathBuf {
     find_entry(&node.dir, "raft-")
 }
@@ -50,7 +52,8 @@ fn flip_byte(node: &Node) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Starts the node twice, to show that a failed start does not hide the damage from the next one.
+/// Asserts that the node refuses to start, reporting `error` and the advice. Tries twice, to show
+/// that a failed start does not hide the damage from the next one.
 #[track_caller]
 fn assert_refuses_twice(node: &Node, error: &str) {
     for _ in 0..2 {
@@ -125,12 +128,14 @@ fn following_the_advice_replaces_a_corrupt_core_without_loss() {
     cluster.cores.nodes[intact].kill();
     cluster.cores.nodes[1].kill();
     cluster.cores.nodes[lagging].start();
+    // `remove` only takes the node out of the test's list; it remains a member of the cluster.
     let mut corrupt = cluster.cores.remove(1);
     let old_store = raft_store_dir(&corrupt);
     flip_byte(&corrupt);
     assert_refuses_twice(&corrupt, "db is corrupt");
 
-    // Without a quorum, the first step of the advice (`force-leave`) is refused.
+    // Only the lagging core is running, so there is no quorum and the first step of the advice
+    // (`force-leave`) is refused.
     let force_leave = ["cluster", "force-leave", corrupt.name.as_str()];
     // The lagging core is at index 1 now that the corrupt one has been taken out of the list.
     let survivor = &cluster.cores.nodes[1];
@@ -143,12 +148,15 @@ fn following_the_advice_replaces_a_corrupt_core_without_loss() {
         (output.code == 0).then_some(()).ok_or(output.stderr)
     });
     cluster.cores.wait_healthy();
+    // Second step: start the core with an empty data directory. It forms a cluster of its own, and
+    // `add` then joins it to the original one.
     fs::rename(&corrupt.dir, base_dir.path().join("corrupt")).unwrap();
     corrupt.start();
     corrupt.wait_until_member();
     cluster.cores.add(corrupt);
     assert!(!old_store.exists(), "the old node ID was reused");
 
+    // A new replicant has no state of its own, so it can get the messages only from the cores.
     let replicant = cluster.new_replicant(base_dir.path(), "rep2");
     cluster.add(replicant);
     let mut subscriber = connect_v5(cluster.address(1), "subscriber");

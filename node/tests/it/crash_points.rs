@@ -23,6 +23,7 @@ fn join_with_crash(crash_joiner: bool, point: &'static str) {
     } else {
         &mut admitting_core
     };
+    // `crash_at` takes effect only when a node starts, so restart the victim.
     victim.terminate();
     victim.crash_at = Some(point);
     victim.start();
@@ -43,7 +44,8 @@ fn join_with_crash(crash_joiner: bool, point: &'static str) {
     join_thread.join().unwrap();
     let mut cluster = Cluster {
         nodes: vec![admitting_core, joiner],
-        // Only tests with a background writer need `targets`, its admin clients.
+        // `targets` holds admin API clients for tests that write in the background. This test does
+        // not.
         targets: Default::default(),
     };
     let status = cluster.wait_healthy();
@@ -56,7 +58,8 @@ fn join_with_crash(crash_joiner: bool, point: &'static str) {
 fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
-    // Set the crash point on every node, since any of them may lead after the restart.
+    // Setting the crash point requires a restart, after which any node may be the leader, so set it
+    // on every node.
     for node in &mut cluster.nodes {
         node.crash_at = Some(point);
     }
@@ -73,6 +76,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
         cluster.follower_index()
     };
     let leaver_name = cluster.nodes[leaver_index].name.clone();
+    // The result is ignored, because the crash may make the command fail.
     cluster.nodes[leaver_index].run_cli(&["node", "leave"]);
     wait_until("a node exits at the crash point", || {
         let exited = cluster
@@ -81,6 +85,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
             .find_map(|node| (!node.is_running()).then_some(()));
         exited.ok_or_else(|| String::from("all nodes are still running"))
     });
+    // Restart all nodes without the crash point, so that no other node crashes later.
     for node in &mut cluster.nodes {
         node.crash_at = None;
         if !node.is_running() {
@@ -95,7 +100,8 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
         let mut member_counts = Vec::new();
         for node in &cluster.nodes {
             let status = node.status()?;
-            // If the leave took effect, the leaver has no member count to compare.
+            // If the leave took effect, the leaving node is `Removed` and has no member count to
+            // compare. If it is neither that nor still a `Member`, keep waiting.
             if node.name == leaver_name && status.this_node.phase != Phase::Member {
                 match status.this_node.phase {
                     Phase::Removed => continue,

@@ -35,6 +35,7 @@ fn created_files_are_accessible_only_to_the_owner() {
     node.dir = base_dir.path().join("created/nested/data dir");
     node.start();
     node.wait_until_member();
+    // Creating a join token makes the node write to its Raft store.
     node.create_core_token();
     // Stop the node first, so that files do not appear or disappear during the listing.
     node.terminate();
@@ -88,6 +89,8 @@ fn group_writable_directory_is_refused() {
     let base_dir = tempfile::tempdir().unwrap();
     let node = Node::new(base_dir.path(), "core1");
     create_dir_with_mode(&node.dir, 0o775);
+    // The node must exit with an error that names the problem and a hint on how to fix it, and must
+    // leave the directory untouched.
     let output = node.start_expecting_failure();
     let dir = node.dir.display().to_string();
     let error = ["is writable by other users", &dir, "0775"];
@@ -96,7 +99,8 @@ fn group_writable_directory_is_refused() {
     assert_eq!(fs::read_dir(&node.dir).unwrap().count(), 0);
 }
 
-/// Writing the log can fail because its disk is full or its reader has exited.
+/// Writing log output can fail because the disk is full or the process reading it has exited. Here
+/// the output goes to `/dev/full`, where every write fails.
 #[test]
 fn unwritable_log_does_not_stop_the_node() {
     let base_dir = tempfile::tempdir().unwrap();

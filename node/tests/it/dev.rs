@@ -31,8 +31,8 @@ fn lock_default_ports() -> File {
     file
 }
 
-/// Creates a directory for `--dir` whose `dev.json` assigns free ports to `cores` cores and one
-/// replicant.
+/// Creates a directory for `--dir` with a `dev.json`, the file in which `quorate dev` saves its
+/// nodes and their ports. The file assigns free ports to `cores` cores and one replicant.
 fn dir_with_port_plan(cores: usize) -> TempDir {
     let node = |name: &str| json!({"name": name, "transport_port": free_port(), "admin_port": free_port()});
     let cores: Vec<_> = (1..=cores)
@@ -66,6 +66,7 @@ struct DevProcess {
 struct NodeRow {
     name: String,
     pid: u32,
+    /// The UDP address for traffic between nodes.
     transport: SocketAddr,
     dir: PathBuf,
 }
@@ -147,7 +148,8 @@ impl DevProcess {
             .collect();
         assert!(leftovers.is_empty(), "{leftovers:?}");
         let stderr = String::from_utf8(output.stderr).unwrap();
-        // Another broker on this machine may be listening on 1883.
+        // Drop the note that a replicant uses another MQTT port than requested: some other broker
+        // on this machine may be listening on 1883.
         let lines = stderr
             .split_inclusive('\n')
             .filter(|line| !line.contains("uses MQTT port"));
@@ -173,7 +175,7 @@ fn status(dir: &Path) -> ClusterStatus {
 
 /// Waits until the nodes have released their UDP ports. Checking PIDs would not work, because an
 /// unreaped process keeps its PID.
-fn assert_nodes_exited(rows: &[NodeRow]) {
+fn wait_nodes_exited(rows: &[NodeRow]) {
     for row in rows {
         wait_until(&format!("{} has exited", row.name), || {
             UdpSocket::bind(row.transport).map_err(|error| error.to_string())
@@ -226,12 +228,14 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
     }
     let (exit_status, stderr) = dev.interrupt();
     assert!(exit_status.success(), "{exit_status}: {stderr}");
-    // The last suggested command removes a node from the cluster; nothing else may be reported.
+    // In a cluster without replicants, the last suggested command removes a node. That removal is
+    // all that may be reported.
     for line in stderr.lines() {
         assert!(line.contains("was removed from"), "{stderr}");
     }
-    assert_nodes_exited(&rows);
+    wait_nodes_exited(&rows);
     for row in &rows {
+        // `test_kill_process` sends no signal, and fails if the process no longer exists.
         let pid = rustix::process::Pid::from_raw(row.pid as i32).unwrap();
         assert!(rustix::process::test_kill_process(pid).is_err(), "{row:?}");
     }
@@ -244,7 +248,7 @@ fn nodes_exit_when_dev_is_killed() {
     let rows = dev.rows();
     assert_eq!(rows.len(), 3);
     dev.kill();
-    assert_nodes_exited(&rows);
+    wait_nodes_exited(&rows);
 }
 
 #[test]
@@ -270,7 +274,7 @@ fn dead_node_is_reported_and_not_restarted() {
     assert!(exit_status.success(), "{exit_status}: {stderr}");
     let expected_error = "warning: core2@127.0.0.1 exited: signal: 9 (SIGKILL)";
     assert!(stderr.contains(expected_error), "{stderr}");
-    assert_nodes_exited(&rows);
+    wait_nodes_exited(&rows);
 }
 
 #[test]
@@ -286,7 +290,7 @@ fn cluster_in_explicit_dir_restarts_and_grows() {
         assert_eq!(status.quorum.voters, size, "{status:?}");
         let previous_id = cluster_id.replace(status.cluster_id.clone());
         assert!(previous_id.is_none_or(|previous_id| previous_id == status.cluster_id));
-        // Skip the third command, which would remove a node from the cluster.
+        // Skip the third command, which may remove a node from the cluster.
         for command in dev.suggested_commands().iter().take(2) {
             assert_eq!(run_shell(command).code, 0, "{command}");
         }

@@ -5,6 +5,10 @@
 //! Every node here is a core (a Raft member). It starts as a single-node cluster, which
 //! `wait_until_member` waits for, and may then join another. A certificate names its node in a URI
 //! of the form `quorate://pki/ROLES/NAME@HOST`.
+//!
+//! `Cluster::add` joins a running node through the first one and waits until the cluster is
+//! healthy. `assert_refused` takes a command's output, then the expected exit code, parts of the
+//! error message and hint. `assert_standalone` checks that a node is still alone in its cluster.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -136,7 +140,7 @@ fn cluster_forms_and_restarts_with_renewed_certificates() {
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let mut cluster = Cluster {
         nodes: vec![ca.start_node(base_dir.path(), "core1")],
-        // Admin API clients to share with a background writer, which these tests do not have.
+        // Only tests that write to the cluster in the background use `targets`.
         targets: Default::default(),
     };
     for short_name in ["core2", "core3"] {
@@ -149,6 +153,7 @@ fn cluster_forms_and_restarts_with_renewed_certificates() {
         &["external CA"],
         "replace the transport.cert and transport.ca files",
     );
+    // Renew the certificates one node at a time.
     for index in 0..3 {
         let node = &mut cluster.nodes[index];
         assert!(node.terminate().success(), "{}", node.name);
@@ -361,6 +366,7 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
     let base_dir = tempfile::tempdir().unwrap();
     let root_ca = TestCa::new_root(base_dir.path().join("root"));
     let intermediate_ca = root_ca.new_intermediate(base_dir.path().join("intermediate"));
+    // core1 trusts only the root, so its certificate file must include the intermediate's.
     let mut target = intermediate_ca.new_node(base_dir.path(), "core1");
     let intermediate_pem = fs::read_to_string(intermediate_ca.file("ca", "pem")).unwrap();
     let leaf_pem = fs::read_to_string(intermediate_ca.file("core1", "pem")).unwrap();
@@ -407,7 +413,8 @@ fn node_joins_during_ca_replacement() {
     cluster.add(new_ca.start_node(base_dir.path(), "core3"));
 }
 
-/// The admitting core trusts the joiner's CA, but the leader does not.
+/// The core that the node joins through (core2) trusts the node's CA. The leader (core1) does not,
+/// because it started before that CA was added to `ca.pem`.
 #[test]
 fn joiner_reports_that_the_leader_does_not_trust_it() {
     let base_dir = tempfile::tempdir().unwrap();
@@ -432,6 +439,7 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
         has_reason.then_some(()).ok_or(detail)
     });
     assert!(!join_thread.is_finished());
+    // Leaving cancels the blocked join, so the `node join` command exits.
     let leave_output = node.run_cli(&["node", "leave"]);
     assert_eq!(leave_output.code, 0, "{leave_output:?}");
     join_thread.join().unwrap();
@@ -448,6 +456,8 @@ fn clusters_sharing_a_ca_stay_separate() {
     };
     cluster.add(ca.start_node(base_dir.path(), "core2"));
     let mut outsider = ca.start_node(base_dir.path(), "other1");
+    // The certificate alone does not admit the outsider: it offers a token from its own cluster.
+    // `--wipe` lets a join discard the data that the node stored as a single-node cluster.
     let (core, token) = (
         cluster.nodes[0].core_address(),
         outsider.create_core_token(),
@@ -471,6 +481,7 @@ fn clusters_sharing_a_ca_stay_separate() {
         log.contains(mismatch_message).then_some(()).ok_or(log)
     });
     assert!(outsider.terminate().success());
+    // Both sides log the mismatch, but repeated connection attempts must not flood their logs.
     for node in [target, &outsider] {
         let log = node.full_log();
         let line_count = log

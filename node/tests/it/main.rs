@@ -1,8 +1,49 @@
 //! Process-level tests of the `quorate` binary, linked as one test executable.
 //!
-//! Each module covers one subject. Shared code is in `support` (real node processes and clusters),
-//! `common` (running CLI commands, and a scripted admin API server) and `client` (a blocking MQTT
-//! client, shared with the broker's tests).
+//! A *core* is a node that is a Raft member. A *replicant* is a node that copies the cluster state
+//! from a core and serves MQTT clients.
+//!
+//! Command line:
+//!
+//! - `usage`: usage errors, help and shell completions.
+//! - `config`: `quorate config`, which checks and prints the configuration.
+//! - `dev`: `quorate dev`, which starts a temporary local cluster.
+//! - `client_commands`: the commands that manage MQTT clients, sessions, routes and bans.
+//! - `cluster_commands`: the commands that manage the cluster, its nodes and its join tokens.
+//! - `book`: generates the reference pages in `docs/`, and runs the tutorial's commands.
+//!
+//! Membership and certificates:
+//!
+//! - `bootstrap`: new nodes discover each other and form exactly one cluster.
+//! - `cookie`: joining with a secret that all nodes share, instead of a join token.
+//! - `refusals`: the errors for a start, join or leave that a node must refuse.
+//! - `ca_rotation`, `external_ca`: replacing the built-in certificate authority, and using the
+//!   operator's own.
+//!
+//! Faults and attacks:
+//!
+//! - `cluster`: cores lose no acknowledged write when they crash, pause, join or leave.
+//! - `two_tier`: clusters of cores and replicants under crashes, pauses and partitions.
+//! - `crash_points`: a crash at each step of a join or leave.
+//! - `corruption`: a core that has lost acknowledged data refuses to start.
+//! - `abuse`: abusive MQTT clients cannot exhaust a node's memory or lock out other clients.
+//! - `udp_attacks`: unauthenticated attacks on the node-to-node port.
+//!
+//! MQTT and operation:
+//!
+//! - `clients`: interoperability with third-party MQTT clients, such as Mosquitto and Paho.
+//! - `fleet`: thousands of MQTT devices disconnect, fail over or catch up on missed messages.
+//! - `packet_order`: a client's packets take effect in the order in which it sent them.
+//! - `quic_listener`: MQTT over QUIC.
+//! - `monitoring`: the status, readiness and metrics that a node reports.
+//! - `data_dir`: file permissions in the data directory, and an unwritable log.
+//!
+//! Shared code:
+//!
+//! - `support`: starts and controls real node processes and clusters.
+//! - `common`: runs CLI commands, and provides a scripted admin API server.
+//! - `client`: a blocking MQTT client, shared with the broker's tests.
+//! - `connector`: opens the TCP connections for `client`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 

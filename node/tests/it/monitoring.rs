@@ -28,8 +28,8 @@ fn connect_client(port: u16, client_id: &str) -> TcpStream {
     stream
 }
 
-/// Every node reports the counts of all nodes. A node that serves no MQTT has no count, rather than
-/// zero.
+/// Every node's status gives the client count of each node in the cluster. For a node that does not
+/// serve MQTT, the count is `None` rather than zero.
 #[test]
 fn status_reports_client_count_per_node() {
     let base_dir = tempfile::tempdir().unwrap();
@@ -38,7 +38,7 @@ fn status_reports_client_count_per_node() {
     let port = free_port();
     let mut broker = Node::new(base_dir.path(), "serving");
     broker.settings = vec![format!("listeners.tcp.default.bind=127.0.0.1:{port}")];
-    // It starts as a single-node cluster of its own, and `add` joins it to the first node.
+    // `broker` starts as a single-node cluster of its own, and `add` joins it to the first node.
     broker.start();
     broker.wait_until_member();
     cluster.add(broker);
@@ -98,7 +98,7 @@ fn node_is_not_ready_while_shutting_down() {
     stalled_subscriber.read_exact(&mut suback).unwrap();
     let mut publisher = connect_client(port, "publisher");
     // QoS 0 PUBLISH packets on topic `t`. They total 16 MiB, which is more than the socket buffers
-    // hold.
+    // hold, so the node is left with pending output for the subscriber.
     let publish = [&b"\x30\x83\x80\x10\x00\x01t"[..], &[0; 256 * 1024]].concat();
     (0..64).for_each(|_| publisher.write_all(&publish).unwrap());
     let readiness = |node: &Node| {
@@ -121,6 +121,7 @@ fn node_is_not_ready_while_shutting_down() {
             .then_some(())
             .ok_or(response)
     });
+    // Closing the connection lets the shutdown finish.
     drop(stalled_subscriber);
     node.wait_for_exit();
 }
@@ -147,6 +148,7 @@ fn metrics_reflect_client_activity() {
         "quorate_messages_published_total 1",
         "quorate_messages_delivered_total 1",
         "quorate_messages_dropped_total{reason=\"queue_full\"} 0",
+        // A route records that a node has subscribers for a topic filter.
         "quorate_cluster_routes 1",
         "quorate_retained_messages 1",
         "quorate_raft_is_leader 1",

@@ -18,7 +18,8 @@ use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const ROUNDS: u16 = 20;
 
-/// Subscribes to a new reply topic and publishes a request without waiting for the SUBACK.
+/// In each round, the requester subscribes to a new reply topic and publishes a request without
+/// waiting for the SUBACK. It receives the reply only if the subscription took effect first.
 fn request_and_reply(requester: &mut Client, responder: &mut Client) {
     responder.subscribe_to("request", QoS::AtMostOnce);
     for round in 0..ROUNDS {
@@ -50,6 +51,7 @@ fn pipelined_request_gets_reply_with_persistent_session_on_one_node() {
     let base_dir = tempfile::tempdir().unwrap();
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let mut node = Node::new(base_dir.path(), "single");
+    // Replacing the settings restores the default roles, so the node is both core and replicant.
     node.settings = vec![format!("listeners.tcp.default.bind={address}")];
     node.start();
     node.wait_until_member();
@@ -73,8 +75,8 @@ fn pubacks_follow_publish_order() {
     let mut subscriber = connect_v5(cluster.address(1), "subscriber");
     subscriber.subscribe_to("remote", QoS::AtLeastOnce);
     let mut publisher = connect_v5(cluster.address(0), "publisher");
-    // These complete, respectively, after a Raft commit, after a round trip to the other node, and
-    // at once.
+    // The topics differ in how soon a publish could be acknowledged: `retained` after a Raft
+    // commit, `remote` after a round trip to the other node, and `unmatched` at once.
     let topics = ["retained", "remote", "unmatched"];
     for (number, topic) in (1..=ROUNDS).zip(topics.into_iter().cycle()) {
         publisher.send(&Packet::Publish(Publish {

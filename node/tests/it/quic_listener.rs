@@ -50,6 +50,7 @@ fn write_certificate(base_dir: &Path) -> CertificateDer<'static> {
     certified_key.cert.der().clone()
 }
 
+/// Starts a single-node cluster whose only MQTT listener is a QUIC listener named `some`.
 fn start_node(base_dir: &Path, address: SocketAddr) -> Node {
     let mut node = Node::new(base_dir, "broker1");
     node.settings = vec![
@@ -70,6 +71,7 @@ fn start_node(base_dir: &Path, address: SocketAddr) -> Node {
     node
 }
 
+/// Sends a PINGREQ and expects a PINGRESP.
 async fn ping(send: &mut SendStream, recv: &mut RecvStream) {
     send.write_all(&[0xc0, 0]).await.unwrap();
     let mut pingresp = [0; 2];
@@ -105,6 +107,7 @@ fn serves_clients_and_closes_streams_on_shutdown() {
         assert_eq!(puback, [0x40, 2, 0, 7]);
     });
     assert!(node.terminate().success());
+    // The node must finish the first stream cleanly; a reset would make this read fail.
     let remaining_bytes = runtime.block_on(recv.read_to_end(100));
     assert_eq!(remaining_bytes.unwrap(), b"");
 }

@@ -1,11 +1,18 @@
 //! Tests the error message, hint and exit code of each start, join or leave that a real node must
 //! refuse, and that a refused command leaves the membership unchanged.
 //!
-//! A core is a Raft member; a replicant is not, and cannot admit nodes. A standalone node is the
-//! only member of its own cluster. To join another cluster, it needs a token created there.
-//! `assert_refused` takes the exit code, fragments of the error message and a fragment of the hint
-//! (empty to accept any). `create_token` takes a lifetime in seconds, `Cluster::form` a number of
-//! cores, and `run_to_exit` the text for stdin. A `core_address` is `NAME@HOST:PORT`.
+//! A core is a Raft member. A replicant only serves MQTT clients, and cannot admit nodes. A
+//! standalone node is the only member of its own cluster. To join another cluster, it needs a token
+//! created there.
+//!
+//! The helpers take these arguments:
+//!
+//! - `assert_refused`: the exit code, fragments of the error message and a fragment of the hint
+//!   (empty to accept any).
+//! - `Node::join`: the core to contact, as `NAME@HOST:PORT` (its `core_address`), and a token.
+//! - `create_token`: the role that the token admits, and its lifetime in seconds.
+//! - `Cluster::form`: the number of cores.
+//! - `run_to_exit`: the text for stdin.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -51,6 +58,7 @@ fn join_to_unreachable_address_fails() {
             format!("127.0.0.1:{unused_port}"),
         ),
         (
+            // No port is given, so the node uses the default, 4370.
             "core9@no-such-host.invalid".to_owned(),
             "no-such-host.invalid:4370".to_owned(),
         ),
@@ -112,6 +120,7 @@ fn join_to_itself_is_refused() {
         (&core, own_token.clone()),
         (&alias_address, own_token),
     ] {
+        // Creating a token gave the node data of its own; `--wipe` permits a join to delete it.
         let output = node.run_cli(&["node", "join", "--core", core, "--token", &token, "--wipe"]);
         let hint = "specify a core of the cluster to join";
         assert_refused(&output, EXIT_USAGE, &["leads to this node itself"], hint);
@@ -250,7 +259,8 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
         let detail = node.status()?.this_node.detail.unwrap_or_default();
         detail.contains(no_quorum_error).then_some(()).ok_or(detail)
     });
-    // Adding an unreachable core must not cancel the attempt through the first one.
+    // A second `node join` needs no token: it gives the pending join another core to try. This core
+    // is unreachable, which must not cancel the attempt through the first one.
     let unreachable_core = format!("core9@127.0.0.1:{}", free_port());
     let second_join = spawn_join(&["--core", &unreachable_core]);
     wait_until("the node has also tried the unreachable core", || {
@@ -263,7 +273,8 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
     for join_thread in [first_join, second_join] {
         let output = join_thread.join().unwrap();
         assert_eq!(output.code, 0, "{output:?}");
-        // The command may have seen either error; both name the core that was tried.
+        // The progress output may show either error, the missing quorum or the unreachable core.
+        // Both name the core that was tried.
         let is_reported = output
             .stdout
             .lines()
@@ -274,8 +285,8 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
     cluster.wait_healthy();
 }
 
-/// The token may still be committed although its secret is lost, so the error gives the ID needed
-/// to revoke it.
+/// After a timeout, the token may still be committed, although the operator never sees its secret.
+/// The error therefore gives the ID needed to revoke the token.
 #[test]
 fn timed_out_token_creation_reports_the_token_id() {
     let base_dir = temp_dir();
@@ -299,7 +310,7 @@ fn join_deletes_existing_data_only_with_wipe() {
     let base_dir = temp_dir();
     let target = Node::start_standalone(base_dir.path(), "core1");
     let node = Node::start_standalone(base_dir.path(), "core2");
-    // Any write gives the node data of its own.
+    // Any write, such as creating a token, gives the node data that a join would delete.
     node.create_token(TokenRole::Replicant, 600);
     let token = target.create_core_token();
     let output = node.join(&target.core_address(), &token);

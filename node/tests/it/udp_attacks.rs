@@ -5,6 +5,9 @@
 //! The port speaks QUIC. `PEER_ALPN` selects the protocol between members, and `ADMISSION_ALPN` the
 //! one for nodes that ask to join. `exclusive_cpu` keeps other CPU-heavy tests waiting;
 //! `exclusive_cpu_if_full` does so only in a full-size run (`TEST_FULL=1`).
+//!
+//! An attack is a `JoinSet` of tasks, and dropping the set stops it. `flood_streams` repeatedly
+//! connects, opens a stream and writes the given bytes, followed by zeros until the write fails.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -39,7 +42,9 @@ struct AttackFixture {
     /// The first node is the leader and the target of the attack.
     cluster: Cluster,
     initial_rss_kb: u64,
+    /// The length of the attacked node's log before the attack.
     initial_log_bytes: usize,
+    /// Runs the attack's tasks in the background.
     runtime: Runtime,
 }
 
@@ -104,6 +109,7 @@ impl AttackFixture {
         let log = self.cluster.nodes[0]
             .full_log()
             .split_off(self.initial_log_bytes);
+        // A refused connection is logged at info level, as "peer connection failed".
         let markers = [" WARN ", " ERROR ", "peer connection failed"];
         let is_relevant = |line: &&str| markers.iter().any(|marker| line.contains(marker));
         log.lines().filter(is_relevant).map(str::to_owned).collect()
@@ -155,10 +161,10 @@ impl AttackFixture {
 fn withstands_random_datagrams() {
     let _cpu = exclusive_cpu();
     let fixture = AttackFixture::start();
-    // No log message is expected.
     let attack = fixture
         .runtime
         .block_on(send_random_datagrams(fixture.target()));
+    // No log message is expected.
     fixture.assert_withstands(attack, &[]);
 }
 
@@ -204,6 +210,7 @@ fn withstands_certificate_from_foreign_ca() {
     let status = fixture.cluster.nodes[0].status().unwrap();
     let cluster_id = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
     let attack = fixture.runtime.block_on(async {
+        // The client's certificate names this cluster, but an unrelated CA has signed it.
         let client = RawQuicClient::with_foreign_ca(ClusterId::new(cluster_id));
         flood_streams(client, fixture.target(), Vec::new())
     });

@@ -31,6 +31,7 @@ fn assert_error(output: &CommandOutput, code: i32, error: &str, hint: &str) {
 
 #[test]
 fn usage_errors_exit_64_with_a_hint() {
+    // Each row has the arguments and a part of the expected error and hint. Typos are deliberate.
     for (command_line, error, hint) in [
         ("clutser stauts", "'clutser'", "`quorate cluster status`"),
         ("status", "'status'", "`quorate cluster status`"),

@@ -2,9 +2,12 @@
 //!
 //! The store keeps its data in a key-value engine with separate keyspaces (trees) for the log,
 //! snapshots and metadata. `after_crash` copies an engine with all of its writes, and
-//! `after_power_loss` with only the synced ones. `log_id` and `entry` take a term and an index,
-//! and a `Vote` a term and a node ID. `entry` derives the size from the index; entry 5, for
-//! example, is large enough to be stored in several parts.
+//! `after_power_loss` with only the synced ones.
+//!
+//! `log_id` and `entry` take a term and an index. `Vote::new` takes a term and a node ID. `entry`
+//! derives the payload size from the index; entry 5, for example, is large enough to be stored in
+//! several parts. `vote_and_append` saves a vote for the entries' term before appending them,
+//! because the store rejects a log that is newer than its vote.
 
 use std::sync::Arc;
 
@@ -16,6 +19,7 @@ use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
 use crate::common::{self, TestStore, entry, log_id, open_store};
 
+/// Sorts after every key in the store.
 const KEY_UPPER_BOUND: [u8; 20] = [0xff; 20];
 
 fn pairs(engine: &dyn Engine, tree: Tree) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -110,10 +114,13 @@ async fn synced_state_survives_power_loss() {
         .chain((10..20).map(|index| entry(2, index)))
         .collect();
     assert_eq!(entries, expected);
+    // Applied state is persisted only in snapshots, so the store restarts from the one at index 9.
     assert_eq!(
         store.state_machine.applied_state().await.unwrap().0,
         Some(log_id(1, 9))
     );
+    // Applying entries 10 to 19 again restores the original state. `state_machine` is the adapter
+    // for openraft, and `machine` is the application state behind it.
     store
         .state_machine
         .apply(entries.into_iter().skip(5))
@@ -142,7 +149,9 @@ async fn crash_leftovers_are_removed() {
         put(engine.as_ref(), Tree::Log, log_key(index, 0), vec![1]);
         put(engine.as_ref(), Tree::Log, log_key(index, 1), vec![2]);
     }
-    // Data of snapshots other than the current one, keyed by sequence number, chunk and part.
+    // Data of snapshots other than the current one, which has sequence number 1. A snapshot
+    // consists of chunks, each stored in one or more parts. A key is the sequence number followed
+    // by the chunk and part numbers, here both 0.
     for sequence in [0_u64, 2, 99] {
         let mut key = Vec::from(sequence.to_be_bytes());
         key.extend_from_slice(&[0, 0, 0, 0, 0, 0]);
@@ -163,6 +172,9 @@ async fn crash_leftovers_are_removed() {
 
 /// Builds the log of a deposed leader, which is shorter than the committed log but has a later
 /// term. Returns that store after installing a snapshot of the committed log.
+///
+/// This can happen as in figure 8 of the Raft paper: the leader of term 5 replicates none of its
+/// entries, and the leader of term 6 then commits those of term 4.
 async fn install_snapshot_over_stale_log(engine: &Arc<MemoryEngine>) -> TestStore {
     let leader_engine = Arc::new(MemoryEngine::new());
     let mut leader = open_store(leader_engine as Arc<dyn Engine>).unwrap();
@@ -266,7 +278,7 @@ async fn crash_between_batches_leaves_only_complete_entries() {
     assert_eq!(lengths, [0, 1, 2, 3, 4, 3, 2, 3, 4]);
 }
 
-/// Keys do not record how many parts an entry has, so startup cannot detect this.
+/// Keys do not record how many parts an entry has, so startup cannot detect a missing last part.
 #[tokio::test]
 async fn missing_last_part_is_detected_on_read() {
     let engine = Arc::new(MemoryEngine::new());
@@ -288,6 +300,7 @@ async fn missing_last_part_is_detected_on_read() {
     let mut store = open_store(Arc::new(broken)).unwrap();
     let error = store.log.try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
+    // The store also records the error, and reports it through `health`.
     assert!(store.log.health().error().is_some());
 }
 
@@ -307,7 +320,8 @@ async fn out_of_range_indexes_are_rejected() {
         // Each record starts with a four-byte magic number and a format version, currently 1.
         let format = Format::new(format, 1);
         let mut body = frame::decode_raw(format, &record).unwrap().to_vec();
-        // Set every 64-bit word of the record, including the index, to `u64::MAX`.
+        // Set every 64-bit word of the record, including the index, to `u64::MAX`. Each `put`
+        // overwrites the previous one, so only the last matters.
         for offset in (0..body.len() - 7).step_by(8) {
             body[offset..offset + 8].fill(0xff);
             put(&broken, Tree::Meta, key, frame::encode_raw(format, &body));
@@ -401,6 +415,8 @@ async fn stored_commit_never_decreases_or_exceeds_log() {
 async fn log_ending_before_commit_is_rejected() {
     let engine = populated_engine().await.after_crash();
     let tree = Tree::Log;
+    // All keys from entry 15 on: `[0xff; 16]` sorts after every log key, and there are fewer keys
+    // than the limit of 100.
     let beyond_14 = engine
         .keys(tree, &log_key(15, 0), &[0xff; 16], 100)
         .unwrap();

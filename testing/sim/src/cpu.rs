@@ -1,7 +1,8 @@
-//! A simulated CPU for one node: the real CPU time of each task poll, scaled up for the system
-//! calls that the simulation omits, is charged as simulated time.
+//! A simulated CPU for one node. It measures the real CPU time of each task poll and pauses the
+//! node for a corresponding amount of simulated time. The measurement is scaled up to account for
+//! the system calls that the simulation omits.
 //!
-//! Runs that use it are not deterministic, so it serves only for measurements.
+//! A simulated CPU makes a run non-deterministic, so it is used only for measuring performance.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -21,14 +22,14 @@ pub struct SimCpu {
 
 #[derive(Debug, Default)]
 struct CpuUsage {
-    /// CPU time that the node has used but simulated time has not yet caught up with.
+    /// The CPU time charged to the node, less the simulated time that has since passed.
     debt: Duration,
     total: Duration,
 }
 
 impl SimCpu {
     /// Runs `task` and charges its CPU time. Closes `gate`, pausing the node, once the debt reaches
-    /// one `tick`.
+    /// `tick`, the length of one simulation step.
     pub fn run<T>(&self, gate: &PauseGate, tick: Duration, task: impl FnOnce() -> T) -> T {
         let start = thread_cpu_time();
         let result = task();
@@ -43,7 +44,8 @@ impl SimCpu {
     }
 
     /// Reduces the debt by `elapsed` simulated time, and resumes the node if the remaining debt is
-    /// less than `elapsed`.
+    /// less than `elapsed`. The caller passes one tick per step, so this is the same threshold at
+    /// which `run` pauses the node.
     pub fn advance(&self, elapsed: Duration, gate: &PauseGate) {
         let mut usage = lock(&self.usage);
         usage.debt = usage.debt.saturating_sub(elapsed);

@@ -25,6 +25,9 @@
 //! A *plan* is the schedule of one run, including its faults, and turmoil is the crate that
 //! simulates the hosts and network. The *oracle* receives every event. It keeps a hash of all
 //! events (`trace`), the client operations (`history`) and the committed values (`journal`).
+//! `observer` reports applied Raft entries to the oracle, `coverage` counts how often runs reach
+//! events such as elections, and `object_names` maps the workload's numbered objects to keys in the
+//! cluster state.
 //!
 //! The scenarios share `simulation` (turmoil setup), `runtime` (task context), `fault`, `clock`,
 //! `cpu`, `disk`, `process_disk`, `machine_storage` and `runner`.

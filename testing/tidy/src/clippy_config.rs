@@ -16,11 +16,14 @@ const FILE_NAME: &str = "clippy.toml";
 /// Maps each key to its entries: the item paths of a list, or the single value of a scalar.
 type Config = BTreeMap<String, Vec<String>>;
 
-/// Checks the repository's files in `tree`. Each of `layers` describes one crate; those with a
-/// `pure_allowlist` are pure. Findings have line 0, which stands for the whole file.
+/// Checks the repository's files in `tree`. Findings have line 0, which stands for the whole file.
+///
+/// Each `Layer` is one crate's entry in the workspace's dependency rules. Only pure crates have a
+/// `pure_allowlist`, the external crates that they may use.
 pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let root = tree.text(FILE_NAME).map(parse).unwrap_or_default();
+    // `tree.files` holds the text files with their contents; `tree.paths` names every file.
     for file in &tree.files {
         let is_nested = file.path.ends_with(&format!("/{FILE_NAME}"));
         if is_nested {
@@ -60,6 +63,8 @@ fn missing_entries(path: &str, root: &Config, nested: &Config) -> Vec<Finding> {
     findings
 }
 
+/// Parses only the subset of TOML that these files use: `key = value` lines, and lists that may
+/// span several lines.
 fn parse(text: &str) -> Config {
     let mut config = Config::new();
     let mut open_list_key: Option<String> = None;

@@ -2,8 +2,20 @@
 //!
 //! `tests/tidy.rs` loads the repository into a [`tree::Tree`] and runs one test per rule. A rule is
 //! a pure function from file contents to [`Finding`]s, with unit tests that show it failing.
-//! [`manifest`] and [`rust_text`] are minimal parsers for `Cargo.toml` and Rust source; apart from
-//! [`finding`] and [`tree`], every other module is a rule. Only the standard library is used.
+//! Only the standard library is used. The rules are:
+//!
+//! - `clippy_config`: each crate's `clippy.toml` repeats the entries of the root one.
+//! - `dead_files`: every Rust file is compiled as part of some target.
+//! - `ignored_tests`: every `#[ignore]`d test states a reason and is run by a CI script.
+//! - `layers`: each crate has only the dependencies that are allowed for it.
+//! - `leftovers`: no to-do markers without an issue number, `dbg!` calls or commented-out code.
+//! - `lengths`: no Rust file exceeds the length limit.
+//! - `links`: relative links in Markdown files point to something that exists.
+//! - `paths`: no file contains a machine-specific absolute path.
+//!
+//! The other modules support the rules. [`tree`] holds the repository's files in memory,
+//! [`finding`] describes a violation, and [`manifest`] and [`rust_text`] are minimal parsers for
+//! `Cargo.toml` and Rust source.
 
 pub mod clippy_config;
 pub mod dead_files;

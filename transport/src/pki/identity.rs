@@ -86,7 +86,7 @@ impl FromStr for PeerIdentity {
         let rest = name.strip_prefix(SCHEME).unwrap_or(name);
         let parts: Vec<&str> = rest.split('/').collect();
         let [authority, roles, subject] = parts[..] else {
-            return Err(malformed("quorate://AUTHORITY/ROLES/NODE"));
+            return Err(malformed("the form must be quorate://AUTHORITY/ROLES/NODE"));
         };
         let roles = parse_roles(roles).ok_or_else(|| {
             malformed("the roles must be `core`, `replicant` or `core,replicant`")

@@ -6,11 +6,14 @@ use super::super::handler::CloseCause;
 #[derive(Clone, Debug, Default)]
 pub struct Counters {
     pub published: u64,
+    /// Deliveries to subscribers, not counting either kind of duplicate below.
     pub delivered: u64,
     /// Duplicate deliveries that the protocol does not allow.
     pub duplicated: u64,
     /// Duplicate QoS 1 deliveries with the DUP flag set, which the protocol allows.
     pub redelivered: u64,
+    /// Deliveries that arrived after a later message from the same publisher. They also count as
+    /// `delivered`.
     pub out_of_order: u64,
     /// Connections that closed unexpectedly.
     pub closed: u64,

@@ -2,15 +2,18 @@
 //! the granted QoS.
 //!
 //! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
-//! tests use to delay or fail commits to the cluster state.
+//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane instead of Raft, so a
+//! test can delay or fail commits to the cluster state.
+//!
+//! `VERSIONS` is MQTT 3.1, 3.1.1 and 5.0. Tests that delay or refuse a subscription leave out 3.1,
+//! whose SUBACK has no failure code. `expect_nothing_pending` sends a PINGREQ and expects the
+//! PINGRESP to be the next packet.
 //!
 //! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
 //! filter and its options byte. In that byte, bits 0 and 1 are the QoS, bit 2 is No Local, bit
 //! 3 is Retain As Published, and bits 4 and 5 are Retain Handling. A packet that starts with 0x90
 //! is a SUBACK. Its body is the packet ID, the MQTT 5 Property Length, and for each filter the
-//! granted QoS or a failure code such as 0x80. The last argument of `persistent_connect` is Clean
-//! Start.
+//! granted QoS or a failure code such as 0x80. `join` concatenates byte slices.
 
 use std::thread;
 
@@ -84,6 +87,7 @@ fn no_local_suppresses_own_messages() {
     let broker = TestBroker::start();
     let mut no_local = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     no_local.no_local = true;
+    // The last argument is Clean Start.
     let connect = persistent_connect(Version::V5, "client", false);
     let mut client = broker.connect(&connect);
     client.subscribe(&[("t", no_local), ("both/#", no_local)]);
@@ -281,8 +285,7 @@ fn suback_waits_for_commit() {
         let mut first = broker.client(version, "first");
         let mut second = broker.client(version, "second");
         broker.control_plane.pause_commits();
-        // `expect_nothing_pending` is a PINGREQ round trip, so it also shows that the broker has
-        // read the SUBSCRIBE.
+        // The PINGREQ round trip also shows that the broker has read the SUBSCRIBE.
         let subscribe_without_suback = |client: &mut Client, id| {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 1)]));
             client.expect_nothing_pending();

@@ -27,7 +27,7 @@ use crate::support::{Client, QuicClient, TestBroker, TestCa, listener};
 /// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
 struct QuicFixture {
     ca: TestCa,
-    /// Wraps the running broker, which its `broker()` method returns.
+    /// The test wrapper. `self.broker.broker()` is the production `Broker` inside it.
     broker: TestBroker,
 }
 

@@ -5,10 +5,16 @@
 //! client's will with the claim. To publish a will, a node must first take it out of the state. The
 //! wills of a failed node are offered to another node, which then takes them.
 //!
-//! `execute`, `submit` and `request` start with the sender's node ID and incarnation (restart
-//! counter). `member_down` takes the same pair for the failed node, and `member_up` the new
-//! incarnation. A claim names the epoch that it expects to replace, or `None` if the client ID has
-//! no owner. An epoch is the revision (Raft log index) of its claim.
+//! An epoch is the revision (Raft log index) of its claim. A claim names the epoch that it expects
+//! to replace, or `None` if the client ID has no owner.
+//!
+//! The test helpers:
+//!
+//! - `execute`, `submit` and `request` take the sender's node ID and incarnation (restart counter)
+//!   as their first two arguments.
+//! - `member_down` takes the ID and incarnation of the failed node.
+//! - `member_up` takes the sender's new incarnation.
+//! - `snapshot_round_trip` asserts that the state is unchanged when restored from a snapshot.
 
 use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;
@@ -30,6 +36,8 @@ fn will(payload: &str, delay_s: u32) -> Will {
         },
         retain: false,
         delay_s,
+        // The Message Expiry Interval. It starts only when the will is published, which is why the
+        // message has no deadline in `expires` yet.
         expiry_s: None,
     }
 }
@@ -54,6 +62,9 @@ fn take_will(name: &str, owner_epoch: u64) -> Command {
 }
 
 /// A cluster in which nodes 1 and 2 serve clients as well as running Raft.
+///
+/// `formed` creates both nodes as cores (Raft members), named `core1` and `core2` on the host `h`.
+/// Their records are then overwritten in the `view`, the part of the state that lists the members.
 fn serving_cluster() -> TestCluster {
     let mut cluster = TestCluster::formed();
     for id in [1, 2] {
@@ -148,7 +159,7 @@ fn wills_of_a_down_node_are_offered_until_taken() {
     assert_eq!(offer(&mut cluster, 1), []);
     let immediate_offer = [(2, String::from("at-once"))];
     assert_eq!(offer(&mut cluster, 2), immediate_offer);
-    // An offer is not repeated at once, but only if the will is still untaken after 3 seconds.
+    // An offer is repeated only if no node has taken the will within 3 seconds.
     assert_eq!(offer(&mut cluster, 2), []);
     cluster.time += 5_000;
     assert_eq!(offer(&mut cluster, 2), immediate_offer);
@@ -162,11 +173,13 @@ fn wills_of_a_down_node_are_offered_until_taken() {
     cluster.snapshot_round_trip();
 }
 
+/// The will leaves the state and goes to the new owner, whose broker decides whether the reconnect
+/// cancels it.
 #[test]
 fn reconnect_within_will_delay_returns_the_will() {
     let mut cluster = serving_cluster();
     cluster.execute(1, 1, claim_with_will("c", None, will("x", 10)));
-    // The owner restarts with a new incarnation.
+    // The owner restarts with a new incarnation. That removes its claims, but not their wills.
     cluster.execute(1, 2, member_up(2));
     let reply = cluster.execute(2, 1, claim("c", None));
     assert!(
@@ -189,7 +202,8 @@ fn inherited_will_bytes_per_request_are_limited() {
     let claims = names.map(|name| claim(name, Some(owner_epoch))).to_vec();
     let replies = cluster.submit(2, 1, claims).unwrap().replies;
     assert!(matches!(replies[0], Reply::ClaimedWithPreviousWill { .. }));
-    // The claims over the limit are rejected with the unchanged epoch, and can be retried.
+    // The claims over the limit get `ClaimLost`, the rejection for an outdated epoch, because it
+    // makes the node retry. The epoch that it reports is unchanged.
     let current = Some(epoch(owner_epoch));
     let claim_lost = Reply::Rejected(Rejection::ClaimLost { current });
     assert_eq!(replies[1..], [claim_lost.clone(), claim_lost]);
@@ -197,6 +211,7 @@ fn inherited_will_bytes_per_request_are_limited() {
     assert!(matches!(reply, Reply::ClaimedWithPreviousWill { .. }));
 }
 
+/// `Kick` tells a client's owner to close the client's connection and end its session.
 #[test]
 fn kick_notifies_the_owner() {
     let mut cluster = serving_cluster();

@@ -104,6 +104,7 @@ impl Client {
 
     #[track_caller]
     pub(crate) fn expect_accepted(&mut self) {
+        // The second byte of a CONNACK body is the reason code; 0 means success.
         let connack = self.expect_packet();
         assert_eq!(
             (connack.first_byte, connack.body[1]),
@@ -124,6 +125,7 @@ impl Client {
             user_properties: Default::default(),
             requests: SubscribeRequests::from_encoded(&bytes),
         }));
+        // The last byte of a SUBACK is the granted QoS.
         let suback = self.expect_packet();
         assert_eq!(
             (suback.first_byte, suback.body.last()),
@@ -156,7 +158,8 @@ impl Client {
             let read_result = self.stream.read(&mut self.read_buffer[filled_len..]);
             let read_len = match read_result {
                 Ok(read_len) => read_len,
-                // The node resets a connection that it closes with unread data.
+                // If the node closes a socket that still has unread input, TCP resets the
+                // connection. Treat that as an ordinary close.
                 Err(error) if is_disconnect(&error) => 0,
                 Err(error) => panic!("read failed or timed out: {error}"),
             };
@@ -197,6 +200,7 @@ impl Client {
         while let Some(received) = self.receive() {
             reason = match received.first_byte {
                 0x20 => Some(received.body[1]),
+                // An empty DISCONNECT means reason code 0.
                 0xe0 => Some(received.body.first().copied().unwrap_or(0)),
                 _ => reason,
             };

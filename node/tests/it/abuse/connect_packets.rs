@@ -17,7 +17,7 @@ use super::client::{Client, message};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
 
 const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
-/// The maximum size in bytes of a CONNECT packet.
+/// The size in bytes of the largest CONNECT packet that the broker accepts.
 const MAX_CONNECT_BYTES: usize = 256 * 1024;
 /// The MQTT 5.0 property identifier of a User Property.
 const USER_PROPERTY: u8 = 38;
@@ -63,10 +63,12 @@ fn connect_packet(property_length: &[u8], properties: &[u8]) -> Vec<u8> {
         property_length,
     ]
     .concat();
+    // The payload is an arbitrary client ID, and 0x10 is the first byte of a CONNECT.
     let body = [&header[..], properties, &length_prefixed(b"endless")].concat();
     [&[0x10][..], &variable_integer(body.len()), &body].concat()
 }
 
+/// Builds a valid CONNECT with up to `max_bytes` of user properties.
 fn connect_with_properties(max_bytes: usize) -> Vec<u8> {
     let properties = user_properties(max_bytes);
     connect_packet(&variable_integer(properties.len()), &properties)
@@ -86,6 +88,7 @@ fn connect_is_accepted_only_up_to_size_limit() {
         client.expect_accepted();
         for oversized_bytes in [MAX_CONNECT_BYTES + 100, 1024 * 1024, 16 * 1024 * 1024] {
             let mut client = Client::open(target.mqtt_address, Version::V5);
+            // The write may fail, because the node can close the connection before it completes.
             let _ = client.try_send(&connect_with_properties(oversized_bytes));
             assert_eq!(client.expect_close(), None);
         }
@@ -119,8 +122,9 @@ fn malformed_property_length_closes_connection() {
     target.assert_growth_below("malformed property lengths", BASE_GROWTH_MB);
 }
 
-/// Incomplete CONNECTs may hold 64 MB in total, above which the connection that holds the most is
-/// closed. A growing buffer takes at most twice the size of its contents.
+/// The broker buffers at most 64 MB of incomplete CONNECTs in total. Above that, it closes the
+/// connection that has buffered the most. The test allows twice that much memory, because a growing
+/// buffer can take twice the size of its contents.
 #[test]
 fn incomplete_connects_stay_within_partial_packet_limit() {
     let mut target = TargetNode::start_cpu_heavy(&[]);
@@ -212,6 +216,7 @@ fn client_ids_with_special_characters_are_opaque() {
         }
         // Client Identifier Not Valid in MQTT 5.0, Identifier Rejected in earlier versions.
         let invalid_id_code = if version.is_v5() { 0x85 } else { 2 };
+        // This ID exceeds the default limit of 1,024 bytes.
         check_client_id(&target, version, &longest, Some(invalid_id_code));
         // This ID is reserved: the cluster stores the shared subscription's own session under it.
         check_client_id(&target, version, "$share/g/t", Some(invalid_id_code));
@@ -239,10 +244,13 @@ fn client_ids_of_64_kb_work_when_allowed() {
     target.assert_growth_below("client IDs of 64 KB", 2 * BASE_GROWTH_MB + 6);
 }
 
-/// These IDs are not valid MQTT strings, so every version closes without a CONNACK.
+/// These IDs are not valid MQTT strings, so in every protocol version the node closes the
+/// connection without a CONNACK.
 #[test]
 fn client_id_with_invalid_utf8_closes_connection() {
     let mut target = TargetNode::start(&[]);
+    // A null character, an invalid byte, an overlong encoding, a surrogate, and a code point above
+    // U+10FFFF.
     let ids: [&[u8]; 5] = [
         b"a\0b",
         b"\xff",

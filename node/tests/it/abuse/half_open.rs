@@ -1,5 +1,8 @@
 //! Tests of TCP connections that stall, half-close or reset before or just after CONNECT. The node
 //! must release them by itself and keep serving other clients.
+//!
+//! `TargetNode` is the broker process under attack, started with a list of extra settings. Its
+//! `assert_serves` checks that well-behaved clients can still connect and exchange a message.
 
 use crate::support::load::quick_or_full;
 use std::io::Write;
@@ -12,7 +15,7 @@ use socket2::SockRef;
 use super::client::{encode_packet, tcp_connect};
 use super::target_node::{BASE_GROWTH_MB, TargetNode, cap_connections};
 
-/// Fewer in a quick test run than in a full one.
+/// The number of attacking connections. The larger number applies if `TEST_FULL=1` is set.
 fn connection_count() -> usize {
     quick_or_full(200, 1_000)
 }
@@ -31,7 +34,7 @@ fn reset_on_close(stream: &TcpStream) {
         .unwrap();
 }
 
-/// Ignores write errors, because the node's short timeout may have closed the connection.
+/// Ignores write errors, because the node may already have timed the connection out.
 fn try_write(stream: &mut TcpStream, bytes: &[u8]) {
     let _ = stream.write_all(bytes);
 }
@@ -40,9 +43,9 @@ fn half_close(stream: &TcpStream) {
     let _ = stream.shutdown(Shutdown::Write);
 }
 
-/// Opens many connections, runs `action` on each with its number, and checks that the node closes
-/// them all. With `keep_open`, the client side of each socket stays open until the end. `attack`
-/// names the test in failure messages.
+/// Opens many connections, calls `action` with each stream and its index, and checks that the node
+/// closes them all. With `keep_open`, the client side of each socket stays open until the end;
+/// otherwise it is closed right after `action`. `attack` names the test in failure messages.
 #[track_caller]
 fn check_connections_released(
     attack: &str,

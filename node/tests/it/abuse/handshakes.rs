@@ -1,8 +1,9 @@
 //! Tests of TLS and WebSocket handshakes that stall, never end, or arrive in thousands. The node
 //! must stay within its memory limit and keep serving other clients.
 //!
-//! Memory limits are on growth since just before the attack; `BASE_GROWTH_MB` is what any attack is
-//! allowed. `quick_or_full` chooses the larger workload if `TEST_FULL=1` is set.
+//! The limits apply to the growth of the node's peak memory since just before the attack, when
+//! `reset_baseline` is called. `BASE_GROWTH_MB` is the allowance for ordinary overheads.
+//! `quick_or_full` returns its second, larger argument if `TEST_FULL=1` is set.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -41,7 +42,8 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Starts the node with `first_packet_timeout` set on every listener.
+    /// Starts the node with `first_packet_timeout` set on every listener. This is the time that a
+    /// client has to complete its handshakes and send CONNECT.
     fn start(first_packet_timeout: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let CertifiedKey { cert, signing_key } =
@@ -85,6 +87,7 @@ impl Fixture {
 
     /// Asserts that well-behaved clients are served on every listener.
     fn assert_serves(&mut self) {
+        // This covers the plain TCP listener.
         self.target.assert_serves();
         let mut stream = self.tls_connect(self.tls).unwrap();
         let connect = Connect::new(Version::V5, "by-tls");
@@ -141,7 +144,8 @@ impl Fixture {
             })
             .collect();
         self.assert_serves();
-        // The node must close the connections without help from the clients.
+        // The clients keep their sockets open, so only the node's timeout can close the
+        // connections.
         self.target.wait_connections_closed();
         self.assert_serves();
         self.target.assert_growth_below(attack, limit_mb);

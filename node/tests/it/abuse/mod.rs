@@ -4,8 +4,8 @@
 //! `target_node` starts and measures the node, and `client` is a raw MQTT client. Each of the other
 //! modules covers one kind of abuse.
 //!
-//! Every attack is finite. The memory limits apply to a debug build; where the broker's own limits
-//! do not imply a tighter one, they are a few times the measured use.
+//! Every attack is finite. The tests' limits on memory growth are chosen for a debug build. Each is
+//! a few times the measured growth, unless the broker's own limits imply a tighter bound.
 
 mod client;
 mod connect_packets;

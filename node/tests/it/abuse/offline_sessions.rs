@@ -4,6 +4,8 @@
 //!
 //! The messages of all persistent sessions are stored in one shared message log. A session's
 //! backlog is the messages in that log that match its filters and that it has not yet received.
+//!
+//! `TargetNode::start` starts a broker process with extra configuration settings.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -43,6 +45,8 @@ fn operator_can_find_and_drop_largest_backlog() {
     // its filter.
     disconnect(persistent_subscriber(&target, "early", "never"));
     disconnect(persistent_subscriber(&target, "reader", "news/#"));
+    // A shared subscription with a persistent member is listed as a session of its own, in the
+    // state `group`.
     let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
     let mut publisher = Client::connect(target.mqtt_address, VERSION, "publisher");
     publisher.send(&Packet::Publish(message("news/x", QoS::AtLeastOnce, b"x")));
@@ -111,7 +115,7 @@ fn check_backlog_quota(quota_setting: &str) {
     let mut publishers: Vec<Client> = publishers.collect();
     let mut publish = |number: usize| {
         // The message log is sharded, and orders messages across shards by their millisecond
-        // timestamps.
+        // timestamps. Sleep so that no two messages have the same timestamp.
         thread::sleep(Duration::from_millis(2));
         let payload = format!("{number:>1000}");
         let article = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());
@@ -133,10 +137,11 @@ fn check_backlog_quota(quota_setting: &str) {
     let connack = resumed.expect_packet();
     // CONNACK with Session Present set.
     assert_eq!((connack.first_byte, &connack.body[..]), (0x20, &[1, 0][..]));
-    // Published after the reconnect, so that the quota cannot drop another message.
+    // Publish one more message. Before the reconnect, it would have pushed another one out of the
+    // full backlog.
     publish(MESSAGES);
     // Each publisher's messages arrive in order, so an old message that survived the quota would be
-    // among these.
+    // among the first `BACKLOG_LIMIT + 1` messages received.
     let received_numbers = (0..=BACKLOG_LIMIT).map(|_| {
         let received = resumed.expect_packet();
         let Packet::Publish(publish) = received.packet(VERSION) else {

@@ -24,7 +24,7 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 /// The encoded Remaining Length of a packet just within the 1 MB size limit.
 const REMAINING_LENGTH_1_MB: [u8; 3] = [0xfb, 0xff, 0x3f];
 
-/// The number of attacking connections: the larger one only with `TEST_FULL=1`.
+/// The number of attacking connections. The larger number applies if `TEST_FULL=1` is set.
 fn connection_count() -> usize {
     quick_or_full(500, 5_000)
 }
@@ -65,6 +65,7 @@ fn connect_declaring_256_mb_is_rejected() {
     let streams = target.open_connections(connection_count());
     let clients = streams.into_iter().map(|stream| {
         let mut client = Client::from_stream(stream, Version::V5);
+        // The write may fail, because the node can close the connection after the fixed header.
         let _ = client.try_send(&bytes);
         client
     });
@@ -77,9 +78,9 @@ fn connect_declaring_256_mb_is_rejected() {
     target.assert_growth_below("CONNECT declaring 256 MB", 64);
 }
 
-/// None of the packet is buffered. Each connected client still costs about 4 KB, for its session
-/// and for its client ID in the cluster state, the Raft log and the store. The extra 20 MB in the
-/// bound allows for 5,000 such clients.
+/// The node buffers none of the oversized packet. Each connected client still costs about 4 KB, for
+/// its session and for its client ID in the replicated state, the Raft log and the on-disk store.
+/// The extra 20 MB in the bound allows for 5,000 such clients.
 #[test]
 fn publish_declaring_256_mb_is_rejected() {
     let mut target = TargetNode::start(&[]);
@@ -96,7 +97,8 @@ fn publish_declaring_256_mb_is_rejected() {
     target.assert_growth_below("PUBLISH declaring 256 MB", BASE_GROWTH_MB + 20);
 }
 
-/// A partial packet of an allowed size is buffered in at most twice the bytes received.
+/// A partial packet of an allowed size takes up at most twice as much memory as the bytes received.
+/// As in the previous test, the connected clients themselves account for the extra 20 MB.
 #[test]
 fn partial_publish_costs_only_the_bytes_received() {
     let mut target = TargetNode::start(&[]);
@@ -130,8 +132,8 @@ fn partial_packet_limit_disconnects_largest_holders() {
     for client in &mut clients {
         let _ = client.try_send(&bytes);
     }
-    // Completing a packet frees capacity for data that the node has not read yet, so first wait
-    // until it has read enough to disconnect the excess clients.
+    // Wait until the node has read enough to disconnect the excess clients. A packet completed
+    // before then would free its buffer, and so let more than `max_clients` clients survive.
     let max_clients = LIMIT_MB as usize * 1024 / SENT_KB;
     target.wait_clients_at_most(max_clients);
     // The remaining clients complete their packet and send a PINGREQ, which must be answered.

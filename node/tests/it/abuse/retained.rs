@@ -2,8 +2,8 @@
 //! `mqtt.max_retained_messages`, and that rejected messages use no memory.
 //!
 //! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
-//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
-//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
+//! checks that it still serves well-behaved clients. `assert_growth_below` checks how much its peak
+//! memory has grown since it started; `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
@@ -58,6 +58,7 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
 #[test]
 fn retained_topics_beyond_the_quota_use_no_memory() {
     let setting = format!("mqtt.max_retained_messages={MAX_RETAINED}");
+    // The flood saturates a CPU, so this first waits until no other CPU-heavy test is running.
     let mut target = TargetNode::start_cpu_heavy(&[&setting]);
     let mut client = Client::connect(target.mqtt_address, Version::V5, "hoarder");
     assert_eq!(publish_all(&mut client, topic_count()), MAX_RETAINED);
@@ -72,6 +73,7 @@ fn retained_topics_beyond_the_quota_use_no_memory() {
             ..message(&last_topic, QoS::AtLeastOnce, payload)
         };
         client.send(&Packet::Publish(publish));
+        // The PUBACK must have no reason code, or one below 0x80, where the errors start.
         assert!(
             client
                 .expect_packet()

@@ -1,9 +1,10 @@
 //! Tests of clients that never read from their socket. The node must apply backpressure or limit
 //! their queues instead of buffering without bound.
 //!
-//! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
-//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
-//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
+//! `TargetNode` is the node under attack. `start_cpu_heavy` starts it with a list of extra
+//! settings, once no other CPU-heavy test is running. `assert_serves` checks that it still serves
+//! well-behaved clients, and `assert_growth_below` checks that its peak memory has grown by less
+//! than a limit in MB. `BASE_GROWTH_MB` is the part of each limit that covers ordinary overheads.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +24,8 @@ use crate::support::wait::WAIT_TIMEOUT;
 const MB: usize = 1024 * 1024;
 /// A write that makes no progress for this long means that the node has stopped reading.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Far more than the socket buffers hold: 4 MB at the sender, plus the small receive buffer.
+/// The most that a non-reading publisher tries to send. The acknowledgements for this much far
+/// exceed the socket buffers (4 MB at the node, plus the client's small receive buffer).
 const FLOOD_MB: usize = 48;
 
 /// Connects with a 4 KB receive buffer, so that the kernel absorbs little unread data.
@@ -130,6 +132,7 @@ fn check_non_reading_subscribers(qos: QoS) {
         } else {
             BATCH_SIZE
         };
+        // Read the acknowledgements and one more packet, the PINGRESP.
         let received: Vec<u8> = (0..=expected_acks)
             .map(|_| publisher.expect_packet().first_byte)
             .collect();

@@ -46,8 +46,8 @@ impl TargetNode {
         Self::launch(dir, settings, exclusive_cpu_if_full())
     }
 
-    /// Like `start`, for an attack that saturates a CPU even at the reduced size used when
-    /// `TEST_FULL=1` is not set.
+    /// Like `start`, but always waits until no other CPU-heavy test is running. Use it for an
+    /// attack that saturates a CPU even at the reduced size used without `TEST_FULL=1`.
     pub(crate) fn start_cpu_heavy(settings: &[&str]) -> Self {
         let settings = settings.iter().map(ToString::to_string).collect();
         Self::launch(
@@ -57,6 +57,7 @@ impl TargetNode {
         )
     }
 
+    /// Starts the node, waits until it serves clients, and records the baseline.
     fn launch(dir: TempDir, settings: Vec<String>, cpu_guard: Option<CpuGuard>) -> Self {
         let mut node = Node::new(dir.path(), "node");
         let mqtt_address = loopback(free_port());
@@ -66,6 +67,7 @@ impl TargetNode {
         ];
         node.settings.extend(settings);
         node.start();
+        // The node forms a single-node cluster.
         node.wait_until_member();
         wait_until("the MQTT listener is open", || {
             let connection = std::net::TcpStream::connect(mqtt_address);
@@ -122,7 +124,7 @@ impl TargetNode {
     }
 
     /// Asserts that peak memory has grown by less than `limit_mb` since the baseline, and that
-    /// `attack` has caused only a few warnings in the log.
+    /// the log has only a few warnings. `attack` names the attack in the output.
     #[track_caller]
     pub(crate) fn assert_growth_below(&self, attack: &str, limit_mb: u64) {
         let growth_kb = self.node.peak_rss_kb().saturating_sub(self.baseline_rss_kb);

@@ -3,7 +3,8 @@
 //!
 //! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
 //! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
-//! its peak memory, of which `BASE_GROWTH_MB` is the allowance for ordinary overheads.
+//! its peak memory. `BASE_GROWTH_MB` is the growth allowed for any test. `Client::expect_close`
+//! returns the reason code of the CONNACK or DISCONNECT sent before the close, if there was one.
 
 use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
@@ -46,7 +47,8 @@ fn publish_with_too_many_levels_is_rejected() {
                 assert_eq!(v3_client.expect_close(), None);
                 let mut client = Client::connect(target.mqtt_address, Version::V5, "client");
                 client.send(&Packet::Publish(publish));
-                // 0x90 is Topic Name Invalid.
+                // 0x90 is Topic Name Invalid. At QoS 0 it comes in a DISCONNECT; otherwise it
+                // follows the packet ID in the PUBACK or PUBREC.
                 if qos == QoS::AtMostOnce {
                     assert_eq!(client.expect_close(), Some(0x90));
                 } else {
@@ -84,8 +86,8 @@ fn filter_with_too_many_levels_is_rejected() {
                 requests: SubscribeRequests::from_encoded(&bytes),
             }));
             let suback = client.expect_packet();
-            // The SUBACK (0x90) has Topic Filter Invalid in MQTT 5.0 and Failure in 3.1.1. The
-            // second filter is granted.
+            // The SUBACK (first byte 0x90) refuses the first filter, with Topic Filter Invalid in
+            // MQTT 5.0 and Failure in 3.1.1. It grants QoS 1 for the second.
             let refusal_code = if version.is_v5() { 0x8f } else { 0x80 };
             assert_eq!(
                 (suback.first_byte, suback.body.ends_with(&[refusal_code, 1])),

@@ -66,7 +66,7 @@ impl Terminal {
         Pid::from_child(&self.0)
     }
 
-    /// Sends Ctrl-C and waits until all processes of the group have exited.
+    /// Sends SIGINT, as Ctrl-C does, and waits until all processes of the group have exited.
     fn interrupt(mut self) {
         kill_process_group(self.process_group(), Signal::INT).unwrap();
         self.0.wait().unwrap();
@@ -123,7 +123,7 @@ impl Workspace {
         Terminal(shell.unwrap())
     }
 
-    /// Runs `script` to completion. The error is the transcript.
+    /// Runs `script` to completion. If it fails, returns the whole transcript as the error.
     fn run(&self, script: &str) -> Result<(), String> {
         let mut terminal = self.spawn(script);
         let status = wait_until(script, || {
@@ -163,6 +163,8 @@ fn commands_work_as_documented() {
             let result = workspace.run(block.script);
             result.unwrap_or_else(|output| panic!("{} failed:\n{output}", block.script));
         }
+        // Poll for the expected text, because a background block may print it later. A `retry`
+        // block has not run yet; it runs once per poll.
         wait_until(block.script, || {
             if block.has("retry") {
                 workspace.run(block.script)?;

@@ -58,8 +58,8 @@ Set a key in a TOML file, in the environment (`QUORATE_NODE__NAME` for `node.nam
 (`--set node.name=VALUE`). See [Configure a node](../guides/configure.md) for precedence and units.
 ";
 
-/// The source is the annotated example file. Tests in the `conf` crate check that it lists every
-/// key and shows the real defaults.
+/// The page is generated from the annotated example configuration file. Tests in the `conf` crate
+/// check that this file lists every key and shows the real defaults.
 #[test]
 fn configuration_page_is_up_to_date() {
     let mut page = CONFIGURATION_INTRODUCTION.to_owned();
@@ -67,6 +67,7 @@ fn configuration_page_is_up_to_date() {
     let mut comment = String::new();
     // `single` selects the example for a single node.
     for line in stdout_of(&["config", "example", "single"]).lines() {
+        // Most keys are commented out, so strip the `#` from keys and descriptions alike.
         let line = line.trim_start_matches('#').trim();
         let header = line
             .strip_prefix('[')
@@ -168,8 +169,8 @@ fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     // One node of each role: a core (Raft member) and a replicant, which serves MQTT clients.
     let cluster = TwoTierCluster::start(dir.path(), 1, 1);
-    // The core's message log, which is split into shards, and the replicant's broker export their
-    // metrics only once they have started.
+    // Some metrics appear only once their component has started: wait for the per-shard metrics of
+    // the core's message log, and for those of the replicant's MQTT broker.
     let core_metrics = wait_for_metrics(&cluster.cores.nodes[0], "{shard=");
     let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
 
@@ -285,7 +286,8 @@ fn object_entries(value: &Value) -> BTreeMap<&String, &Value> {
     value.as_object().into_iter().flatten().collect()
 }
 
-/// The description of an OpenAPI item. For a nullable reference, it is on the first alternative.
+/// The description of an OpenAPI item. A nullable reference has its description on the first
+/// `oneOf` alternative.
 fn description(item: &Value) -> String {
     let text = item["description"].as_str();
     table_cell(

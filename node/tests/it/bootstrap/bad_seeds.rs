@@ -1,6 +1,9 @@
-//! Tests of discovery with unsuitable seed addresses: replicants (nodes that are not Raft members),
-//! other clusters, incompatible nodes, garbage and silence. None may count as a core (Raft member)
-//! of the new cluster, and the status must explain each one.
+//! Tests of discovery with unsuitable seeds. A seed is a configured address at which a node looks
+//! for cores (Raft members). Here, seeds lead to replicants (nodes that are not Raft members),
+//! other clusters, incompatible nodes, and ports that respond with garbage or not at all. None may
+//! count as a core of the new cluster, and the node's status must explain each one.
+//!
+//! `Node::new` configures a core that, without discovery settings, forms a cluster of its own.
 
 use std::net::UdpSocket;
 
@@ -30,6 +33,7 @@ fn core_settings(seeds: &[String]) -> Vec<String> {
 #[test]
 fn unsuitable_seeds_do_not_count_as_cores() {
     let dir = tempfile::tempdir().unwrap();
+    // A fake node that answers discovery as a replicant would.
     let replicant = StubReplicant::start();
     let mut foreign = Node::new(dir.path(), "foreign");
     foreign
@@ -73,8 +77,8 @@ fn unsuitable_seeds_do_not_count_as_cores() {
         assert_eq!(phase(&core), Phase::Idle);
     });
     assert_eq!(foreign.status().unwrap().nodes.len(), 1);
-    // A second core would form a cluster with the first, but one of its seeds gives no valid
-    // response and might already belong to a cluster.
+    // A second core completes the expected count, but must not form a cluster yet. Its garbage seed
+    // gives no valid response, so it cannot rule out that a cluster already exists at that address.
     let mut second = Node::new(dir.path(), "core0");
     second.settings = core_settings(&[&seeds[..], &[garbage_seed]].concat());
     second.start();
@@ -85,7 +89,7 @@ fn unsuitable_seeds_do_not_count_as_cores() {
             && status.contains("connection timed out");
         is_reported.then_some(()).ok_or(status)
     });
-    // Each discovery round also waits for the silent address to time out.
+    // Each discovery round also waits for the connection to the garbage seed to time out.
     let round_duration = TransportConfig::default().timing.dial_timeout;
     holds_for(2 * (round_duration + Timing::FAST.bootstrap_settle), || {
         assert_eq!(phase(&second), Phase::Idle);
@@ -147,7 +151,8 @@ fn core_joins_despite_ten_thousand_dead_seeds() {
     existing_core.settings.push(COOKIE_SETTING.to_owned());
     existing_core.start();
     existing_core.wait_until_member();
-    // Nothing listens at these addresses. The one live seed sorts before all of them.
+    // Nothing listens at these addresses. Discovery sorts the seeds and uses only the first 1,000.
+    // The one live seed is among those, because `host@` sorts before `n@`.
     let dead_seeds = (0..10_000).map(|i| format!("n@127.1.{}.{}:9", i / 250, 1 + i % 250));
     let seeds: Vec<String> = dead_seeds.chain([existing_core.core_address()]).collect();
     let config_path = dir.path().join("core.toml");

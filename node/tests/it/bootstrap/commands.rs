@@ -1,6 +1,6 @@
 //! Tests the exact output and exit code of the membership commands on a node that has not joined a
-//! cluster, for each combination of discovery strategy and role: core (runs Raft), replicant
-//! (serves MQTT clients) or both.
+//! cluster. They cover each combination of discovery strategy (how a node finds the cores) and
+//! role: core (runs Raft), replicant (serves MQTT clients) or both.
 //!
 //! Exit codes follow `sysexits.h`: 64 usage, 69 unavailable, 77 not allowed, 78 configuration.
 
@@ -9,7 +9,7 @@ use crate::support::node::Node;
 use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
 
-/// The commands run on every node. Other failures of `node join` are tested separately.
+/// The commands that `check_commands` runs for each role, in the order of its `expected` arrays.
 const COMMANDS: [&str; 6] = [
     "node join",
     "node leave",
@@ -23,12 +23,13 @@ const MISSING_CORE_ERROR: &str = "error: missing --core: the core to join\n\
     hint: use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a core listed by \
     `quorate cluster status` on the cluster to join\n";
 
-/// Configures a node whose discovery settings all point to unused ports.
+/// Configures a node that cannot find a cluster: its discovery settings all point to unused ports.
 fn isolated_node(dir: &std::path::Path, role: &str, strategy: &str) -> Node {
     let mut node = Node::new(dir, &format!("{}-{strategy}", role.replace(',', "-")));
     let unused_port = free_port();
     node.settings = vec![
         format!("node.roles={role}"),
+        // The cookie is a shared secret that lets nodes join without a token.
         "node.cookie=a secret of all these nodes".to_owned(),
         format!("cluster.discovery_strategy={strategy}"),
         format!("cluster.static.seeds=core1@127.0.0.1:{unused_port}"),
@@ -82,6 +83,7 @@ fn commands_with_k8s_discovery() {
     check_commands("k8s");
 }
 
+/// Runs the commands on a node of each role while its discovery with `strategy` finds no cores.
 fn check_commands(strategy: &str) {
     let dir = tempfile::tempdir().unwrap();
     let disabled_message = "discovery disabled: this node no longer searches for cores or advertises \
@@ -173,6 +175,7 @@ fn check_commands(strategy: &str) {
     );
 }
 
+/// `manual` means no discovery: a replicant refuses to start, and a core forms a cluster of one.
 #[test]
 fn commands_with_manual_discovery() {
     let dir = tempfile::tempdir().unwrap();
@@ -234,7 +237,8 @@ fn commands_with_manual_discovery() {
     }
 }
 
-/// `node init` and `node join` work on a core that is still running discovery.
+/// `node init`, which creates a cluster, and `node join` work on a core that is still running
+/// discovery.
 #[test]
 fn manual_init_and_join_override_discovery() {
     let dir = tempfile::tempdir().unwrap();
@@ -258,6 +262,7 @@ fn manual_init_and_join_override_discovery() {
         let is_ready = health.code == 0 && health.stdout.contains("[+] discovery: ");
         is_ready.then_some(()).ok_or(format!("{health:?}"))
     });
+    // The second core has no cluster yet, so it is not ready, but it passes the liveness check.
     let health = second.run_cli(&["node", "health"]);
     assert_eq!(health.code, 69, "{health:?}");
     assert_eq!(second.run_cli(&["node", "health", "--live"]).code, 0);

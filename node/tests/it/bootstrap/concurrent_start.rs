@@ -88,11 +88,13 @@ impl<'a> ConcurrentStart<'a> {
         }
     }
 
+    /// Sets a hook that runs before each round, that is, each time `run` forms a new cluster.
     pub(crate) fn before_each_round(mut self, before_round: impl Fn() + 'a) -> Self {
         self.before_round = Box::new(before_round);
         self
     }
 
+    /// Sets a hook that runs in each round once all nodes have joined, before they are stopped.
     pub(crate) fn after_cluster_forms(mut self, after_formed: impl Fn(&[Node]) + 'a) -> Self {
         self.after_formed = Box::new(after_formed);
         self
@@ -102,12 +104,13 @@ impl<'a> ConcurrentStart<'a> {
         self.nodes[..CORES].iter().cloned()
     }
 
+    /// The port that all nodes share, for a fixture created by `on_one_port`.
     pub(crate) fn port(&self) -> u16 {
         self.nodes[0].port
     }
 
     /// Bootstraps a new cluster `ROUNDS` times (an environment variable, default 1) and prints how
-    /// long it took.
+    /// long it took. `settings` are extra `key=value` settings for every node.
     pub(crate) fn run(&self, settings: &[String]) {
         let rounds = std::env::var("ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
         let mut times: Vec<Duration> = (0..rounds)
@@ -158,6 +161,7 @@ impl<'a> ConcurrentStart<'a> {
         });
         let elapsed = start.elapsed();
         (self.after_formed)(&nodes);
+        // Exactly one core must have created the cluster; all other nodes joined it.
         let founders = nodes
             .iter()
             .filter(|node| node.full_log().contains("formed a cluster"));
@@ -182,11 +186,12 @@ impl<'a> ConcurrentStart<'a> {
             node.settings.extend_from_slice(settings);
             node
         };
-        // The existing core, the replicant, and a joining core whose address discovery does not
-        // list.
+        // In order: the cluster's only core, the replicant, and a second core that will join.
+        // Discovery lists only the first `CORES` addresses, so it does not list the second core's.
         let mut nodes = [node_at(2, 2), node_at(CORES, 1), node_at(1, CORES + 1)];
         nodes[0].start();
         wait_until("the first core responds", || nodes[0].status());
+        // `node init` makes the core form a cluster alone, without waiting for the others.
         let init_output = nodes[0].run_cli(&["node", "init"]);
         assert_eq!(init_output.code, 0, "{init_output:?}");
         for node in &mut nodes[1..] {
@@ -198,6 +203,7 @@ impl<'a> ConcurrentStart<'a> {
         });
     }
 
+    /// Configures, but does not start, the node with index `number` in `self.nodes`.
     fn configure_node(&self, dir: &std::path::Path, number: usize) -> Node {
         let location = &self.nodes[number];
         let (short_name, _) = location.name.split_once('@').unwrap();
@@ -210,15 +216,18 @@ impl<'a> ConcurrentStart<'a> {
             format!("transport.bind={}:{}", location.host, location.port),
         ];
         if self.strategy == "static" {
-            // Advertise an address that differs from the one in the seed list.
+            // Cover the case in which a node advertises an address (`localhost`) other than the one
+            // in the configured list of cores (`127.0.0.1`).
             node.settings
                 .push(format!("transport.advertise=localhost:{}", location.port));
         }
         node.settings.extend(match number {
             core if core < CORES => vec![
                 "node.roles=core".to_owned(),
+                // The cores form a cluster once this many have found each other.
                 format!("cluster.bootstrap_expect={CORES}"),
-                // Replicants leave the interface unset, so the operating system chooses it.
+                // Used only by multicast discovery. Replicants leave the interface unset, so the
+                // operating system chooses theirs.
                 format!("cluster.mcast.iface={}", location.host),
             ],
             _ => vec![
@@ -236,6 +245,7 @@ impl<'a> ConcurrentStart<'a> {
 
 /// Checks that `status` lists `count` nodes, all of them up, and that every core is a voter.
 fn check_fully_formed(status: &ClusterStatus, count: usize) -> Result<(), String> {
+    // `Leader` and `Follower` are the healthy states of a core, and `Ready` that of a replicant.
     let is_up = |state| {
         matches!(
             state,

@@ -28,6 +28,7 @@ impl Lan {
         };
         let switch = lan.switch_namespace();
         run_ip(&format!("netns add {switch}"));
+        // With multicast snooping off, the bridge forwards multicast packets to every host.
         run_ip(&format!(
             "-n {switch} link add lan type bridge mcast_snooping 0"
         ));
@@ -48,6 +49,7 @@ impl Lan {
         lan
     }
 
+    /// The name of the namespace that holds the bridge.
     fn switch_namespace(&self) -> String {
         format!("{}s", self.prefix)
     }

@@ -2,6 +2,8 @@
 //! the automatic removal (autoclean) of members that stay down.
 //!
 //! Cores are the Raft members; replicants only replicate the cluster state and serve MQTT clients.
+//! Discovery is how a node finds the cores to join. Leaving turns it off, so that the node does not
+//! rejoin at once.
 
 use std::time::Duration;
 
@@ -15,6 +17,7 @@ use crate::support::wait::{holds_for, wait_until};
 /// The cookie is a shared secret that lets nodes join without a token.
 const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 
+/// The names of all cluster members that `node` knows of, whether they are up or down.
 fn member_names(node: &Node) -> Result<Vec<String>, String> {
     let nodes = node.status()?.nodes.into_iter();
     Ok(nodes.map(|node| node.name).collect())
@@ -42,6 +45,7 @@ fn start_cores(dir: &std::path::Path, count: usize, settings: &[&str]) -> Vec<No
     cores
 }
 
+/// Starts a replicant whose only seed is the first of `cores`. Does not wait for it to join.
 fn start_replicant(dir: &std::path::Path, cores: &[Node]) -> Node {
     let mut node = Node::new(dir, "rep1");
     node.settings = vec![
@@ -94,6 +98,7 @@ fn replicant_with_discovery_disabled_does_not_join() {
     let dir = tempfile::tempdir().unwrap();
     let mut core = Node::new(dir.path(), "core1");
     core.settings.push(COOKIE_SETTING.to_owned());
+    // The core is not started yet, so the replicant cannot join before discovery is disabled.
     let cores = [core];
     let mut replicant = start_replicant(dir.path(), &cores);
     wait_until("the status names the unreachable core", || {
@@ -157,8 +162,8 @@ fn autoclean_removes_members_that_stay_down() {
     };
     let removed_core = cluster.nodes.pop().unwrap();
     cluster.wait_healthy();
-    // With only three cores left, autoclean keeps one that is down. The fourth member is the
-    // replicant.
+    // Autoclean never leaves fewer than three voters, so it does not remove the next core that goes
+    // down. The four members are the three cores and the replicant.
     cluster.nodes[2].kill();
     holds_for(Duration::from_secs(8), || {
         assert_eq!(member_names(&cluster.nodes[0]).unwrap().len(), 4);

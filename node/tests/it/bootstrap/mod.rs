@@ -7,9 +7,11 @@
 //! - `api_server`, `authority`, `etcd_cluster`, `name_server`: the discovery crate's test servers
 //!   and test CA.
 //!
-//! A `ConcurrentStart` is created with the name of a strategy. Its `run` starts the nodes with the
-//! given settings and waits for the cluster to form, once per *round*. With `on_one_port`, each
-//! node has its own loopback address and all use the same port.
+//! A `ConcurrentStart` is created with the name of a strategy. Its `run` starts three cores and
+//! three replicants with the given settings and waits for the cluster to form. That is one *round*;
+//! the `ROUNDS` environment variable repeats it with new nodes. With `new`, the nodes share an IP
+//! address and use different ports. With `on_one_port`, each has its own loopback address and all
+//! use the same port.
 //!
 //! Tests that need external servers or root are ignored by default; `.ci/full discovery` runs them.
 //! To measure how long bootstrap takes:
@@ -70,7 +72,8 @@ fn cluster_forms_from_dns_a_records() {
     ]);
 }
 
-/// The DNS name also resolves to a replicant and to an address where nothing listens.
+/// The DNS name resolves to three addresses, but only one leads to a core. The fixture puts a
+/// replicant at another, and nothing listens at the third.
 #[test]
 #[ignore = "needs bind9"]
 fn node_joins_despite_stale_dns_records() {
@@ -104,6 +107,7 @@ fn replicant_joins_via_dns_aaaa_record() {
         node.wait_until_member();
         node
     };
+    // Without a discovery strategy, the core forms a cluster of one.
     let core = start_on_ipv6("core1", &["node.roles=core".to_owned()]);
     let mqtt_port = crate::support::ports::free_port();
     start_on_ipv6(
@@ -124,6 +128,7 @@ fn replicant_joins_via_dns_aaaa_record() {
 #[ignore = "needs bind9"]
 fn cluster_forms_from_dns_srv_records() {
     let fixture = ConcurrentStart::new("dns");
+    // Each core gets an SRV record, and an A record for the SRV target, which is named `at{port}`.
     let records = fixture.cores().map(|NodeLocation { host, port, .. }| {
         format!("_quorate._udp SRV 0 0 {port} at{port}\nat{port} A {host}\n")
     });
@@ -169,6 +174,7 @@ fn cluster_forms_from_etcd_keys() {
     ]);
     ConcurrentStart::new("etcd")
         .after_cluster_forms(|nodes| {
+            // Each core registers a key under the prefix, with an etcd lease of `node_ttl`.
             let list_keys = || etcdctl("--user root:hush get --prefix iot/quorate/ --keys-only");
             let keys = list_keys();
             assert!(keys.contains("/cores/core1@127.0.0.1"), "{keys}");
@@ -189,6 +195,7 @@ fn cluster_forms_from_etcd_keys() {
 
 #[test]
 fn cluster_forms_from_kubernetes_service() {
+    // A fake Kubernetes API server, whose responses are set through `state()`.
     let server = ApiServer::start();
     let fixture = ConcurrentStart::on_one_port("k8s");
     let cores: Vec<NodeLocation> = fixture.cores().collect();

@@ -13,6 +13,7 @@ use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
 use crate::support::wait::{holds_for, wait_until};
 
+/// Configures, but does not start, a core that uses multicast discovery on the interface `address`.
 fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) -> Node {
     let mut core = Node::new(dir, name);
     core.name = format!("{name}@{address}");
@@ -32,6 +33,8 @@ fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) ->
 #[test]
 fn cores_wait_until_expected_count_is_reached() {
     let dir = tempfile::tempdir().unwrap();
+    // The cores share a host, so each needs its own port. A core listens on the first free one, and
+    // sends its queries to all of them.
     let ports = [free_port(), free_port(), free_port()].map(|port| port.to_string());
     let settings = [
         "cluster.bootstrap_expect=3".to_owned(),
@@ -85,6 +88,9 @@ fn ttl_and_loop_settings_limit_query_range() {
     };
     let same_host = start_on_host(0, "same-host", &[]);
     let other_host = start_on_host(1, "other-host", &[]);
+    // Each case gives a querier's settings and the cores that it must discover. A TTL of 0 keeps
+    // queries on the querier's host; disabling loopback hides them from the other cores on that
+    // host.
     for (ttl, loopback, expected) in [
         (1, true, vec![&same_host, &other_host]),
         (1, false, vec![&other_host]),

@@ -2,7 +2,8 @@
 //! preserve QoS and the retain flag, and must not receive its own messages back.
 //!
 //! Each test starts a `TwoTierCluster` of one Raft node and two nodes that serve MQTT clients, at
-//! `cluster.address(0)` and `cluster.address(1)`.
+//! `cluster.address(0)` and `cluster.address(1)`. A test client's `expect_and_ack` asserts the
+//! topic and payload of the next message, and `expect_nothing_pending` that no packet is waiting.
 
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +19,7 @@ use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
 use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
-/// Topic on which mosquitto reports the bridge as up (`1`) or down (`0`).
+/// The topic on which mosquitto tells the cluster that the bridge is up (`1`) or down (`0`).
 const BRIDGE_STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
 
 /// A mosquitto broker that bridges `data/#` in both directions. Killed on drop.
@@ -28,6 +29,7 @@ struct Mosquitto {
 }
 
 impl Mosquitto {
+    /// Starts mosquitto with a bridge to `remote`. `options` are further lines of configuration.
     fn start(dir: &Path, remote: SocketAddr, options: &str) -> Self {
         let port = free_port();
         let config = [
@@ -102,7 +104,8 @@ fn check_two_way_bridge(options: &str) {
     monitor.subscribe_to(BRIDGE_STATE_TOPIC, QoS::AtLeastOnce);
     let mosquitto = Mosquitto::start(dir.path(), cluster.address(0), options);
     monitor.expect_and_ack(BRIDGE_STATE_TOPIC, b"1");
-    // The retained message crosses the bridge once the bridge has subscribed.
+    // Wait until the bridge has subscribed: only then does the retained `data/ready` message reach
+    // mosquitto.
     let mut probe = connect_v5(mosquitto.address, "probe");
     probe.subscribe_to("data/ready", QoS::AtMostOnce);
     probe.expect_and_ack("data/ready", b"ready");
@@ -152,8 +155,8 @@ fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     let connect = |node| {
         let mut bridge = Client::open(cluster.address(node), Version::V3_1_1);
         bridge.connect(&Connect {
-            // Sets the top bit of the protocol level, which marks the client as another broker. Its
-            // subscriptions are then No Local and Retain As Published.
+            // Sets the top bit of the protocol level, which marks the client as another broker. All
+            // its subscriptions then have the No Local and Retain As Published options.
             is_bridge: true,
             clean_start: false,
             ..Connect::new(Version::V3_1_1, "edge")
@@ -167,6 +170,8 @@ fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     bridge.disconnect();
     other.publish(&retained_message("t", b"backlog"));
 
+    // Resume the session on the other node. The bridge must receive only the messages from `other`,
+    // with their retain flags; one of its own would arrive before `sentinel`.
     let mut bridge = connect(1);
     assert!(bridge.expect_and_ack("t", b"backlog").as_publish().retain);
     bridge.publish(&retained_message("t", b"own, second node"));

@@ -53,6 +53,7 @@ pub(crate) enum Scenario {
     NoWillAfterDisconnect,
     SessionResume,
     SharedSubscription,
+    /// A second connection with the same client ID closes the first.
     TakeOver,
     MessageProperties,
     MessageExpiry,

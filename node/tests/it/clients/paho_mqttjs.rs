@@ -1,7 +1,8 @@
 //! Interoperability tests with paho-mqtt (Python) and MQTT.js (JavaScript).
 //!
-//! Each library has a test program that runs the scenarios named on its command line and prints `ok
-//! NAME` for each one that passes. `.ci/run clients` installs the libraries.
+//! Each library has a test program that runs the scenarios named on its command line against a
+//! cluster shared by all these tests. For each scenario that passes, the program prints `ok NAME`.
+//! The script `.ci/run clients` installs the libraries.
 
 use std::path::PathBuf;
 use std::process::Command;

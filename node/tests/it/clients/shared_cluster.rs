@@ -30,7 +30,8 @@ pub(crate) struct SharedCluster {
 type ListenerPorts = [u16; Transport::ALL.len()];
 
 impl SharedCluster {
-    /// Returns the running cluster, or starts one. It stops when its last user drops it.
+    /// Returns the running cluster, or starts one. The cluster stops when the last `Arc` is
+    /// dropped.
     pub(crate) fn get_or_start() -> Arc<Self> {
         static SHARED: Mutex<Weak<SharedCluster>> = Mutex::new(Weak::new());
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -46,8 +47,8 @@ impl SharedCluster {
         issue_certificates(&dir);
         let ports = [(); 2].map(|()| Transport::ALL.map(|_| free_port()));
         let mut core = Node::new(dir.path(), "core");
-        // This drops the `node.roles=core` that `Node::new` sets, so the node has the default
-        // roles: both core and replicant.
+        // Replacing the settings removes the `node.roles=core` that `Node::new` adds, so the node
+        // has the default roles: both core and replicant.
         core.settings = listener_settings(&dir, &ports[0]);
         core.start();
         core.wait_until_member();

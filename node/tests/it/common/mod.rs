@@ -74,7 +74,8 @@ pub(crate) fn run(arguments: &[&str]) -> CommandOutput {
     run_to_exit(quorate(arguments), "")
 }
 
-/// Serves the admin API of a scripted (fake) node on a Unix socket in a temporary data directory.
+/// Serves the admin API of a fake node, which returns scripted responses and records each call. It
+/// listens on a Unix socket in a temporary data directory, where `quorate --dir` looks for it.
 pub(crate) struct ScriptedServer {
     pub(crate) node: Arc<ScriptedNode>,
     pub(crate) data_dir: TempDir,
@@ -125,19 +126,21 @@ impl ScriptedServer {
     ) -> CommandOutput {
         let mut command = self.command(arguments);
         configure(&mut command);
+        // Blocking here would stall the runtime on which the server has to answer the command.
         spawn_blocking(move || run_to_exit(command, input))
             .await
             .unwrap()
     }
 
     pub(crate) async fn stop(self) {
+        // Dropping the sender signals the server to shut down.
         drop(self.shutdown_tx);
         self.task.await.unwrap();
     }
 }
 
-/// The admin API's progress report for a cluster join that is at `step`. If `done` is set, it
-/// reports that many of 3,400 Raft log entries as replicated.
+/// The admin API's progress report for a cluster join that is at `step`. `done` is the number
+/// of Raft log entries replicated so far, out of an arbitrary total of 3,400.
 pub(crate) fn running_operation(step: &str, done: Option<u64>) -> Operation {
     Operation {
         kind: OperationKind::Join,

@@ -27,6 +27,7 @@ pub(super) struct Connection {
     input: Vec<u8>,
     /// Length of the prefix of `input` that has been decoded.
     consumed: usize,
+    /// Encoded packets that have not been written yet.
     output: Vec<u8>,
 }
 
@@ -49,6 +50,7 @@ impl Connection {
         Self::open(address, connect).await
     }
 
+    /// Sends `connect` and waits for a successful CONNACK. Also returns its Session Present flag.
     async fn open(address: SocketAddr, connect: Connect<'_>) -> io::Result<(Self, bool)> {
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
         stream.set_nodelay(true)?;
@@ -102,12 +104,14 @@ impl Connection {
         }));
     }
 
-    /// Queued packets are written together when [`Self::receive`] runs out of input.
+    /// Buffers `packet` without sending it. Queued packets are written together when
+    /// [`Self::receive`] runs out of input.
     pub(super) fn queue(&mut self, packet: &Packet<'_>) {
         encode(Version::V5, packet, &mut self.output);
     }
 
-    /// Returns the next packet. Cancel safe.
+    /// Returns the next packet, writing the queued packets before it waits for more input. This
+    /// method is cancel safe.
     pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
         let (first_byte, body_bytes) = loop {
             // `usize::MAX` is the maximum packet size: there is no limit.
@@ -133,6 +137,7 @@ impl Connection {
     }
 }
 
+/// Builds an error that names `packet` and, for a refusal or a DISCONNECT, its reason code.
 pub(super) fn unexpected_packet_error(packet: &Packet<'_>) -> io::Error {
     let reason = match packet {
         Packet::ConnAck(ack) => Some(ack.reason),

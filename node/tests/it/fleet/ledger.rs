@@ -17,6 +17,7 @@ pub(super) struct Counts {
     /// Messages registered with [`Ledger::plan`], whether or not they have been published yet.
     pub(super) planned: usize,
     pub(super) acked: usize,
+    /// Messages delivered at least once. Further deliveries count as `duplicates`.
     pub(super) delivered: usize,
     pub(super) duplicates: usize,
 }
@@ -41,8 +42,9 @@ impl Ledger {
         self.counts
     }
 
-    /// Registers the next message on `topic` and returns its ID. Each topic needs a single
-    /// publisher that sends in this order.
+    /// Registers the next message on `topic` and returns its ID. The order check assumes that each
+    /// topic has a single publisher, which sends its messages in the order in which they were
+    /// registered.
     pub(super) fn plan(&mut self, topic: usize) -> usize {
         let id = self.messages.len();
         self.messages.push(Message {
@@ -64,7 +66,8 @@ impl Ledger {
         self.counts.acked += 1;
     }
 
-    /// QoS 1 allows redelivery, so only first deliveries have to be in order.
+    /// Records a delivery, and panics if the topic's preceding message has not been delivered. QoS
+    /// 1 allows redelivery, so a duplicate is only counted.
     pub(super) fn record_delivery(&mut self, id: usize) {
         let message = &self.messages[id];
         if message.delivered_at.is_some() {
@@ -82,8 +85,8 @@ impl Ledger {
         self.counts.delivered += 1;
     }
 
-    /// Delivery times of the messages that were acknowledged but undelivered at `time`. Panics
-    /// if one is still undelivered.
+    /// Returns the eventual delivery times of the messages that were acknowledged but not yet
+    /// delivered at `time`. Panics if any of them has still not been delivered.
     pub(super) fn backlog_deliveries(&self, time: Instant) -> Vec<Instant> {
         self.messages
             .iter()

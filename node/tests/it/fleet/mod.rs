@@ -4,12 +4,13 @@
 //! The cluster has three cores (Raft members) and three replicants, which copy the cluster state
 //! from an upstream core and serve the clients for as long as the leader renews their lease.
 //! Devices start on the `PRIMARY` replicant and fail over to `STANDBY`. A *probe* checks that new
-//! clients are still served. `require_stability` fails the test on an election, on a lease expiry,
-//! or if a replicant falls so far behind that it needs a snapshot.
+//! clients are still served. After `require_stability`, the test fails on an election, on the lease
+//! expiry of a running replicant, or if a replicant falls so far behind that it needs a snapshot.
 //!
 //! `scenario` drives the cluster, `workload` runs the clients over `connection`, and `ledger`
-//! checks delivery. `Scenario::publish` takes the topic number of each message and a rate per
-//! second.
+//! checks delivery. Topics are numbered, and each matches one filter of one session.
+//! `Scenario::publish` takes the topic number of each message and a rate per second, and publishes
+//! in the background. `resume` reconnects the devices to a replicant, spread over the given time.
 //!
 //! Run these one at a time against a release build:
 //!
@@ -96,7 +97,8 @@ fn mass_disconnect_does_not_force_snapshots() {
         topic_bytes: 100,
         filters: FilterKind::Exact,
     };
-    // 11 is below 50 and coprime with it, so a sample covers every session and filter position.
+    // A sample is every 11th topic. Because 11 is below the 50 filters per session and coprime with
+    // 50, a sample reaches every session and every position in the list of filters.
     let sample = |first: usize| (first..fleet.topic_count()).step_by(11);
     let mut scenario = Scenario::start(fleet);
     scenario.require_stability();

@@ -29,8 +29,8 @@ pub(super) const STANDBY: usize = 1;
 /// The replicant that devices start on. It is last, so removing it keeps the other indexes.
 pub(super) const PRIMARY: usize = 2;
 
-/// Enough client IDs to spread messages over the shards (partitions) of the log that stores
-/// messages for persistent sessions.
+/// The number of publishing clients. It is large enough for their client IDs to spread the messages
+/// over the shards (partitions) of the log that stores messages for persistent sessions.
 const PUBLISHERS: usize = 16;
 const SPARE_FILE_DESCRIPTORS: usize = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,8 +43,9 @@ pub(super) struct Scenario {
     devices: JoinSet<()>,
     /// Publishers and probes, which finish on their own.
     jobs: JoinSet<()>,
+    /// The number of probes started so far, which gives each a unique name.
     probe_count: usize,
-    /// Expected values of [`Self::stability_counters`], if they must not change.
+    /// The values that [`Self::stability_counters`] must keep. Set by `require_stability`.
     baseline: Option<BTreeMap<String, u64>>,
     started_at: Instant,
     // Dropped in this order: clients, nodes, data directories.
@@ -54,7 +55,8 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    /// Starts three cores and three replicants with default settings.
+    /// Starts three cores and three replicants with default settings. `fleet.sessions` is the
+    /// number of devices.
     pub(super) fn start(fleet: Fleet) -> Self {
         raise_file_limit(fleet.sessions + SPARE_FILE_DESCRIPTORS);
         let base_dir = tempfile::tempdir().unwrap();
@@ -113,7 +115,7 @@ impl Scenario {
         });
     }
 
-    /// Starts reconnecting the disconnected devices, evenly spaced over `spread`.
+    /// Starts reconnecting the disconnected devices to `replicant`, evenly spaced over `spread`.
     pub(super) fn resume(&mut self, replicant: usize, spread: Duration) {
         self.workload.redirect(self.cluster.address(replicant));
         self.spawn_devices(true, spread);
@@ -215,7 +217,8 @@ impl Scenario {
         });
     }
 
-    /// Waits for a new membership event about a killed node. Needs [`Self::require_stability`].
+    /// Waits until the leader has marked the killed replicant `name` down, which adds an event to
+    /// the cluster's history. [`Self::require_stability`] must have been called before the kill.
     pub(super) fn wait_marked_down(&mut self, name: &str) {
         let before = self.baseline.as_ref().unwrap()[&membership_key(name)];
         self.wait("lease expiry", |scenario| {
@@ -223,8 +226,9 @@ impl Scenario {
         });
     }
 
-    /// Polls until `remaining` is zero. Only a new minimum counts as progress, so connections
-    /// that flap do not hide a stall.
+    /// Polls until `remaining` returns zero, and panics if a client fails or progress stalls. Only
+    /// a new minimum counts as progress, so connections that flap do not hide a stall. `phase`
+    /// labels the output.
     fn wait(&mut self, phase: &str, remaining: impl Fn(&Self) -> usize) {
         let start = Instant::now();
         let (mut last_progress, mut last_report) = (start, start);
@@ -262,6 +266,7 @@ impl Scenario {
         self.check_cluster(phase);
     }
 
+    /// Asserts that no node has exited and, if stability is required, that no counter has changed.
     fn check_cluster(&mut self, phase: &str) {
         let replicants = self
             .cluster

@@ -2,7 +2,7 @@
 //! devices with persistent sessions, publishers, and probes that check whether new clients are
 //! still served.
 //!
-//! Retry loops are bounded by the timeouts of the scenario that owns the tasks.
+//! The retry loops here never give up. The test that spawns these tasks limits them with timeouts.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::convert::Infallible;
@@ -22,18 +22,21 @@ use super::connection::{Connection, unexpected_packet_error};
 use super::ledger::Ledger;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// How often a publisher sends the messages that have become due.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum unacknowledged messages per publisher; below the broker's default Receive Maximum.
 const PUBLISH_WINDOW: usize = 1_000;
 const PAYLOAD_BYTES: usize = 64;
 /// Keeps a SUBSCRIBE with 16 KiB filters below the default Maximum Packet Size.
 const FILTERS_PER_PACKET: usize = 50;
-/// Keeps the setup of a scenario from overloading the cluster.
+/// The number of devices that may create their sessions at once. The limit keeps the setup of a
+/// test from overloading the cluster.
 const CONCURRENT_SUBSCRIBES: usize = 100;
 
 /// The shape of a fleet. Topics are numbered, and each matches one filter of one session.
 #[derive(Clone, Copy)]
 pub(super) struct Fleet {
+    /// The number of devices; each has one session.
     pub(super) sessions: usize,
     pub(super) filters_per_session: usize,
     /// The length to which topic names are padded.
@@ -87,6 +90,7 @@ pub(super) struct State {
     pub(super) target: SocketAddr,
     /// Devices that are subscribed and connected to `target`.
     pub(super) connected: usize,
+    /// When a device last connected to `target`.
     pub(super) last_connect: Instant,
     /// Refused and lost connections, by cause.
     pub(super) errors: BTreeMap<String, usize>,
@@ -120,8 +124,9 @@ impl Workload {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends further connections to `target`. The caller ends the existing ones. If `target` is
-    /// unchanged, they must have ended already, or `connected` would undercount.
+    /// Makes devices connect to `target` from now on, and resets `connected`. The caller must close
+    /// the existing connections. If `target` is unchanged, it must do so first, or each one that
+    /// closes later would be subtracted from the new count.
     pub(super) fn redirect(&self, target: SocketAddr) {
         let mut state = self.state();
         state.target = target;
@@ -132,8 +137,9 @@ impl Workload {
         *self.state().errors.entry(error.to_string()).or_default() += 1;
     }
 
-    /// Keeps a device connected: it reconnects at once, and pauses only after a failed attempt.
-    /// `resume` means that the session already exists, so the device does not subscribe.
+    /// Waits for `delay`, then keeps a device connected. The device reconnects at once, and pauses
+    /// only after a failed attempt. `resume` means that the session already exists, so the device
+    /// does not subscribe.
     pub(super) async fn run_device(
         self: Arc<Self>,
         device: usize,
@@ -230,6 +236,7 @@ impl Workload {
         mut plan: VecDeque<PlannedMessage>,
     ) {
         let mut connection = self.connect_with_retry(address, &client_id).await;
+        // The ledger ID of each unacknowledged message, by packet ID.
         let mut inflight: HashMap<PacketId, usize> = HashMap::new();
         let mut packet_id = PacketId::FIRST;
         let mut payload = [0_u8; PAYLOAD_BYTES];
@@ -261,7 +268,8 @@ impl Workload {
         }
     }
 
-    /// Sends one message between two new clients. `name` must be unique.
+    /// Sends one message from a new client on the node `from` to a new client on the node `to`.
+    /// `name` is the topic and the prefix of both client IDs, so it must be unique.
     pub(super) async fn run_probe(self: Arc<Self>, name: String, from: SocketAddr, to: SocketAddr) {
         let mut subscriber = self.connect_with_retry(to, &format!("{name}-sub")).await;
         let mut publisher = self.connect_with_retry(from, &format!("{name}-pub")).await;

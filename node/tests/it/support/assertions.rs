@@ -38,7 +38,8 @@ pub(crate) fn assert_refused(output: &CommandOutput, code: i32, error_parts: &[&
     );
 }
 
-/// Asserts that `node` is still the only member of its cluster.
+/// Asserts that `node` is still the only member of its own cluster, for example after a refused
+/// join.
 #[track_caller]
 pub(crate) fn assert_standalone(node: &Node) {
     let status = node.status().unwrap();

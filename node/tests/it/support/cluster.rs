@@ -16,8 +16,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `size` cores, each as a single-node cluster. The others then join the first with a
-    /// token.
+    /// Starts `size` cores, each as a single-node cluster, and joins all the others to the first.
+    /// Returns once the cluster is healthy.
     pub(crate) fn form(base_dir: &Path, size: usize) -> Self {
         let mut cluster = Self {
             nodes: vec![Node::start_standalone(base_dir, "core1")],
@@ -108,7 +108,8 @@ fn is_core(node: &NodeStatus) -> bool {
     node.roles.iter().any(|role| role == "core")
 }
 
-/// Whether `status` is current and shows exactly `size` cores, all of them live voters.
+/// Whether `status` shows exactly `size` cores, all of them live voters, and is not stale. A node
+/// marks its status stale if it cannot reach a leader or a quorum.
 fn is_healthy(status: &ClusterStatus, size: usize) -> bool {
     let is_active_voter =
         |node: &NodeStatus| matches!(node.state, NodeState::Leader | NodeState::Follower);

@@ -19,13 +19,14 @@ pub(crate) mod writer;
 
 use std::time::Duration;
 
-/// Sends a signal to a process. The process must not have been reaped yet.
+/// Sends a signal to a process. Panics if the process has already exited and been reaped.
 pub(crate) fn signal(pid: u32, signal: rustix::process::Signal) {
     let pid = rustix::process::Pid::from_raw(pid.try_into().unwrap()).unwrap();
     rustix::process::kill_process(pid, signal).unwrap();
 }
 
-/// Runs `future` on a new runtime until it completes or `timeout` elapses.
+/// Lets a synchronous test call async code: runs `future` on a new runtime until it completes or
+/// `timeout` elapses.
 pub(crate) fn block_on_timeout<T>(
     timeout: Duration,
     future: impl Future<Output = T>,

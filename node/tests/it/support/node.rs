@@ -28,11 +28,16 @@ pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
 /// The configuration of a node and, while it runs, its process. Dropping it kills the process, and
 /// prints the end of the log if the test is panicking.
 pub(crate) struct Node {
+    /// The full node name, as `NAME@HOST`.
     pub(crate) name: String,
+    /// The data directory.
     pub(crate) dir: PathBuf,
+    /// The UDP port for traffic between nodes.
     pub(crate) transport_port: u16,
+    /// The HTTP port that serves `/readyz` and `/metrics`.
     pub(crate) admin_port: u16,
-    /// Additional `key=value` settings, each passed with `--set`.
+    /// Additional `key=value` settings, each passed with `--set`. They override the name and
+    /// addresses derived from the fields above.
     pub(crate) settings: Vec<String>,
     /// Name of the fault injection point (a `FaultPoint`) at which the process crashes. Takes
     /// effect at the next start.
@@ -118,8 +123,8 @@ impl Node {
         self.child = Some(command.spawn().unwrap());
     }
 
-    /// Runs a start that is expected to fail. A node that does start exits at once, because its
-    /// stdin is closed.
+    /// Runs a node that is expected to fail at startup, and returns its exit code and output. If it
+    /// starts after all, it exits at once because its stdin is closed, so the test does not hang.
     pub(crate) fn start_expecting_failure(&self) -> CommandOutput {
         let mut command = self.command();
         command.arg("--until-stdin-closes");
@@ -261,6 +266,8 @@ impl Node {
         run_to_exit(command, "")
     }
 
+    /// Asks this node to join the cluster of the core at address `core` (see `core_address`), using
+    /// the join token `token`.
     pub(crate) fn join(&self, core: &str, token: &str) -> CommandOutput {
         self.run_cli(&["node", "join", "--core", core, "--token", token])
     }
@@ -316,7 +323,8 @@ impl Node {
     /// User and system CPU time of the process.
     pub(crate) fn cpu_time(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
-        // utime and stime are fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms.
+        // utime and stime are fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms. Count from
+        // the end of field 2, the parenthesised process name, which may contain spaces.
         let (_, after_name) = stat.rsplit_once(')').unwrap();
         let fields = after_name.split_whitespace().skip(11).take(2);
         let ticks: u64 = fields.map(|field| field.parse::<u64>().unwrap()).sum();

@@ -1,4 +1,5 @@
-//! A bare QUIC client that belongs to no cluster, and attacks on a node's UDP port built on it.
+//! A bare QUIC client that belongs to no cluster, and attacks on the UDP port on which a node
+//! accepts QUIC connections from other nodes.
 //!
 //! Each attack returns its tasks as a `JoinSet`; dropping the set stops the attack.
 
@@ -79,6 +80,7 @@ impl RawQuicClient {
 
     pub(crate) async fn connect(&self, target: SocketAddr) -> Result<Connection, ConnectionError> {
         let config = self.config.clone();
+        // The server name is arbitrary, because the certificate is not verified.
         let connecting = self.endpoint.connect_with(config, target, "outsider");
         connecting.unwrap().await
     }

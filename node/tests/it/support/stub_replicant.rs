@@ -51,6 +51,7 @@ impl StubReplicant {
         let (cluster, node) = (ClusterId::new(1), NodeId::new(1));
         // 1 is the CA's serial number.
         let ca = CertificateAuthority::generate(cluster, 1, now).unwrap();
+        // The certificate carries the node's roles, so it identifies the stub as a replicant.
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
             roles: Roles::Replicant,
@@ -73,6 +74,7 @@ impl StubReplicant {
             environment: Environment::system(1),
             socket: quinn::TokioRuntime.wrap_udp_socket(socket).unwrap(),
             credentials: credentials.unwrap(),
+            // What the stub tells a peer about itself when a connection opens.
             hello: Hello {
                 protocols: PROTOCOLS,
                 cluster,

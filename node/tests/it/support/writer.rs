@@ -18,11 +18,11 @@ use super::block_on_timeout;
 use super::node::Node;
 use super::wait::{WAIT_TIMEOUT, wait_until};
 
-/// Needed because a paused process accepts a request but never responds.
+/// Writes need a timeout because a paused node accepts a request but never responds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITE_INTERVAL: Duration = Duration::from_millis(150);
-/// At this many live tokens the writer revokes one instead, to stay below the cluster's limit of
-/// 1000.
+/// At this many live tokens, the writer revokes a token instead of creating one, to stay below the
+/// cluster's limit of 1000.
 const MAX_LIVE_TOKENS: usize = 700;
 const DAY_S: u64 = 24 * 3_600;
 

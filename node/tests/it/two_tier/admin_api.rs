@@ -12,7 +12,8 @@ use super::fixture::{TwoTierCluster, connect_v5};
 use crate::client::Client;
 use crate::support::wait::wait_until;
 
-/// Needs three replicants, and connects the client `op/N` to replicant N.
+/// Connects the client `op/N` to replicant N, checks the listings of a core and of a replicant, and
+/// then kicks and bans clients through a node that does not serve them. Needs three replicants.
 pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
     let mut clients: Vec<Client> = (0..3)
         .map(|node| connect_v5(cluster.address(node), &format!("op/{node}")))
@@ -35,6 +36,7 @@ pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
 /// filter with the nodes that have subscribers for it.
 async fn check_listings(admin: &AdminClient, cluster: &TwoTierCluster) {
     let node_name = |replicant: usize| cluster.replicants[replicant].node.name.clone();
+    // `from` is the key to start at; a page's `next` is the `from` of the following page.
     let page_request = |from: &str, limit| PageRequest {
         from: Some(from.to_owned()),
         limit,
@@ -54,6 +56,7 @@ async fn check_listings(admin: &AdminClient, cluster: &TwoTierCluster) {
     assert!(session.connected && session.subscriptions == 1, "{page:?}");
     let info = admin.show_client("op/2").await.unwrap();
     assert_eq!(info.session.unwrap().filters, ["op/#"]);
+    // A prefix of a client ID does not match.
     assert!(admin.show_client("op/").await.is_err());
     let request = page_request("op/", 9);
     let page = admin.match_routes("op/a/x", &request).await.unwrap();
@@ -84,6 +87,7 @@ async fn ban_and_unban(admin: &AdminClient, cluster: &TwoTierCluster, clients: &
     banned_client.send(&Packet::Connect(connect.clone()));
     banned_client.expect_refusal(ReasonCode::Banned);
     admin.unban(&subject).await.unwrap();
+    // Removing a ban that no longer exists is an error.
     assert!(admin.unban(&subject).await.is_err());
     wait_until("the ban is lifted everywhere", || {
         let mut client = Client::open(cluster.address(2), Version::V5);

@@ -1,5 +1,10 @@
-//! Helper publishers and subscribers with persistent sessions. When their node fails or stops
-//! responding, they reconnect to the next node and resume the session as MQTT 5.0 specifies.
+//! Publishers and subscribers with persistent sessions, for failover tests. When their node fails
+//! or stops responding, they reconnect to the next node and resume the session as MQTT 5.0
+//! specifies.
+//!
+//! A test runs two publishers, one at QoS 1 and one at QoS 2. Each payload is a sequence number,
+//! which the subscribers record so that the test can look for lost, duplicated or reordered
+//! messages.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{ErrorKind, Read, Write};
@@ -37,6 +42,7 @@ struct Connection {
 
 struct ConnectionLost;
 
+/// A received packet that owns its bytes, which the decoded `Packet` only borrows.
 struct RawPacket {
     first_byte: u8,
     body: Vec<u8>,
@@ -46,7 +52,7 @@ struct RawPacket {
 struct Reconnector<'a> {
     client_id: String,
     nodes: &'a [SocketAddr],
-    /// The current node, modulo the length of `nodes`.
+    /// The index of the current node, to be taken modulo the length of `nodes`.
     node_index: usize,
     /// Whether a CONNECT has succeeded. Every later CONNACK must report Session Present.
     has_session: bool,
@@ -59,7 +65,8 @@ pub(crate) type ReceivedNumbers = [Vec<u32>; 2];
 /// The outcome of a subscriber's run.
 #[derive(Debug, Default)]
 pub(crate) struct SubscriberReport {
-    /// Shared between all members of a shared subscription.
+    /// The sequence numbers received. The members of a shared subscription all record into the same
+    /// lists.
     pub(crate) numbers: Arc<Mutex<ReceivedNumbers>>,
     /// The longest time from a CONNACK to the first message.
     pub(crate) max_resume_delay: Duration,
@@ -99,6 +106,7 @@ impl Connection {
                 self.read_buffer.drain(..packet_len);
                 return Ok(Some(incoming));
             }
+            // `set_read_timeout` rejects a zero duration.
             let timeout = timeout.max(Duration::from_millis(1));
             self.stream.set_read_timeout(Some(timeout)).unwrap();
             let mut bytes = [0; 4096];
@@ -300,7 +308,8 @@ pub(crate) struct Subscriber<'a> {
 }
 
 impl<'a> Subscriber<'a> {
-    /// Subscribes to `{name}/+`. The subscriber finishes at the end markers of both publishers.
+    /// Subscribes to `{name}/+`. The subscriber finishes once it has received the end markers of
+    /// both publishers.
     pub(crate) fn new(name: &str, nodes: &'a [SocketAddr]) -> Self {
         let is_complete = |numbers: &ReceivedNumbers| {
             numbers
@@ -318,6 +327,7 @@ impl<'a> Subscriber<'a> {
         numbers: &Arc<Mutex<ReceivedNumbers>>,
         is_complete: fn(&ReceivedNumbers) -> bool,
     ) -> Self {
+        // Each member must start on a different node, which makes its client ID unique.
         let id = format!("failover-{name}-{}", nodes[0]);
         let mut member = Self::subscribe(id, &format!("$share/group/{name}/+"), nodes, is_complete);
         member.report.numbers = Arc::clone(numbers);
@@ -372,8 +382,8 @@ impl<'a> Subscriber<'a> {
         }
     }
 
-    /// Receives until all expected messages have arrived. With `reconnect_interval`, the subscriber
-    /// also moves to the next node that often.
+    /// Receives until all expected messages have arrived. If `reconnect_interval` is set, the
+    /// subscriber also moves to the next node at that interval, even if nothing has failed.
     pub(crate) fn receive_all(mut self, reconnect_interval: Option<Duration>) -> SubscriberReport {
         let start = Instant::now();
         loop {
@@ -386,7 +396,8 @@ impl<'a> Subscriber<'a> {
         }
     }
 
-    /// Receives on the current connection. An error tells the caller to move to the next node.
+    /// Receives on the current connection until all expected messages have arrived. An error tells
+    /// the caller to move to the next node. `SCENARIO_TIMEOUT` is measured from `start`.
     fn run_connection(
         &mut self,
         start: Instant,
@@ -405,7 +416,8 @@ impl<'a> Subscriber<'a> {
                 start.elapsed() < SCENARIO_TIMEOUT,
                 "timed out with {counts:?} received"
             );
-            // Wait for a first message, or a slow machine could reconnect forever without progress.
+            // Move on only after a message has arrived on this connection. Otherwise, on a slow
+            // machine, the subscriber could reconnect forever without making progress.
             if has_received
                 && reconnect_interval.is_some_and(|interval| connected_at.elapsed() > interval)
             {

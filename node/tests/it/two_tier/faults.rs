@@ -7,7 +7,8 @@
 //!
 //! Most scenarios run inside `under_traffic`, which checks that messages between the replicants
 //! still arrive once and in order. `cluster.address(n)` is the MQTT address of replicant `n`, and
-//! `connect_v5` takes an address and a client ID.
+//! `connect_v5` takes an address and a client ID. A client's `publish` waits for the
+//! acknowledgement, whereas `send` only writes the packet.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -133,7 +134,7 @@ fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
 }
 
 /// Kills the core that `choose_core` selects. No client is disconnected, publishing continues, and
-/// the core's replicants switch to another core without needing a snapshot.
+/// the replicants that had it as their upstream switch to another core without needing a snapshot.
 pub(crate) fn core_crash(
     cluster: &mut TwoTierCluster,
     choose_core: impl FnOnce(&mut TwoTierCluster) -> usize,
@@ -141,10 +142,12 @@ pub(crate) fn core_crash(
     let snapshots_before = snapshot_counts(cluster);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let victim = choose_core(cluster);
-        let affected = replicants_of(cluster, victim);
+        let affected = replicants_with_upstream(cluster, victim);
         let revisions_before = applied_revisions(cluster, &affected);
         cluster.cores.nodes[victim].kill();
         let start = Instant::now();
+        // Connecting and subscribing write to the cluster state, which gives the affected
+        // replicants something new to replicate.
         let mut subscriber = connect_v5(cluster.address(0), "first");
         subscriber.subscribe_to("first", QoS::AtLeastOnce);
         wait_replication_resumed(cluster, &affected, &revisions_before);
@@ -169,7 +172,7 @@ pub(crate) fn core_crash(
 }
 
 /// Returns the indexes of the replicants that replicate from `core`.
-fn replicants_of(cluster: &TwoTierCluster, core: usize) -> Vec<usize> {
+fn replicants_with_upstream(cluster: &TwoTierCluster, core: usize) -> Vec<usize> {
     let metric = format!(
         "quorate_replicant_upstream{{core=\"{}\"}}",
         cluster.cores.nodes[core].name
@@ -183,7 +186,7 @@ pub(crate) fn upstream_of_first_replicant(cluster: &mut TwoTierCluster) -> usize
     cluster.cores.wait_healthy();
     wait_until("the replicant has an upstream core", || {
         (0..cluster.cores.nodes.len())
-            .find(|core| replicants_of(cluster, *core).contains(&0))
+            .find(|core| replicants_with_upstream(cluster, *core).contains(&0))
             .ok_or("no upstream core".to_owned())
     })
 }
@@ -229,6 +232,7 @@ pub(crate) fn all_cores_crash(cluster: &mut TwoTierCluster) {
         cluster.cores.wait_healthy();
         let start = Instant::now();
         cluster.replicants[0].wait_ready();
+        // Write to the cluster state, so that the replicants have something new to replicate.
         let mut new_client = connect_v5(cluster.address(0), "later");
         new_client.subscribe_to("later", QoS::AtLeastOnce);
         wait_replication_resumed(cluster, &[0, 1, 2], &revisions_before);
@@ -255,6 +259,7 @@ pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
     ] {
         let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
             shim.set_fault(fault);
+            // Connecting and subscribing append to the Raft log, so the core writes to its disk.
             let mut new_client = connect_v5(cluster.address(0), "during-fault");
             new_client.subscribe_to("during-fault", QoS::AtLeastOnce);
             let core = &mut cluster.cores.nodes[victim];
@@ -279,7 +284,8 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         let victims: Vec<usize> = (0..3).filter(is_victim).collect();
         let mut subscriber = connect_v5(cluster.address(1), "subscriber");
         subscriber.subscribe_to("talk", QoS::AtMostOnce);
-        // Connecting after the SUBACK ensures that this node has the route.
+        // A CONNECT is committed to the cluster state, and its CONNACK waits until the node has
+        // applied it. By connecting after the SUBACK, we know that replicant 0 has the route too.
         let mut blocked_client = connect_v5(cluster.address(0), "held");
         let start = Instant::now();
         for victim in &victims {
@@ -291,14 +297,15 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         let mut publish = message("held", QoS::AtLeastOnce, b"!");
         publish.packet_id = Some(to_packet_id(1));
         blocked_client.send(&Packet::Publish(publish));
-        // A PINGREQ is answered, but no PUBACK precedes the PINGRESP.
+        // The PUBACK is withheld: this sends a PINGREQ and expects the PINGRESP as the next packet.
         blocked_client.expect_nothing_pending();
         let mut newcomer = Client::open(cluster.address(0), Version::V5);
         newcomer.send(&Packet::Connect(Connect::new(Version::V5, "newcomer")));
         newcomer.expect_refusal(ReasonCode::ServerUnavailable);
         blocked_client.publish(&message("talk", QoS::AtMostOnce, b"still"));
         subscriber.expect_message("talk", b"still");
-        // Sent last, because a pending SUBSCRIBE delays the client's later publishes.
+        // A SUBACK is withheld too. Subscribe last, because a pending SUBSCRIBE would delay the
+        // client's later publishes.
         let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
         // 2 is the packet ID.
         blocked_client.send_subscribe(2, &[("later", options)]);
@@ -350,15 +357,17 @@ fn snapshot_counts(cluster: &TwoTierCluster) -> Vec<u64> {
     counts.collect()
 }
 
-/// Pauses a replicant. A SUBACK on another node waits for it for only a quarter of a second.
-/// Publishers to the paused node's clients get backpressure; other publishers are unaffected.
+/// Pauses a replicant. A SUBACK normally waits until every node has the new route, but gives up on
+/// the paused node after 250 ms. Publishers to the paused node's clients get backpressure; other
+/// publishers are unaffected.
 pub(crate) fn replicant_pause(cluster: &TwoTierCluster) {
     let mut paused_subscriber = connect_v5(cluster.address(2), "slow");
     paused_subscriber.subscribe_to("slow", QoS::AtLeastOnce);
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
     cluster.replicants[2].node.pause();
     let flood_thread = std::thread::spawn(move || {
-        // Several times what the forwarding queue and the socket buffers can hold.
+        // 40 MiB in total: several times what the queue for forwarding to the paused node and the
+        // socket buffers can hold.
         let payload = vec![0; 40 * 1024 * 1024 / usize::from(FLOOD_MESSAGES)];
         for number in 1..=FLOOD_MESSAGES {
             let mut publish = message("slow", QoS::AtLeastOnce, &payload);
@@ -385,7 +394,8 @@ pub(crate) fn replicant_pause(cluster: &TwoTierCluster) {
         assert_eq!(received.as_publish().payload, number.to_be_bytes());
         subscriber.acknowledge(&received.as_publish());
     }
-    // The flood is still blocked, so the other clients did not wait for the lease to expire.
+    // Marking the paused node down would have unblocked the flood. The flood is still blocked, so
+    // the other clients did not have to wait for that node's lease to expire.
     assert!(!flood_thread.is_finished());
     cluster.replicants[2].node.resume();
     for _ in 0..FLOOD_MESSAGES {
@@ -426,8 +436,8 @@ fn expect_will(will_watcher: &mut Client, topic: &str) {
     will_watcher.acknowledge(&publish);
 }
 
-/// Asserts that `member` receives every shared message, including those first assigned to the
-/// member that died.
+/// Asserts that `member`, the surviving subscriber of a shared subscription, receives every
+/// message, including those first assigned to the subscriber whose node was killed.
 fn expect_all_shared_messages(member: &mut Client) {
     let mut payloads = BTreeSet::new();
     for _ in 0..SHARED_MESSAGES {
@@ -441,7 +451,8 @@ fn expect_all_shared_messages(member: &mut Client) {
 }
 
 /// Kills a replicant. Publishers to its clients wait until the cluster marks it down; other
-/// publishers do not. Its clients' wills are published once, and they can reconnect elsewhere.
+/// publishers do not. Its clients can reconnect elsewhere, and each of their wills is published
+/// once.
 pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
     let mut victim_subscriber = connect_v5(cluster.address(2), "victim");
     victim_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
@@ -456,8 +467,8 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
     }
     let mut work_publisher = connect_v5(cluster.address(1), "work-publisher");
     let max_waits = under_traffic(cluster, &[0, 1], |cluster| {
-        // Pause first, so that the node is assigned its share of the messages but acknowledges
-        // none.
+        // Pause the node before killing it, so that its subscriber is assigned a share of the
+        // `work` messages but acknowledges none.
         cluster.replicants[2].node.pause();
         for number in 1..=SHARED_MESSAGES {
             let payload = number.to_be_bytes();
@@ -478,6 +489,7 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
         let elapsed = start.elapsed();
         println!("the node was marked down after {elapsed:?}");
         let admin = cluster.replicants[0].node.admin_client();
+        // Check that no route is left for the topic. The page size is arbitrary.
         let page_request = PageRequest {
             from: None,
             limit: 9,
@@ -486,7 +498,8 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
         assert_eq!(routes.unwrap().unwrap().routes, []);
         let mut moved_subscriber = connect_v5(cluster.address(1), "victim");
         moved_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
-        // Connecting after the SUBACK ensures that this node has the route.
+        // Connect after the SUBACK, so that replicant 0 has the new route: a CONNACK waits until
+        // the node has applied everything committed before the CONNECT.
         let mut publisher = connect_v5(cluster.address(0), "again");
         publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"again"));
         assert_eq!(moved_subscriber.receive().as_publish().payload, b"again");

@@ -44,6 +44,7 @@ impl TwoTierCluster {
     /// Configures a replicant without starting it; pass it to `add`.
     pub(crate) fn new_replicant(&self, dir: &Path, short_name: &str) -> Replicant {
         let port = free_port();
+        // At startup, the replicant contacts one of the seed cores and joins with this token.
         let token = self.cores.nodes[0].create_token(TokenRole::Replicant, TOKEN_TTL_S);
         let seeds = self.cores.nodes.iter().map(Node::core_address);
         let seeds: Vec<String> = seeds.collect();
@@ -54,7 +55,8 @@ impl TwoTierCluster {
             "cluster.discovery_strategy=static".to_owned(),
             format!("cluster.static.seeds={}", seeds.join(",")),
             format!("listeners.tcp.default.bind=127.0.0.1:{port}"),
-            // More than any test sends, so that no test depends on how fast its client reads.
+            // A client's queue holds more than any test sends, so that no test depends on how fast
+            // its client reads.
             "mqtt.max_queue_bytes=64MB".to_owned(),
         ];
         Replicant {

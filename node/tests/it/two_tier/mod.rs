@@ -1,7 +1,7 @@
 //! Tests of two-tier clusters, in which cores (the Raft members) hold the replicated state and
 //! replicants serve MQTT clients. Every node is a real process, subjected to crashes, pauses and
-//! partitions. A replicant that cannot renew its lease with the cores is *fenced*: it stops
-//! acknowledging messages.
+//! partitions. A replicant that cannot renew its lease (its time-limited permission to serve) with
+//! the cores is *fenced*: it stops acknowledging messages.
 //!
 //! - `fixture`, `failover_clients`, `udp_proxy`: the cluster, clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
@@ -177,6 +177,7 @@ fn shared_subscriptions_deliver_every_message() {
 fn shared_subscriptions_survive_a_replicant_crash() {
     with_cluster(|cluster| {
         sessions::check_shared_subscription(cluster, "member", None, |cluster| {
+            // Each replicant serves one member of the shared subscription.
             cluster.replicants[0].node.kill();
         });
     });
@@ -224,7 +225,7 @@ fn replicant_cut_off_from_cores_is_fenced_and_redirects_its_clients() {
 }
 
 #[test]
-fn replicants_keep_their_clients_while_all_cores_are_down() {
+fn replicant_redirects_clients_only_when_fully_isolated() {
     let dir = tempfile::tempdir().unwrap();
     partitions::replicant_redirects_only_when_fully_isolated(dir.path());
 }

@@ -4,7 +4,11 @@
 //!
 //! A replicant serves clients under a lease, which it renews through the cores. Once the lease may
 //! have expired, the replicant is *fenced*: it stops acknowledging messages.
+//! To *redirect* a client is to disconnect it with the reason code Use Another Server.
+//!
 //! `TwoTierCluster::start` takes the number of cores, then the number of replicants.
+//! `cluster.address(n)` is the MQTT address of replicant `n`. A `UdpProxy` forwards cluster traffic
+//! to a node; `set_passing` sets whether it passes requests, and whether it passes responses.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -41,9 +45,9 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
     let symmetric = [(false, false), (false, false)];
     let asymmetric = [(true, false), (false, true)];
     for partition in [symmetric, asymmetric] {
-        // Messages between all three replicants must keep arriving, once and in order. The
-        // partitioned pair are replicants 1 and 2. `under_traffic` checks this while it runs the
-        // closure, and returns the longest delays that its clients saw.
+        // `under_traffic` publishes between all three replicants while it runs the closure, and
+        // checks that every message arrives once and in order. It returns the longest delays that
+        // its clients saw. The partitioned pair are replicants 1 and 2.
         let max_waits = under_traffic(&mut cluster, &[0, 1, 2], |cluster| {
             for (proxy, (pass_requests, pass_responses)) in proxies.iter().zip(partition) {
                 proxy.set_passing(pass_requests, pass_responses);
@@ -76,6 +80,7 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
     }
 }
 
+/// The number of peers that are reached through a core, summed over all replicants.
 fn relayed_peer_count(cluster: &TwoTierCluster) -> u64 {
     let replicants = cluster.replicants.iter();
     replicants
@@ -99,6 +104,7 @@ pub(crate) fn replicant_redirects_only_when_fully_isolated(dir: &Path) {
         core.kill();
     }
     wait_fenced(&cluster);
+    // The client must stay connected well beyond the grace period.
     holds_for(Duration::from_secs(4), || {
         local_client.expect_nothing_pending();
     });
@@ -141,7 +147,8 @@ pub(crate) enum Partition {
 }
 
 /// A partitioned replicant fences itself before other nodes take over its clients, and then
-/// redirects them. It does so even if it still reaches other replicants, since those can serve.
+/// redirects the clients. It redirects them even if it still reaches other replicants, because
+/// those replicants can serve them.
 pub(crate) fn partitioned_replicant_is_fenced(dir: &Path, partition: Partition) {
     let mut cluster = TwoTierCluster::start(dir, 1, 1);
     let mut isolated = cluster.new_replicant(dir, "isolated");
@@ -165,6 +172,7 @@ pub(crate) fn partitioned_replicant_is_fenced(dir: &Path, partition: Partition) 
         .for_each(|proxy| proxy.set_passing(false, false));
     let reaches_replicant = partition == Partition::FromCores;
     proxies[2].set_passing(reaches_replicant, reaches_replicant);
+    // One client reconnects to the healthy replicant, leaving its old connection open.
     let mut new_connection = connect_v5(cluster.address(0), "moves");
     new_connection.subscribe_to("news", QoS::AtLeastOnce);
     println!(

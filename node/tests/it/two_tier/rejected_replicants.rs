@@ -3,7 +3,8 @@
 //! Each must report why.
 //!
 //! A replicant joins by contacting a core (a Raft member), whose address it finds through
-//! discovery.
+//! discovery, and presenting a credential. One such credential is a join token, which is valid for
+//! one cluster and one role, core or replicant.
 
 use std::path::Path;
 
@@ -20,6 +21,8 @@ fn replicant_without_discovery_fails_to_start() {
     let mut node = Node::new(dir.path(), "rep1");
     node.settings = vec!["node.roles=replicant".to_owned()];
     let output = node.start_expecting_failure();
+    // The default strategy, `manual`, disables discovery. The last argument of `assert_refused` is
+    // the hint that must accompany the error.
     let expected_error = [
         "cluster.discovery_strategy",
         "`manual` works only for cores",
@@ -62,7 +65,8 @@ fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let core = Node::start_standalone(dir.path(), "core1");
     let foreign_core = Node::start_standalone(dir.path(), "other1");
-    // Each case is the replicant's cluster name, its token and the reason that it must log.
+    // Each case is the replicant's cluster name, its token and the reason that it must log. The
+    // name of `core`'s cluster is the default, `quorate`.
     let cases = [
         (
             "quorate",
@@ -146,7 +150,7 @@ fn replicant_token(core: &Node) -> String {
     core.create_token(TokenRole::Replicant, 600)
 }
 
-/// Configures, but does not start, a replicant with `core` as its only seed.
+/// Configures, but does not start, a replicant that knows only the address of `core`.
 fn replicant_for(dir: &Path, name: &str, core: &Node, token: &str) -> Node {
     let mut node = Node::new(dir, name);
     node.settings = vec![

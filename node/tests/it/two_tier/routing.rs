@@ -3,7 +3,7 @@
 //!
 //! A `TwoTierCluster` consists of cores (Raft members) and replicants, the nodes that serve MQTT
 //! clients. The scenarios need three replicants; `cluster.address(n)` is the MQTT address of
-//! replicant `n`.
+//! replicant `n`. `Client::publish` waits for the acknowledgement of a QoS 1 or 2 message.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -200,7 +200,7 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
     const DEPARTING_MEMBERS: usize = 6;
     let mut remaining_member = connect_v5(cluster.address(0), "stays");
     remaining_member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
-    // Enough members to cover all of the node's broker threads.
+    // Connect enough members that each of the node's broker threads serves at least one.
     let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
         .map(|number| {
             let mut member = connect_v5(cluster.address(2), &format!("departing{number}"));
@@ -213,7 +213,8 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
         let payload = number.to_be_bytes();
         publisher.publish(&message("task", QoS::AtLeastOnce, &payload));
     }
-    // They acknowledge nothing, and close their sockets once the node disconnects them.
+    // The departing members acknowledge nothing, and close their sockets once the node disconnects
+    // them.
     let drain_thread = std::thread::spawn(move || {
         for mut member in departing_members {
             while let Some(received) = member.try_receive() {
@@ -232,6 +233,7 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
         payloads.insert(publish.payload.to_vec());
         remaining_member.acknowledge(&publish);
     }
+    // Restart the node, because scenarios share the cluster.
     cluster.replicants[2].node.start();
     cluster.replicants[2].wait_ready();
 }

@@ -24,7 +24,7 @@ use crate::client::{Client, message};
 use crate::support::load::quick_or_full;
 use crate::support::wait::wait_until;
 
-/// Messages per publisher in scenarios with many rounds or a shared subscription.
+/// Messages per publisher in the slower scenarios: repeated power loss and shared subscriptions.
 const REDUCED_MESSAGE_COUNT: u32 = 2_000;
 
 fn publish_interval() -> Duration {
@@ -40,7 +40,7 @@ fn shared_message_count() -> u32 {
     quick_or_full(200, REDUCED_MESSAGE_COUNT)
 }
 
-/// Waits for messages of both publishers, so that a fault strikes mid-stream.
+/// Waits until messages have arrived from both publishers, so that a fault strikes mid-stream.
 fn wait_for_traffic(numbers: &Mutex<ReceivedNumbers>) {
     wait_until("messages of both publishers arrive", || {
         let counts = numbers.lock().unwrap().each_ref().map(Vec::len);
@@ -49,7 +49,8 @@ fn wait_for_traffic(numbers: &Mutex<ReceivedNumbers>) {
     });
 }
 
-/// Returns three failover orders of the replicants' addresses, each starting at a different one.
+/// Returns three lists of the replicants' addresses, each starting at a different replicant. A
+/// client connects to the first address of its list and fails over to the following ones.
 fn failover_orders(cluster: &TwoTierCluster) -> [Vec<SocketAddr>; 3] {
     [0, 1, 2].map(|first| {
         (first..first + 3)
@@ -135,7 +136,8 @@ fn check_session_with_count(
 }
 
 /// Like `check_session`, for a shared subscription with a member on each replicant: every message
-/// must reach at least one member.
+/// must reach at least one member. The members themselves check this: each runs until
+/// `group_received_all` is true, and panics if that takes too long.
 pub(crate) fn check_shared_subscription(
     cluster: &mut TwoTierCluster,
     name: &str,
@@ -191,7 +193,7 @@ fn is_complete(numbers: &[u32], count: u32) -> bool {
 }
 
 /// One group member never acknowledges its messages. Another member on the same node receives the
-/// rest, and also gets the unacknowledged ones once the first disconnects.
+/// rest, and also gets the unacknowledged ones once the stalled member disconnects.
 pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
     let (name, node) = ("stalled", [cluster.address(0)]);
     let mut stalled_member = connect_persistent(node[0], "stalled-member");
@@ -225,6 +227,7 @@ pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
     });
 }
 
+/// Kills the replicant at index `victim` mid-stream, and restarts it only after the check.
 pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster, name: &str, victim: usize) {
     check_session(cluster, name, None, |cluster| {
         cluster.replicants[victim].node.kill();
@@ -233,6 +236,7 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster, name: &str, victim: 
     cluster.replicants[victim].wait_ready();
 }
 
+/// Kills the cores at the indexes in `victims` mid-stream, and restarts them at once.
 pub(crate) fn core_crash(cluster: &mut TwoTierCluster, name: &str, victims: &[usize]) {
     check_session(cluster, name, None, |cluster| {
         for victim in victims {

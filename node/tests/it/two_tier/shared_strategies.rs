@@ -17,8 +17,8 @@ use crate::support::wait::wait_until;
 use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const NODES: usize = 3;
-/// Two members on each of two nodes. If the same hash picked both the node and the member, two of
-/// them would receive nothing.
+/// The members of the shared subscription: two on each of two nodes. If the broker used the same
+/// hash to pick both the node and the member on that node, two members would receive nothing.
 const MEMBERS: usize = 4;
 const PUBLISHERS: usize = 48;
 
@@ -60,6 +60,7 @@ fn check_strategy(strategy: &str, expected_members: usize) {
                 ..Connect::new(Version::V5, &id)
             });
             client.subscribe_to(&format!("$share/g/{prefix}/#"), QoS::AtLeastOnce);
+            // `receive_all` polls the members in turn, so a read must not block for long.
             let read_timeout = Some(Duration::from_millis(20));
             client
                 .socket
@@ -69,8 +70,9 @@ fn check_strategy(strategy: &str, expected_members: usize) {
                 .unwrap();
             client
         });
-        // Persistent members are served from the message log; their assignments may change until
-        // both nodes have started to read it.
+        // Retry, because the member chosen for a publisher may change until both nodes have started
+        // to read the message log for their persistent members. Each publisher has its own topic,
+        // so exactly `PUBLISHERS` pairs means that no publisher reached two members.
         wait_until("each publisher maps to one member", || {
             publish_from_every_node(&cluster, prefix);
             let pairs = receive_all(&mut members);
@@ -83,7 +85,8 @@ fn check_strategy(strategy: &str, expected_members: usize) {
     }
 }
 
-/// Publishes once per node and publisher. Each publisher has its own client ID and topic.
+/// Each publisher connects to every node in turn and publishes one message there. Each has its own
+/// client ID and topic.
 fn publish_from_every_node(cluster: &TwoTierCluster, prefix: &str) {
     for node in 0..NODES {
         for number in 0..PUBLISHERS {
@@ -95,7 +98,8 @@ fn publish_from_every_node(cluster: &TwoTierCluster, prefix: &str) {
     }
 }
 
-/// Returns the distinct pairs of topic and receiving member.
+/// Receives the messages of one `publish_from_every_node`, and returns the distinct pairs of topic
+/// and index of the receiving member.
 fn receive_all(members: &mut [Client]) -> BTreeSet<(String, usize)> {
     let mut pairs = Vec::new();
     wait_until("all messages arrive", || {

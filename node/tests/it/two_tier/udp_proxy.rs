@@ -11,7 +11,9 @@ use std::thread;
 pub(crate) struct UdpProxy {
     /// The address that other nodes dial instead of the node's own.
     pub(crate) address: SocketAddr,
+    /// Whether datagrams sent to the node are forwarded rather than dropped.
     pass_requests: Arc<AtomicBool>,
+    /// Whether datagrams sent back by the node are forwarded rather than dropped.
     pass_responses: Arc<AtomicBool>,
 }
 
@@ -29,6 +31,8 @@ impl UdpProxy {
             Arc::clone(&proxy.pass_responses),
         );
         thread::spawn(move || {
+            // One socket to the node per sender, so that each response can be returned to the right
+            // sender.
             let mut upstreams = BTreeMap::<SocketAddr, Arc<UdpSocket>>::new();
             let mut datagram = vec![0; 1 << 16];
             while let Ok((length, sender)) = listen_socket.recv_from(&mut datagram) {

@@ -2,6 +2,11 @@
 //!
 //! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 //! that a message is not delivered, they publish an `end` marker and check what precedes it.
+//!
+//! `Connector` runs the two programs. Its methods take a client ID, then the topic or filters;
+//! `subscribe` and `publish_with` end with extra command-line options, such as `-q` (QoS) and `-r`
+//! (retain). `publish` uses QoS 1. On a subscriber, `receive_until` returns the payloads that
+//! precede the given one, and `kill` drops the connection without a DISCONNECT.
 
 use super::Connector;
 use crate::clients::matrix::Version;
@@ -107,6 +112,7 @@ pub(super) fn will(connector: &Connector, prefix: &str) {
     assert_eq!((will_message.qos, will_message.retain), (1, false));
     let mut late_subscriber = connector.subscribe(&format!("{prefix}-late"), &[&topic], &qos_args);
     assert!(late_subscriber.receive().retain);
+    // Delete the retained will, so that it does not stay in the shared cluster.
     connector.publish_with(
         &format!("{prefix}-publisher"),
         &topic,
@@ -195,6 +201,7 @@ pub(super) fn shared_subscription(connector: &Connector, prefix: &str) {
     });
     let [mut first, mut second] = members;
     assert_eq!((first.granted_qos, second.granted_qos), (1, 1));
+    // Every number has two digits, so sorting the payloads as strings restores this order.
     let sent: Vec<String> = (10..20).map(|number| number.to_string()).collect();
     for payload in &sent {
         connector.publish(&publisher_id, &topic, payload);

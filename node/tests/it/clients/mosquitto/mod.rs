@@ -65,11 +65,12 @@ struct Connector {
 }
 
 impl Connector {
-    /// Builds the command for `program`. The length of `client_id` selects one of the two nodes;
-    /// with an empty ID the broker assigns one.
+    /// Builds the command line for `program`, which is `mosquitto_pub` or `mosquitto_sub`. The
+    /// length of `client_id` selects one of the cluster's two nodes, so a client always reconnects
+    /// to the same one. If `client_id` is empty, the broker assigns an ID.
     fn command(&self, program: &str, client_id: &str) -> Command {
-        // Force line buffering: on a pipe, the `-d` debug output would only appear once several
-        // kilobytes had accumulated.
+        // The tests follow a client's progress through its `-d` debug output. Force line buffering,
+        // or on a pipe the output would only appear once several kilobytes had accumulated.
         let mut command = Command::new("stdbuf");
         command.args(["-oL", program]);
         let port = self.cluster.ports(self.transport)[client_id.len() % 2].to_string();

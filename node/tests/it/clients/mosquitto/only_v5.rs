@@ -77,12 +77,14 @@ pub(super) fn message_expiry(connector: &Connector, prefix: &str) {
     let remaining_s: u32 = message.expiry_s.parse().unwrap();
     // At least two of the 500 seconds have passed.
     assert!((1..=498).contains(&remaining_s), "{remaining_s}");
+    // Check that no other message arrives: `receive_until` returns those before the `end` marker.
     connector.publish(&publisher_id, &topic, "end");
     assert!(resumed.receive_until("end").is_empty());
 }
 
 pub(super) fn subscription_identifiers(connector: &Connector, prefix: &str) {
     let topic = format!("{prefix}/a");
+    // 268435455 is the largest valid subscription identifier.
     let identifier_args = ["-D", "subscribe", "subscription-identifier", "268435455"];
     let mut subscriber =
         connector.subscribe(&format!("{prefix}-subscriber"), &[&topic], &identifier_args);
@@ -101,6 +103,7 @@ pub(super) fn retain_as_published(connector: &Connector, prefix: &str) {
     connector.publish(&publisher_id, &topic, "not retained");
     assert!(subscriber.receive().retain);
     assert!(!subscriber.receive().retain);
+    // Clean up: an empty payload deletes the retained message.
     connector.publish_with(&publisher_id, &topic, b"", &retain_args);
 }
 
@@ -110,7 +113,8 @@ pub(super) fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
         connector.subscribe(&format!("{prefix}-subscriber"), &[&topic], &["-q", "1"]);
     let mut options = vec!["-q", "1", "-D", "publish", "topic-alias", "1"];
     options.extend(["--repeat", "3", "-m", "x"]);
-    // `publish_with` cannot be used here: it passes `-s`, which conflicts with `--repeat`.
+    // `publish_with` cannot be used here: it passes `-s` (read the payload from stdin), which
+    // conflicts with `--repeat`.
     let mut command = connector.command("mosquitto_pub", &format!("{prefix}-publisher"));
     command.args(["-t", &topic]).args(&options);
     let output = command.output().unwrap();
@@ -146,10 +150,13 @@ pub(super) fn will_properties(connector: &Connector, prefix: &str) {
     let filter = format!("{prefix}/#");
     let mut watcher = connector.subscribe(&format!("{prefix}-watcher"), &[&filter], &["-q", "1"]);
     let topic = format!("{prefix}/will");
+    // Keep the session for 600 s (`-c -x 600`). If it ended with the connection, the will would be
+    // published without delay.
     let mut will_args = vec!["-c", "-x", "600"];
     will_args.extend(["--will-topic", &topic, "--will-payload", "gone"]);
     will_args.extend(["--will-qos", "1", "-D", "will", "will-delay-interval", "3"]);
     will_args.extend(["-D", "will", "user-property", "why", "killed"]);
+    // `mosquitto_sub` needs a topic to subscribe to; nothing is published on this one.
     let other_topic = format!("{prefix}-other");
     let will_owner =
         connector.subscribe(&format!("{prefix}-will-owner"), &[&other_topic], &will_args);

@@ -1,4 +1,7 @@
 //! Publishes test messages by running `mosquitto_pub` once per call.
+//!
+//! `Connector::command` builds the command line for the cluster, transport and protocol version
+//! under test. It turns on debug output, which lists the packets sent and received.
 
 use std::io::Write;
 use std::process::Stdio;

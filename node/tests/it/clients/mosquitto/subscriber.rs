@@ -1,8 +1,8 @@
 //! A test subscriber that runs `mosquitto_sub` and parses the messages it prints.
 //!
-//! A `Connector` holds the cluster, transport and MQTT version under test. Its `command` builds the
-//! command line for them and adds `-d`, so `mosquitto_sub` also prints a debug line for each packet
-//! that it sends or receives.
+//! A `Connector` holds the cluster, transport and MQTT version under test. Its `command` method
+//! builds the matching command line and adds `-d`, so `mosquitto_sub` also prints a debug line for
+//! each packet that it sends or receives.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
@@ -81,6 +81,7 @@ fn decode_hex(hex: &str) -> Vec<u8> {
 /// A running `mosquitto_sub` process. Killed on drop.
 pub(super) struct Subscriber {
     child: Child,
+    /// The lines of the process's stdout: both messages and debug output.
     lines: Receiver<String>,
     /// Messages parsed from the output but not yet returned by `receive`.
     messages: VecDeque<Message>,
@@ -91,7 +92,8 @@ pub(super) struct Subscriber {
 }
 
 impl Connector {
-    /// Starts `mosquitto_sub` and waits until it has subscribed to all `filters`.
+    /// Starts `mosquitto_sub` and waits until it has subscribed to all `filters`. `options` are
+    /// extra command-line arguments.
     #[track_caller]
     pub(super) fn subscribe(
         &self,

@@ -3,9 +3,10 @@
 // Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
 // that a message is not delivered, they publish an `end` marker and check what precedes it.
 //
-// `broker.client(id, options)` connects a client. Its `publish` defaults to QoS 1, `subscribe`
-// returns the granted QoS, `receiveUntil(payload)` returns the payloads that arrive before that
-// one, and `kill` drops the connection without a DISCONNECT.
+// `broker.client(id, options)` connects a client; the option `expiryS` is the Session Expiry
+// Interval. The client's `publish` defaults to QoS 1, `subscribe` returns the granted QoS,
+// `receiveUntil(payload)` returns the payloads that arrive before that one, and `kill` drops the
+// connection without a DISCONNECT.
 
 "use strict";
 
@@ -47,7 +48,8 @@ async function expectRetainedDeletion(...clients) {
   }
 }
 
-// MQTT.js fails if a message arrives while it is disconnecting, so receive all messages first.
+// MQTT.js fails if a message arrives while it is disconnecting, so callers must first receive all
+// outstanding messages.
 async function disconnectAll(...clients) {
   for (const client of clients) {
     await client.disconnect();
@@ -162,6 +164,7 @@ const scenarios = {
       }
     }
     await subscriber.disconnect();
+    // A clean start, which is the default, discards the session and its subscriptions.
     const cleanClient = await broker.client(`${prefix}-durable`);
     assert.equal(cleanClient.sessionPresent, false);
     await publisher.publish(`${prefix}/1`, "not delivered");
@@ -191,7 +194,8 @@ const scenarios = {
     );
     // Once the first member is gone, the second receives every message.
     await members[0].disconnect();
-    // Reusing its client ID waits until the broker has finished with the previous connection.
+    // Connect with the first member's client ID to be sure that it is gone: the broker accepts the
+    // ID only after it has finished with the previous connection.
     await disconnectAll(await broker.client(`${prefix}-0`));
     for (const payload of sent) {
       await publisher.publish(`${prefix}/t`, payload);
@@ -205,6 +209,7 @@ const scenarios = {
   async "take-over"(broker, prefix) {
     const first = await broker.client(prefix);
     const second = await broker.client(prefix);
+    // The reason code of the broker's DISCONNECT, or null in MQTT 3.1.1, where it sends none.
     const code = await first.waitClosed();
     assert.equal(code, broker.isV5 ? SESSION_TAKEN_OVER : null);
     await second.subscribe(`${prefix}/a`, 1);

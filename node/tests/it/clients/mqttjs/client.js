@@ -35,8 +35,8 @@ class Broker {
     this.isV5 = options.version === "5.0";
   }
 
-  // Connects a client and waits for its CONNACK. `options` may set `clean`, `expiryS`, `will` and
-  // `properties`.
+  // Connects a client and waits for its CONNACK. `options` may set `clean` (Clean Start), `expiryS`
+  // (the session expiry interval in seconds), `will` and `properties` (of the CONNECT).
   async client(clientId, options = {}) {
     const properties = { ...options.properties };
     if (options.expiryS !== undefined) {
@@ -52,6 +52,7 @@ class Broker {
       will: options.will,
       ca: this.ca,
       rejectUnauthorized: true,
+      // Never reconnect automatically.
       reconnectPeriod: 0,
       connectTimeout: TIMEOUT_MS,
     });
@@ -65,7 +66,9 @@ class Broker {
 class Client {
   constructor(client) {
     this.mqtt = client;
+    // Messages that have arrived but that `receive` has not yet returned.
     this.messages = [];
+    // Callbacks that wake the `receive` calls waiting for a message.
     this.waiters = [];
     // The reason code of the broker's DISCONNECT, if it sent one.
     this.disconnectCode = null;

@@ -21,6 +21,7 @@ async function main() {
     options: { transport: text, version: text, port: { ...text, multiple: true }, ca: text },
     allowPositionals: true,
   });
+  // `Broker` holds the connection settings, and scenarios use it to connect their clients.
   const broker = new Broker(values);
   let hasFailed = false;
   for (const scenario of positionals) {

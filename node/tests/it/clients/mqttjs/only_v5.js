@@ -6,6 +6,7 @@
 // `broker.client` connects with the given client ID. `subscribe` takes a filter and a QoS, and
 // `publish` defaults to QoS 1; both return the reason code. `receiveUntil` returns the payloads
 // that precede the given one, and `kill` drops the connection without a DISCONNECT.
+// `expectRetainedDeletion` receives the empty message that deletes a retained message.
 
 "use strict";
 
@@ -84,6 +85,7 @@ const scenarios = {
     const client = await broker.client(prefix);
     const withIdentifier = (subscriptionIdentifier) => ({ properties: { subscriptionIdentifier } });
     await client.subscribe(`${prefix}/#`, 0, withIdentifier(7));
+    // The largest identifier that MQTT allows.
     await client.subscribe(`${prefix}/a`, 1, withIdentifier(268_435_455));
     await client.publish(`${prefix}/a`, "x");
     const message = await client.receive();
@@ -106,6 +108,8 @@ const scenarios = {
   },
 
   async "retain-handling"(broker, prefix) {
+    // The values of the Retain Handling option (`rh`), which says when a subscription is sent the
+    // retained messages.
     const always = 0;
     const ifNew = 1;
     const never = 2;
@@ -144,6 +148,8 @@ const scenarios = {
     await subscriber.subscribe(`${prefix}/#`, 1);
     const publisher = await broker.client(`${prefix}-publisher`);
     assert.ok(publisher.connack.properties.topicAliasMaximum >= 2);
+    // Each step is a last topic level and an alias. An empty level sends the alias alone, and a
+    // non-empty one assigns or reassigns the alias.
     const steps = [["a", 1], ["", 1], ["b", 2], ["", 2], ["c", 1], ["", 1]];
     for (const [level, topicAlias] of steps) {
       const topic = level === "" ? "" : `${prefix}/${level}`;
@@ -214,6 +220,7 @@ const scenarios = {
     await resumed.kill();
     resumed = await connectWithWill(1, 600);
     assert.equal(resumed.sessionPresent, true);
+    // A client that stays away has its will published after the delay, here 3 seconds.
     const crashed = await connectWithWill(2, 3);
     const killedAt = Date.now();
     await crashed.kill();

@@ -6,6 +6,11 @@ that a message is not delivered, they publish an `end` marker and check what pre
 
 from check import equal
 
+# `equal` asserts equality. `broker.client` returns a connected client; `clean` is Clean Start (true
+# by default), and `expiry_s` the Session Expiry Interval. The client's `publish` defaults to QoS 1,
+# `subscribe` returns the granted QoS, `receive_until(payload)` returns the messages that arrive
+# before that payload, and `kill` closes the socket without a DISCONNECT.
+
 PAYLOADS = [b"", b"x", bytes(range(256)), b"0123456789" * 90_000]
 SESSION_TAKEN_OVER = 0x8E
 
@@ -70,6 +75,7 @@ def retained(broker, prefix):
     retained_message = late_subscriber.receive()
     equal((retained_message.topic, retained_message.payload), (f"{prefix}/a", b"kept"))
     equal((retained_message.qos, retained_message.retain), (1, True))
+    # An empty payload deletes the retained message, and still reaches the current subscribers.
     publisher.publish(f"{prefix}/a", b"", 1, retain=True)
     equal((late_subscriber.receive().payload, watcher.receive().payload), (b"", b""))
     last_subscriber = broker.client(f"{prefix}-later")
@@ -163,7 +169,8 @@ def shared_subscription(broker, prefix):
     assert all(received), f"a member received nothing: {received}"
     # Once the first member is gone, the second receives every message.
     members[0].disconnect()
-    # Reconnecting with its client ID waits until the broker has finished with the old connection.
+    # Connect with the first member's client ID to be sure that it is gone: the broker accepts the
+    # ID only after it has finished with the previous connection.
     broker.client(f"{prefix}-0").disconnect()
     for payload in sent:
         publisher.publish(f"{prefix}/t", payload)

@@ -50,10 +50,12 @@ class Client:
         # Acknowledgements by `mid`, which is paho's name for the packet ID.
         self._responses = {}
         self._state_changed = threading.Condition()
+        # The CONNACK's (flags, reason code, properties), once it has arrived.
         self.connack = None
         # The cluster has two nodes. The ID's length selects one, so a client always reconnects to
         # the same node.
         port = broker.ports[len(client_id) % 2]
+        # paho's reason code for the disconnection, once the connection has closed.
         self.close_code = None
         is_websocket = broker.transport in ("ws", "wss")
         self.paho = paho.Client(
@@ -109,6 +111,7 @@ class Client:
             self._responses[mid] = response
             self._state_changed.notify_all()
 
+    # Blocks until `get_value` returns something other than None, and returns that value.
     def _wait(self, description, get_value):
         with self._state_changed:
             is_set = self._state_changed.wait_for(lambda: get_value() is not None, TIMEOUT_S)

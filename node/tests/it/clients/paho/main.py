@@ -20,9 +20,11 @@ def main():
     parser.add_argument("--version", choices=["3.1.1", "5.0"], required=True)
     # Given once for each node of the cluster.
     parser.add_argument("--port", type=int, action="append", required=True)
+    # The path of the CA certificate with which clients verify the broker over TLS.
     parser.add_argument("--ca", required=True)
     parser.add_argument("scenario", nargs="+")
     options = parser.parse_args()
+    # Holds the connection settings with which scenarios create their clients. It starts no broker.
     broker = Broker(options)
     has_failed = False
     for scenario in options.scenario:

@@ -10,10 +10,11 @@ from check import equal
 from client import properties
 from paho.mqtt.subscribeoptions import SubscribeOptions
 
-# `broker.client` returns a connected client. Its `subscribe` and `publish` take the QoS as their
-# last positional argument and MQTT properties as capitalised keywords. They wait for the
-# acknowledgement and return its reason code; `unsubscribe` returns a list of codes. `kill` closes
-# the socket without a DISCONNECT. `clean` is Clean Start, and `expiry_s` the session expiry.
+# `broker.client` returns a connected client; `clean` is Clean Start, and `expiry_s` the Session
+# Expiry Interval. The client's `subscribe` and `publish` take the QoS as their last positional
+# argument and MQTT properties as capitalised keywords. They wait for the acknowledgement and return
+# its reason code; `unsubscribe` returns a list of codes. `receive_until(payload)` returns the
+# messages that arrive before that payload, and `kill` closes the socket without a DISCONNECT.
 
 NO_MATCHING_SUBSCRIBERS = 0x10
 NO_SUBSCRIPTION_EXISTED = 0x11
@@ -55,8 +56,8 @@ def message_expiry(broker, prefix):
     subscriber = broker.client(f"{prefix}-away", clean=False, expiry_s=600, will=will)
     subscriber.subscribe(f"{prefix}/#", 1)
     subscriber.kill()
-    # Wait for the will. A message sent before the broker notices the disconnect is in flight,
-    # and would be retransmitted even after it has expired.
+    # Wait for the will, which shows that the broker has noticed the disconnect. A message published
+    # earlier would count as in flight, and would be retransmitted even after it has expired.
     publisher.receive()
     publisher.publish(f"{prefix}/a", b"brief", MessageExpiryInterval=1)
     publisher.publish(f"{prefix}/a", b"long", MessageExpiryInterval=500)
@@ -65,6 +66,7 @@ def message_expiry(broker, prefix):
     resumed = broker.client(f"{prefix}-away", clean=False, expiry_s=600)
     message = resumed.receive()
     equal(message.payload, b"long")
+    # The broker must subtract the time, at least 2 seconds, for which it held the message.
     remaining_s = message.properties.MessageExpiryInterval
     assert 0 < remaining_s <= 498, remaining_s
     late_subscriber = broker.client(f"{prefix}-late")
@@ -79,6 +81,7 @@ def message_expiry(broker, prefix):
 def subscription_identifiers(broker, prefix):
     client = broker.client(prefix)
     client.subscribe(f"{prefix}/#", 0, SubscriptionIdentifier=7)
+    # This is the largest valid Subscription Identifier.
     client.subscribe(f"{prefix}/a", 1, SubscriptionIdentifier=268_435_455)
     client.publish(f"{prefix}/a", b"x")
     message = client.receive()
@@ -104,6 +107,7 @@ def retain_handling(broker, prefix):
     client = broker.client(prefix)
     client.publish(f"{prefix}/a", b"kept", retain=True)
 
+    # Subscribes with this Retain Handling option and returns the retained payloads that arrive.
     def subscribe(handling):
         options = SubscribeOptions(qos=1, retainHandling=handling)
         equal(client.subscribe(f"{prefix}/+", options=options), 1)
@@ -136,7 +140,8 @@ def topic_alias_to_broker(broker, prefix):
     subscriber.subscribe(f"{prefix}/#", 1)
     publisher = broker.client(f"{prefix}-publisher")
     assert publisher.connack_properties.TopicAliasMaximum >= 2
-    # Each step is a last topic level and an alias. An empty level sends the alias alone.
+    # Each step gives the last level of the topic and an alias. If the level is empty, the PUBLISH
+    # has no topic, only the alias.
     steps = [("a", 1), ("", 1), ("b", 2), ("", 2), ("c", 1), ("", 1)]
     for level, alias in steps:
         topic = f"{prefix}/{level}" if level else ""
@@ -170,7 +175,8 @@ def topic_alias_to_client(broker, prefix):
 
 def reason_codes(broker, prefix):
     client = broker.client(prefix)
-    # Only QoS 1 is checked: at QoS 2, paho reports the code of the PUBCOMP, not the PUBREC.
+    # No Matching Subscribers is checked only at QoS 1. At QoS 2 it is in the PUBREC, but paho
+    # reports the code of the PUBCOMP.
     equal(client.publish(f"{prefix}/a", b"x", 1), NO_MATCHING_SUBSCRIBERS)
     equal(client.unsubscribe(f"{prefix}/a"), [NO_SUBSCRIPTION_EXISTED])
     equal(client.subscribe(f"{prefix}/a", 2), 2)
@@ -209,6 +215,7 @@ def will_properties(broker, prefix):
     resumed.kill()
     resumed = connect_with_will(1, 600)
     equal(resumed.session_present, True)
+    # The second client does not return, so its will is published after the delay of 3 seconds.
     killed_at = time.monotonic()
     connect_with_will(2, 3).kill()
     message = watcher.receive()

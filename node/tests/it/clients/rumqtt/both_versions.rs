@@ -1,10 +1,12 @@
 //! Scenarios common to MQTT 3.1.1 and 5.0, run with the rumqttc client library.
 //!
 //! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
-//! that a message is not delivered, they publish an `end` marker and check what precedes it.
+//! that a message is not delivered, they publish an `end` marker and check what precedes it:
+//! `receive_until` returns the payloads that arrive before the marker.
 //!
 //! `subscribe` returns the granted QoS. `publish_with` takes the topic, QoS, retain flag, payload
 //! and properties, and returns the reason code of the acknowledgement, where 0 is success.
+//! `kill` drops the connection without a DISCONNECT.
 
 use bytes::Bytes;
 
@@ -139,6 +141,7 @@ pub(super) async fn will(connector: &Connector, prefix: &str) {
     let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
     late_subscriber.subscribe(&topic, 1).await;
     assert!(late_subscriber.receive().await.retain);
+    // Delete the retained will.
     late_subscriber.publish_retained(&topic, "").await;
     for client in [watcher, late_subscriber] {
         client.disconnect().await;
@@ -198,6 +201,8 @@ pub(super) async fn session_resume(connector: &Connector, prefix: &str) {
         while received.len() < 2 * sent.len() {
             received.push(client.receive().await);
         }
+        // Complete the QoS 2 exchanges before reconnecting: a new rumqttc instance fails on a
+        // PUBREL whose PUBLISH it has not seen.
         client.wait_for_pubrels(sent.len()).await;
         // The PUBACK of this message proves that the broker has read the last PUBCOMP.
         client.publish(&format!("{prefix}/barrier"), "").await;
@@ -235,6 +240,7 @@ pub(super) async fn shared_subscription(connector: &Connector, prefix: &str) {
         assert_eq!(member.subscribe(&filter, 1).await, 1);
         member.subscribe(&end_topic, 1).await;
     }
+    // The payloads all have two digits, so sorting them as strings restores their order.
     let sent: Vec<String> = (10..30).map(|number| number.to_string()).collect();
     for payload in &sent {
         publisher.publish(&topic, payload).await;

@@ -28,7 +28,8 @@ pub(super) struct Connector {
 }
 
 impl Connector {
-    /// Selects a node by the length of `client_id`, so a client always reconnects to the same node.
+    /// Selects a node by the length of `client_id`, so that clients spread over both nodes and each
+    /// always reconnects to the same one.
     pub(super) fn port(&self, client_id: &str) -> u16 {
         self.ports[client_id.len() % 2]
     }
@@ -172,6 +173,7 @@ impl Client {
         }
     }
 
+    /// Returns the next event of any kind, including PUBREL.
     async fn next_raw_event(&mut self) -> Event {
         let result = tokio::time::timeout(WAIT_TIMEOUT, self.events.recv()).await;
         result
@@ -179,8 +181,8 @@ impl Client {
             .expect("connection is already closed")
     }
 
-    /// Waits until `count` incoming QoS 2 messages have been released. A new rumqttc instance fails
-    /// on a PUBREL whose PUBLISH it has not seen, so call this before reconnecting.
+    /// Waits until `count` incoming QoS 2 messages have been released since connecting. Call this
+    /// before reconnecting: a new rumqttc instance fails on a PUBREL whose PUBLISH it has not seen.
     pub(super) async fn wait_for_pubrels(&mut self, count: usize) {
         while self.pubrel_count < count {
             match self.next_raw_event().await {
@@ -254,6 +256,7 @@ impl Client {
         }
     }
 
+    /// Returns the UNSUBACK reason codes. The list is empty in MQTT 3.1.1, which has none.
     pub(super) async fn unsubscribe(&mut self, filter: &str) -> Vec<u8> {
         match &self.requests {
             RequestHandle::V3(requests) => requests.unsubscribe(filter).await.unwrap(),

@@ -1,7 +1,7 @@
 //! Interoperability tests with the rumqttc client library, which runs in the test process.
 //!
-//! `client` is a test client on top of the `v3` and `v5` adapters; `both_versions` and `only_v5`
-//! hold the scenarios.
+//! `client` is a test client that hides the differences between rumqttc's MQTT 3.1.1 and 5.0 APIs,
+//! which `v3` and `v5` wrap. `both_versions` and `only_v5` hold the scenarios.
 
 mod both_versions;
 mod client;
@@ -69,7 +69,8 @@ fn run_scenarios(transport: Transport) {
                         transport.name(),
                         version.name()
                     );
-                    // A task of its own turns a panic in the scenario into an error.
+                    // Run the scenario in a nested task, so that a panic becomes an error and the
+                    // other scenarios continue.
                     let result = tokio::spawn(run_scenario(scenario, connector)).await;
                     let has_failed = result.is_err();
                     println!("{} {label}", if has_failed { "FAILED" } else { "ok" });

@@ -19,6 +19,7 @@ use super::both_versions::persistent_session;
 use super::client::{Client, ConnectOptions, Connector, Will};
 use super::v5::{NO_MATCHING_SUBSCRIBERS, NO_SUBSCRIPTION_EXISTED, qos};
 
+/// Publishes a non-retained message at QoS 1 and waits for its PUBACK.
 async fn publish_with_properties(
     client: &mut Client,
     topic: &str,
@@ -122,6 +123,7 @@ pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
     let remaining_s = message.properties.message_expiry_interval.unwrap();
     // At least two of the 500 seconds have passed.
     assert!((1..=498).contains(&remaining_s), "{remaining_s}");
+    // A new subscriber would receive the retained message if it had not expired.
     let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
     late_subscriber.subscribe(&filter, 1).await;
     publisher.publish(&topic, "end").await;
@@ -145,6 +147,7 @@ pub(super) async fn subscription_identifiers(connector: &Connector, prefix: &str
         .subscribe_with(exact_filter, Some(MAX_SUBSCRIPTION_ID))
         .await;
     client.publish(&topic_a, "x").await;
+    // Both subscriptions match, so one copy arrives, at the higher of their QoS levels.
     let double_match = client.receive().await;
     let identifiers = BTreeSet::from_iter(double_match.properties.subscription_identifiers);
     assert_eq!(identifiers, BTreeSet::from([7, MAX_SUBSCRIPTION_ID]));
@@ -181,6 +184,7 @@ pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
         .await;
     // Each step subscribes with a Retain Handling option and lists the retained payloads expected.
     let steps: [(_, &[&str]); 5] = [
+        // Creates the subscription, so it is no longer new in the next step.
         (Never, &[]),
         (OnNewSubscribe, &[]),
         (OnEverySubscribe, &["kept"]),
@@ -198,6 +202,7 @@ pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
         client.publish(&format!("{prefix}/b"), "end").await;
         assert_eq!(client.receive_until("end").await, expected, "step {step}");
     }
+    // Clean up: an empty payload deletes the retained message.
     client.publish_retained(&format!("{prefix}/a"), "").await;
     client.disconnect().await;
 }
@@ -206,6 +211,7 @@ pub(super) async fn retain_as_published(connector: &Connector, prefix: &str) {
     let topic = format!("{prefix}/a");
     let mut client = connector.connect(prefix).await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
+    // rumqttc's name for the Retain As Published option.
     filter.preserve_retain = true;
     client.subscribe_with(filter, None).await;
     client.publish_retained(&topic, "kept").await;
@@ -247,6 +253,8 @@ pub(super) async fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
     }
 }
 
+/// The client allows two topic aliases and receives three topics. The broker must use both aliases,
+/// and must not reassign either.
 pub(super) async fn topic_alias_to_client(connector: &Connector, prefix: &str) {
     let options = ConnectOptions {
         topic_alias_maximum: Some(2),
@@ -302,6 +310,7 @@ pub(super) async fn reason_codes(connector: &Connector, prefix: &str) {
     client.disconnect().await;
 }
 
+/// Options for a persistent session with a will on `{prefix}/will-{will_number}`.
 fn options_with_delayed_will(prefix: &str, will_number: u8, delay_s: u32) -> ConnectOptions {
     let properties = LastWillProperties {
         delay_interval: Some(delay_s),
@@ -337,6 +346,7 @@ pub(super) async fn will_properties(connector: &Connector, prefix: &str) {
         .connect_with(&client_id, options_with_delayed_will(prefix, 1, 600))
         .await;
     assert!(resumed.session_present);
+    // A client that stays away has its will published after the delay of 3 s.
     let client_id = format!("{prefix}-crashed");
     let crashed = connector
         .connect_with(&client_id, options_with_delayed_will(prefix, 2, 3))

@@ -76,8 +76,8 @@ fn convert_event(raw_event: RawEvent) -> Option<Event> {
             });
             Event::Subscribed(codes.collect())
         }
-        // MQTT 3.1.1 has no reason codes in UNSUBACK, PUBACK or PUBREC, so report none or Success
-        // (0).
+        // MQTT 3.1.1 has no reason codes in these packets. Report an empty list for UNSUBACK, and
+        // Success (0) for PUBACK and PUBREC.
         RawEvent::Incoming(Packet::UnsubAck(_)) => Event::Unsubscribed(Vec::new()),
         RawEvent::Incoming(Packet::PubAck(_)) => Event::Puback(0),
         RawEvent::Incoming(Packet::PubRec(_)) => Event::Pubrec(0),

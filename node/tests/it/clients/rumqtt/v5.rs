@@ -18,7 +18,8 @@ use crate::support::wait::WAIT_TIMEOUT;
 pub(super) const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
 pub(super) const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 
-/// Starts a client and a task that forwards its events to `events`.
+/// Starts a client and a task that forwards its events to `events`, beginning with the CONNACK.
+/// `connector` chooses the transport and, based on `client_id`, the node to connect to.
 pub(super) fn start(
     connector: &Connector,
     client_id: &str,
