@@ -125,10 +125,10 @@ impl fmt::Display for Origin {
 }
 
 impl NodeId {
-    /// Pseudo node ID for the message log, which stores messages for persistent sessions. In the
-    /// route table (topic filter to nodes), it holds the filters whose messages must be logged.
+    /// The pseudo node ID of the message log. The route table maps topic filters to the nodes that
+    /// need the matching messages; a filter mapped to this ID has its messages appended to the log.
     pub const LOG: Self = Self(0);
-    /// Set in the pseudo node IDs returned by `reader`.
+    /// The bit that is set in every pseudo node ID returned by `reader`.
     const READER_BIT: u64 = 1 << 63;
 
     /// Derives a new node's ID from a random number, avoiding the reserved pseudo node IDs.
@@ -139,8 +139,8 @@ impl NodeId {
         }
     }
 
-    /// This node's pseudo ID as a reader of the message log. In the route table, it holds the
-    /// filters of the persistent sessions that the node serves from the log.
+    /// This node's pseudo ID as a reader of the message log. The route table lists under it the
+    /// filters of the persistent sessions that this node serves from the log.
     #[must_use]
     pub const fn reader(self) -> Self {
         Self(self.0 | Self::READER_BIT)

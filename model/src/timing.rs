@@ -20,7 +20,8 @@ pub struct Timing {
     pub lease_expiry: Duration,
     /// Interval at which a core renews its own lease and those of its replicants.
     pub lease_renewal: Duration,
-    /// Time by which a silent node has been marked down, even if a new leader restarts the timer.
+    /// Upper bound on the time until a silent node is marked down, allowing for a new leader that
+    /// restarts the `lease_expiry` timer.
     pub failover_timeout: Duration,
     /// How long the set of discovered cores must stay unchanged before they form a cluster.
     pub bootstrap_settle: Duration,
@@ -102,7 +103,8 @@ impl Default for Timing {
     }
 }
 
-/// The values of `cluster.timing`. Nodes with different profiles can share a cluster.
+/// The values of the `cluster.timing` configuration key. Nodes with different profiles can share a
+/// cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimingProfile {
     Default,

@@ -57,7 +57,8 @@ impl PacketId {
         }
     }
 
-    /// Number of calls to [`next`](Self::next) that lead from `self` to `other`.
+    /// Number of calls to [`next`](Self::next) that lead from `self` to `other`. Both IDs must be
+    /// sequential.
     pub fn distance(self, other: Self) -> u16 {
         match other.get().checked_sub(self.get()) {
             Some(distance) => distance,

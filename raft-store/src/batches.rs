@@ -1,6 +1,6 @@
 //! Splits writes into small batches and passes them in order to the key-value storage engine.
 //!
-//! Two properties of sled limit how much it may be given at once:
+//! Two properties of sled, one of the engines, limit how much it may be given at once:
 //!
 //! - It waits for file truncation while holding a lock that each of its seven I/O threads needs to
 //!   finish a write. With seven buffers queued ahead of the truncation, it would deadlock.

@@ -14,8 +14,9 @@ pub(crate) fn create_dir_durably(directory: &Path) -> Result<(), StoreError> {
         _ => Path::new("."),
     };
     if directory.is_dir() {
-        // An earlier process may have been killed between creating and syncing it. If the parent is
-        // unreadable, we did not create the directory, so there is nothing to sync.
+        // Sync the parent anyway: an earlier process may have been killed after creating the
+        // directory but before that sync. If the parent is unreadable, we did not create the
+        // directory, so there is nothing to sync.
         return match File::open(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             _ => sync_file(parent),

@@ -5,8 +5,9 @@ use std::fmt::Display;
 use openraft::{AnyError, StorageError, StorageIOError};
 use quorate_model::protocol::frame::FrameError;
 
-/// What an operator can safely do about a core (Raft member) whose store is unusable. The order
-/// matters: `force-leave` succeeds only if the other cores can carry on without this one.
+/// What an operator can safely do about a core (Raft member) whose store is unusable. The data
+/// directory is moved aside only after `force-leave`, which removes the node from the cluster,
+/// because that command succeeds only if the other cores can carry on without this one.
 pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files from its data \
     directory or restore an older copy. On a healthy core, run `quorate cluster force-leave NAME` \
     with this node's name; if there is no majority, start the other cores first. Only after that \
@@ -29,6 +30,7 @@ pub enum StoreError {
     },
     #[error("{location} is corrupt: {detail}. {advice}", advice = RECOVERY_ADVICE)]
     Corrupt { location: String, detail: String },
+    /// A record is encoded in a later format version than this build can read.
     #[error(
         "{location} was written in format version {found}, but this build supports only up to \
          {supported}; nothing was changed: run the version that wrote it, or a later one"

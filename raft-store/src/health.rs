@@ -1,4 +1,4 @@
-//! Records the store's first error and notifies the tasks that wait for it.
+//! Records the Raft store's first error and notifies the tasks that wait for it.
 
 use tokio::sync::watch;
 

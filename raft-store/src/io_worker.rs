@@ -1,8 +1,9 @@
 //! The event loop that performs all writes of the Raft store, on a thread or as an async task.
 //!
-//! Queued jobs are collected into a write group that shares one sync (group commit). No job is
+//! A *job* is one requested change, such as appending log entries or committing a snapshot. Queued
+//! jobs are collected into a *write group* that shares one sync (group commit). No job is
 //! acknowledged before that sync. Obsolete keys, such as those of purged log entries, are deleted
-//! from the key-value `Engine` between groups.
+//! from the key-value `Engine` between groups, a few at a time.
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -102,7 +103,8 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.is_empty() && self.writer.has_unsynced_deletes()
     }
 
-    /// Waits for a job. Returns `Some(None)` if there is no job but obsolete keys remain to be
+    /// Waits for a job, unless the writer has work of its own: held-back jobs that can now run, or
+    /// obsolete keys to delete. Returns `Some(None)` if there is no job but keys remain to be
     /// deleted, and `None` once all senders are gone.
     fn next_blocking(&mut self) -> Option<Option<Job<C>>> {
         if self.writer.has_work() {
@@ -120,8 +122,9 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.recv().await.map(Some)
     }
 
-    /// Like `next_blocking`, but does not wait. Jobs that were held back behind a log purge, until
-    /// a durable snapshot covered it, come first.
+    /// Like `next_blocking`, but does not wait. The writer holds back a log purge, and sometimes
+    /// the jobs after it, until a durable snapshot covers the purged entries. Once those jobs are
+    /// ready, they run before any new ones.
     fn try_next(&mut self) -> Option<Option<Job<C>>> {
         if let Some(job) = self.writer.pop_ready_job() {
             return Some(Some(job));

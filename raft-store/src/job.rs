@@ -34,9 +34,9 @@ pub(crate) enum Job<C: StoreTypes> {
         since: u64,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Records `up_to` as purged, then deletes the entries up to it in the background. Deferred
-    /// until a durable snapshot covers them, because openraft purges before the snapshot it is
-    /// installing has been stored.
+    /// Records `up_to` as purged, then deletes the entries up to and including it in the
+    /// background. The job is deferred until a durable snapshot covers those entries, because
+    /// openraft requests the purge before the snapshot that it is installing has been stored.
     Purge { up_to: LogId<u64> },
     /// Deletes a range of keys incrementally, in the background.
     DeleteRange(RangeDelete),

@@ -35,7 +35,9 @@ pub(crate) struct SharedLog<C: StoreTypes> {
 #[derive(Debug)]
 pub(crate) struct LogView<C: StoreTypes> {
     pub(crate) vote: Option<Vote<u64>>,
+    /// The ID of the last entry known to be committed.
     pub(crate) committed: Option<LogId<u64>>,
+    /// The ID of the last entry purged from the start of the log because a snapshot covers it.
     pub(crate) purged: Option<LogId<u64>>,
     /// The first index that can be read.
     pub(crate) first_index: u64,
@@ -71,8 +73,8 @@ impl<C: StoreTypes> SharedLog<C> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the entries in `from..to`. Stops early rather than exceed `max_bytes`, but the first
-    /// entry is returned whatever its size.
+    /// Reads the entries in `from..to`, omitting any that are not in the log. Stops early rather
+    /// than exceed `max_bytes`, but the first entry is returned whatever its size.
     pub(crate) fn read(
         &self,
         from: u64,
@@ -115,9 +117,11 @@ impl<C: StoreTypes> SharedLog<C> {
     }
 
     /// Reads one entry and its stored size from the engine. Returns `None` if the entry was purged
-    /// or truncated concurrently.
+    /// or truncated concurrently. Any other failure is recorded in `health`, and is fatal to the
+    /// node.
     fn read_entry(&self, index: u64) -> Result<Option<(Entry<C>, usize)>, StoreError> {
         let result = read_entry(self.engine.as_ref(), index);
+        // The engine is read without the lock, so the entry may have left the log in the meantime.
         if result.is_err() {
             let view = self.lock();
             if index < view.first_index || index >= view.end_index() {
@@ -198,6 +202,7 @@ impl<C: StoreTypes> LogReader<C> {
         max_bytes: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let entries = self.shared.read(from, to, max_bytes)?;
+        // `read` omits purged entries, so stop at the first gap in the indexes.
         let contiguous = (from..)
             .zip(entries)
             .take_while(|(index, entry)| entry.log_id.index == *index);

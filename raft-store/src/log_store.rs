@@ -1,8 +1,11 @@
 //! Implementation of openraft's `RaftLogStorage` on top of a key-value storage engine.
 //!
-//! A change to the log takes effect at once in `SharedLog`, the in-memory state that readers see.
-//! It is then queued as a `Job` for the *I/O worker*, which performs all disk writes in order.
-//! Votes, appends and truncations are acknowledged only after the worker has synced them.
+//! A change to the log takes effect at once in `SharedLog`, the in-memory state that readers see:
+//! the log's bounds and a cache of recent entries. The change is then queued as a `Job` for the
+//! *I/O worker*, which performs all disk writes in order. Votes, appends and truncations are
+//! acknowledged only after the worker has synced them.
+//!
+//! Storage errors are fatal: `StoreHealth::fail` records the first one, and the node then stops.
 
 use std::fmt;
 use std::fmt::Debug;
@@ -255,6 +258,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         if since >= self.shared.lock().end_index() {
             return Ok(());
         }
+        // The entry before `since` becomes the last one.
         let previous = match since.checked_sub(1) {
             Some(index) => self.shared.log_id(index)?,
             None => None,
@@ -280,8 +284,9 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
             }
             log.purged = Some(up_to);
             log.first_index = log.first_index.max(up_to.index + 1);
-            // Compare indexes, not log IDs: the old log may have a later term and still be shorter,
-            // in which case it conflicts with the committed log.
+            // Installing a snapshot can purge past the end of the log. Compare indexes, not log
+            // IDs: the log may end before `up_to` and yet in a later term, if its entries conflict
+            // with the committed ones.
             if log.last.is_none_or(|last| last.index <= up_to.index) {
                 log.last = Some(up_to);
             }

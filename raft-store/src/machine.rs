@@ -29,8 +29,9 @@ pub trait Machine: Send + Sync + 'static {
     /// Takes a point-in-time copy in O(1). It is encoded later, off the apply path.
     fn capture(&self) -> Capture;
 
-    /// Whether a later call to [`capture`](Self::capture) may return the state as it is now. Called
-    /// after each entry. Only machines whose snapshots lag behind the newest entry need this.
+    /// Whether the machine is keeping a copy of its current state, which a later call to
+    /// [`capture`](Self::capture) may return. Called after each entry. Only machines whose
+    /// snapshots lag behind the newest entry need to implement this.
     fn is_snapshot_point(&self) -> bool {
         false
     }

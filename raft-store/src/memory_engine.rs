@@ -26,6 +26,7 @@ struct State {
     sync_count: u64,
     /// The contents after each batch, if recording is enabled.
     history: Option<Vec<Contents>>,
+    /// The error with which every write and sync fails, once set.
     failure: Option<StoreError>,
 }
 

@@ -1,4 +1,4 @@
-//! Entry point of the crate: recovers a Raft store from its storage engine and wires up openraft's
+//! Entry point of the crate. Recovers a Raft store from its storage engine, then creates openraft's
 //! log store and state machine store, and the I/O worker that performs the writes of both.
 
 use std::sync::{Arc, RwLock};
@@ -30,6 +30,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
 ) -> Result<OpenedStore<C>, StoreError> {
     let machine: SharedMachine<C> = machine;
     let recovered = recovery::recover::<C>(engine.as_ref())?;
+    // Holds the store's first error.
     let health = StoreHealth::new();
     let meter = StoreMeter::default();
     let current_snapshot = recovered.snapshot.clone().map(|record| {
@@ -102,6 +103,7 @@ fn restore_snapshot<R>(
     snapshot: &Arc<StoredSnapshot>,
     machine: &RwLock<dyn DynMachine<R>>,
 ) -> Result<(), StoreError> {
+    // Read the chunks into memory once, so that verifying and restoring need not both read them.
     let file = crate::SnapshotFile::stored(Arc::clone(snapshot));
     let chunks = file.chunks()?;
     let loaded = crate::SnapshotFile::with_digest(chunks, file.digest());

@@ -2,7 +2,7 @@
 //!
 //! sled, one of the Raft store's key-value engines, moves a page larger than a quarter of its
 //! segment size to a separate blob file, which it never syncs. A page holds about 16 values, so
-//! limiting each to [`MAX_PART_BYTES`] avoids blob files.
+//! limiting each value to [`MAX_PART_BYTES`] avoids blob files.
 
 use crate::{Engine, StoreError, Tree, Write, keys};
 
@@ -14,9 +14,9 @@ pub(crate) const MAX_PART_BYTES: usize = 8 << 10;
 /// chunk.
 const MAX_PARTS: u16 = ((64 << 20) / MAX_PART_BYTES) as u16;
 
-/// Appends the writes that store `bytes` under `prefix`. Part 0 is written last, so after a crash
-/// the value is either complete or absent. An empty value has no parts, and so reads back as
-/// absent.
+/// Appends the writes that store `bytes` under `prefix` in the keyspace `tree`. Part 0 is written
+/// last, so after a crash the value is either complete or absent. An empty value has no parts, and
+/// so reads back as absent.
 pub(crate) fn put(
     writes: &mut Vec<Write>,
     tree: Tree,

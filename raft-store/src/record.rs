@@ -17,9 +17,10 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::{Payload, StoreTypes};
 
-// The magic bytes and current format version of each kind of record. `COMMITTED` and `PURGED` hold
-// the IDs of the last committed and last purged log entries, `LOG` holds one entry, and `CHUNK`
-// holds one piece of a snapshot's data.
+// The magic bytes and current format version of each kind of record. `frame::encode` puts both in a
+// checksummed header before the record. `COMMITTED` and `PURGED` hold the IDs of the last committed
+// and last purged log entries, `LOG` holds one entry, and `CHUNK` holds one piece of a snapshot's
+// data.
 pub(crate) const STORE: Format = Format::new(*b"QSTO", 1);
 pub(crate) const VOTE: Format = Format::new(*b"QVOT", 1);
 pub(crate) const COMMITTED: Format = Format::new(*b"QCOM", 1);
@@ -82,8 +83,11 @@ pub(crate) struct SnapshotRecord {
     pub(crate) total_bytes: u64,
     /// Hash of the snapshot's chunks.
     pub(crate) digest: u128,
+    /// openraft's name for the snapshot. Unlike `sequence`, it is sent to other nodes.
     snapshot_id: String,
+    /// The last entry that the snapshot covers.
     last_log_id: Option<LogIdRecord>,
+    /// The entry that established `membership`.
     membership_log_id: Option<LogIdRecord>,
     membership: MembershipRecord,
 }

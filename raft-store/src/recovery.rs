@@ -5,8 +5,8 @@
 //! The store lives in a key-value `Engine` with three *trees* (keyspaces): metadata, log entries
 //! and snapshot chunks. Each snapshot's chunks are keyed by its local *sequence* number, and the
 //! *snapshot record* in the metadata tree says which snapshot is current. Each metadata record is
-//! stored as a checksummed `frame`: a constant in `keys` names its key, and one in `record` its
-//! format (magic bytes and version).
+//! stored as a checksummed `frame`. The `keys` module defines the record's key, and the `record`
+//! module its format (magic bytes and version).
 
 use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;
@@ -103,6 +103,7 @@ fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
     Ok(true)
 }
 
+/// The write that records the store's layout version.
 fn format_record() -> Write {
     let layout = record::LAYOUT_VERSION;
     Write::Put {
@@ -113,7 +114,7 @@ fn format_record() -> Write {
 }
 
 /// Rejects indexes and sequence numbers so large that incrementing them could overflow. No store
-/// writes such values, even if the record's checksum is valid.
+/// writes such values, so the record is corrupt even if its checksum is valid.
 fn check_index_ranges(recovered: &RecoveredState) -> Result<(), StoreError> {
     let index = |id: Option<LogId<u64>>| id.map_or(0, |id| id.index);
     let sequence = recovered.snapshot.as_ref().map(|record| record.sequence);
@@ -135,7 +136,8 @@ fn check_index_ranges(recovered: &RecoveredState) -> Result<(), StoreError> {
     }
 }
 
-/// Checks that the snapshot covers all purged entries. A purge always waits for such a snapshot.
+/// Checks that the snapshot covers all purged entries. A purge is written only after such a
+/// snapshot, so a gap means that data was lost.
 fn check_purged(recovered: &RecoveredState) -> Result<(), StoreError> {
     let purged = recovered.purged.map(|purged| purged.index);
     let snapshot_index = recovered.snapshot_last_log_id().map(|log_id| log_id.index);
@@ -156,6 +158,7 @@ fn check_purged(recovered: &RecoveredState) -> Result<(), StoreError> {
 fn discard_superseded_log(recovered: &mut RecoveredState) -> Option<Write> {
     let snapshot_last = recovered.snapshot_last_log_id()?;
     let (_, last) = recovered.log?;
+    // Keep a log that extends past the snapshot, or that ends with the snapshot's last entry.
     if last.index > snapshot_last.index || last == snapshot_last {
         return None;
     }
@@ -195,7 +198,8 @@ fn read_log_bounds<C: StoreTypes>(
 }
 
 /// Checks that log keys, visited in ascending order, have no gaps. Each entry is stored as
-/// consecutive parts numbered from 0.
+/// consecutive parts numbered from 0. Part 0 is written last, so its presence shows that the entry
+/// is complete.
 struct LogKeyChecker {
     /// The index of the next expected entry.
     next_index: u64,
@@ -221,15 +225,18 @@ impl LogKeyChecker {
             return Err(StoreError::corrupt("the log", detail));
         };
         let next_index = self.next_index;
+        // A later part of an entry whose part 0 is missing.
         if part > 0 && index == next_index {
             self.is_torn = true;
             return Ok(());
         }
+        // The start of the next entry.
         if part == 0 && index == next_index && !self.is_torn {
             self.next_index += 1;
             self.next_part = 1;
             return Ok(());
         }
+        // The next part of the current entry.
         if part > 0 && part == self.next_part && index.checked_add(1) == Some(next_index) {
             self.next_part += 1;
             return Ok(());

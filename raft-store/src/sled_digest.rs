@@ -3,9 +3,10 @@
 //! When sled finds damage in an older part of its log, it skips the rest of that segment and
 //! replays the later ones, so the newest write can survive while a Raft vote is lost.
 //!
-//! Each batch is preceded by an intent record with the digest before and after it. A crash leaves a
-//! prefix of all writes, so intact contents match one of the two. Updating the digest atomically
-//! with the batch would need a much slower sled transaction.
+//! Each batch of writes is preceded by an *intent record*, which holds the digest before and after
+//! the batch. A crash leaves a prefix of all writes, so intact contents match one of the two
+//! digests. Updating the digest atomically with the batch would need a much slower sled
+//! transaction.
 //!
 //! The digest covers the Raft store's three trees (keyspaces): log, snapshots and metadata.
 
@@ -41,7 +42,8 @@ impl SledDigest {
         self.batch_count
     }
 
-    /// Writes the intent record for `batch`, which the caller must apply next.
+    /// Writes the intent record for `batch`, and advances this digest to its value after the batch.
+    /// The caller must apply the batch next.
     pub(crate) fn prepare(
         &mut self,
         db: &sled::Db,
@@ -112,7 +114,8 @@ impl SledDigest {
             .ok_or_else(|| corrupt("its contents do not match their digest"))
     }
 
-    /// Returns `None` if the contents match neither side of the intent record.
+    /// Hashes the contents and returns the digest in the intent record that they match, or `None`
+    /// if they match neither. Sets `progress` after each key.
     fn scan(
         db: &sled::Db,
         trees: &[sled::Tree; 3],
@@ -126,6 +129,7 @@ impl SledDigest {
                 progress.store(true, Ordering::Relaxed);
             }
         }
+        // Without an intent record, nothing has ever been written, so the trees must be empty.
         let Some(intent) = db.get(INTENT_KEY)? else {
             return Ok((hash == 0).then(Self::default));
         };

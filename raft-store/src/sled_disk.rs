@@ -19,7 +19,7 @@ use crate::{StoreError, disk};
 pub(crate) struct SledDisk {
     directory: PathBuf,
     /// A separate handle to sled's data file. The kernel reports a failed write-back once per
-    /// handle, and sled ignores some of the errors reported on its own.
+    /// handle, and sled ignores some of the errors reported on sled's own handle.
     data_file: File,
     blob_directory: PathBuf,
     /// Names of the blob files that have already been synced.
@@ -50,6 +50,7 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
     let data_path = directory.join("db");
     let is_empty = read_directory(directory)?.next().is_none();
     if !is_empty && !is_unfinished && !data_path.exists() {
+        // sled would create an empty data file, silently losing all acknowledged writes.
         return Err(StoreError::corrupt(data_path.display(), "it is missing"));
     }
     for entry in read_directory(directory)? {
@@ -73,7 +74,8 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), StoreError> {
 }
 
 /// sled ignores a wrong checksum in its `conf` file, and would report a damaged setting as an
-/// incompatible layout. It recreates a missing or empty file, which is harmless.
+/// incompatible layout. This reports it as corruption instead. A missing or empty file is accepted,
+/// because sled safely recreates it.
 fn verify_conf(path: &Path) -> Result<(), StoreError> {
     let bytes = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

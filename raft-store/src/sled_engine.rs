@@ -1,9 +1,12 @@
-//! The storage [`Engine`] backed by sled.
+//! The key-value storage [`Engine`] for the Raft log and snapshots, backed by sled.
 //!
 //! sled alone does not guarantee durability, so this engine adds its own syncs, limits how much
 //! sled buffers, and detects lost writes at startup. A *flush* only passes sled's buffers to the
-//! kernel; a *sync* makes them durable. After the first write or sync error, all later ones fail
-//! with the same error.
+//! kernel; a *sync* makes them durable. After the first write or sync error, all later writes and
+//! syncs fail with the same error.
+//!
+//! sled stores its pages in a log of its own, unrelated to the Raft log, in a data file that is
+//! divided into fixed-size *segments*.
 
 use std::mem::ManuallyDrop;
 use std::panic::AssertUnwindSafe;
@@ -38,9 +41,10 @@ const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 /// batch adds less than another half.
 const MAX_UNSYNCED_BYTES: i64 = SEGMENT_BYTES as i64 / 2;
 
-/// Interval of sled's flush thread, which must run because only it frees segments. It compacts for
-/// half of the interval and then syncs. It would have to move two segments in that time to
-/// overwrite data whose copy is not yet durable.
+/// Interval of sled's flush thread, which must run because nothing else frees segments. The thread
+/// compacts segments for half of the interval and then syncs. The interval is short enough that it
+/// cannot fill two segments in that time, after which sled could overwrite data whose copy is not
+/// yet durable.
 const FLUSH_INTERVAL_MS: u64 = 100;
 
 /// Tuning options for a sled database.
@@ -98,6 +102,7 @@ impl SledEngine {
     }
 
     pub fn open_with(path: &Path, options: &SledOptions) -> Result<Self, StoreError> {
+        // Creates the directory, or removes what a crash left behind and sled would reject.
         sled_disk::prepare(path)?;
         let watermark = Watermark::open(path)?;
         let config = sled::Config::new()
@@ -119,9 +124,12 @@ impl SledEngine {
         // Fails if fewer batches were recovered than had been synced.
         watermark.check(&data_path, digest.batch_count())?;
         let disk = SledDisk::open(path)?;
+        // After a process crash, recovered data may exist only in the kernel's cache. Make it
+        // durable before Raft relies on it.
         db.flush()
             .map_err(|error| sled_error("write", &disk.data_path(), &error))?;
         disk.sync()?;
+        // Removes the marker file that identifies a new database as incomplete.
         sled_disk::finish_creation(path)?;
         let position = log_position(&db);
         let watchdog = SledWatchdog::start(db.clone()).map_err(|error| {
@@ -168,6 +176,8 @@ impl SledEngine {
         operation(&mut integrity).map_err(|error| self.failure.get_or_init(|| error).clone())
     }
 
+    /// Applies `batch` atomically, in the cheapest way available: as a single write, as a sled
+    /// batch if it touches one tree, or else as a transaction.
     fn write_batch(&self, mut batch: Vec<Write>) -> sled::Result<()> {
         if batch.len() == 1
             && let Some(write) = batch.pop()
@@ -203,7 +213,7 @@ impl SledEngine {
     }
 
     /// Applies a single write, which is atomic without a batch. A sled batch would double the cost,
-    /// because its marker takes a separate I/O buffer.
+    /// because the record that marks its start takes a separate I/O buffer.
     fn write_one(&self, write: Write) -> sled::Result<()> {
         let tree = self.tree(write.tree());
         match write {
@@ -401,6 +411,8 @@ mod tests {
     /// and then removed in either direction.
     #[test]
     fn bytes_written_between_flushes_are_bounded() {
+        // sled reuses a segment after filling two more, and up to `MAX_UNSYNCED_BYTES` may already
+        // be unsynced.
         let limit = 2 * SEGMENT_BYTES as i64 - MAX_UNSYNCED_BYTES;
         let sizes = [100, 5_000, 20_000, 1_000_000, 5_000_000];
         let cases = sizes.map(|size| [(size, false), (size, true)]);

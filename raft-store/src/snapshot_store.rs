@@ -29,7 +29,8 @@ pub(crate) struct SnapshotStore<C: StoreTypes> {
     jobs: mpsc::Sender<Job<C>>,
     /// Holds the first error of the store.
     health: StoreHealth,
-    /// Pending chunks are written and synced once they reach this size.
+    /// A `SnapshotWriter` buffers chunks until they total this many bytes, then writes and syncs
+    /// them.
     sync_bytes: usize,
     state: Mutex<State>,
     /// Serialises commits, so that an older snapshot never replaces a newer one.
@@ -39,7 +40,8 @@ pub(crate) struct SnapshotStore<C: StoreTypes> {
 struct State {
     current: Option<Arc<StoredSnapshot>>,
     next_sequence: u64,
-    /// Replaced snapshots that may still be in transfer to another node, by sequence number.
+    /// Replaced snapshots whose chunks have not been deleted, by sequence number. One that is still
+    /// in use, for example in a transfer to another node, is deleted by a later commit.
     retired: Vec<(u64, Weak<StoredSnapshot>)>,
 }
 
@@ -153,7 +155,8 @@ impl<C: StoreTypes> SnapshotStore<C> {
         }
     }
 
-    /// Reports a failed snapshot installation, which fails all jobs that were waiting for it.
+    /// Reports that a snapshot could not be installed. This is fatal to the node: the I/O worker
+    /// fails all waiting and future jobs.
     pub(crate) async fn abort(&self, error: &StoreError) {
         self.health.fail(error);
         let error = error.clone();
@@ -179,6 +182,7 @@ impl<C: StoreTypes> SnapshotStore<C> {
             key: keys::SNAPSHOT.to_vec(),
             value: frame::encode(record::SNAPSHOT, &record),
         };
+        // `last_log_id` tells the worker how far it may purge the log once the record is durable.
         let job = Job::CommitSnapshot {
             writes: vec![put],
             last_log_id: record.meta().last_log_id,
@@ -242,6 +246,7 @@ pub(crate) struct SnapshotWriter<'store, C: StoreTypes> {
     chunk_count: u32,
     total_bytes: u64,
     hasher: ChunkHasher,
+    /// Chunk writes that have not been sent to the I/O worker yet.
     pending: Vec<Write>,
     pending_bytes: usize,
 }
@@ -266,6 +271,8 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
         self.hasher.digest()
     }
 
+    /// Makes the pushed chunks the current snapshot, unless a newer one was committed first.
+    /// Returns whichever snapshot is then current.
     pub(crate) async fn commit(
         mut self,
         meta: &SnapshotMeta<u64, EmptyNode>,

@@ -5,6 +5,9 @@
 //! A *capture* is a cheap point-in-time copy of the state, which is encoded into a snapshot later.
 //! Most machines capture their newest state. A machine whose snapshots lag behind instead marks
 //! some entries as *snapshot points*, and captures the state as of one of those.
+//!
+//! A failure to apply an entry or install a snapshot is fatal: it is recorded in `StoreHealth`, and
+//! the node then stops.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -147,8 +150,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         for chunk in &chunks {
             writer.push(chunk).await?;
         }
-        // Restore before committing: the next startup must not depend on a snapshot that the
-        // machine cannot decode.
+        // `writer.commit` makes this the current snapshot on disk. Restore the machine first: the
+        // next startup must not depend on a snapshot that the machine cannot decode.
         let last_index = meta.last_log_id.map(|log_id| log_id.index);
         self.restore(last_index, chunks)
             .await?
@@ -170,6 +173,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         last_index: Option<u64>,
         chunks: Vec<Bytes>,
     ) -> Result<Result<(), MachineError>, StoreError> {
+        // Production restores on the blocking pool. The simulator restores inline, because a second
+        // thread would break its determinism.
         match self.config.offload {
             Offload::Inline => restore_machine(&*self.machine, last_index, &chunks),
             Offload::Blocking => {
@@ -215,6 +220,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok((encoder, snapshot_point))
     }
 
+    /// Does nothing unless a mutation test has enabled the bug that uses `stale_capture`.
     fn save_stale_capture(&mut self) -> Result<(), StoreError> {
         if self.config.mutant.is(Mutant::SnapshotOffByOne) {
             let capture = write_lock(&*self.machine)?.capture();
@@ -313,6 +319,7 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
     ) -> Result<(), StorageError<u64>> {
         let result = self.install(meta, &snapshot).await;
         if let Err(error) = &result {
+            // Fails the store, including the writes that were waiting for this snapshot.
             self.snapshots.abort(error).await;
         }
         Ok(result?)

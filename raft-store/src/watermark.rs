@@ -1,6 +1,6 @@
 //! The watermark: a record, outside a storage engine's data files, of how many writes the engine
-//! has acknowledged. Both engines use it: one writes batches to sled, and the other appends frames
-//! (groups of writes) to numbered segment files.
+//! has acknowledged. Both on-disk engines use it: one writes batches to sled, and the other appends
+//! frames (groups of writes) to numbered segment files. Each batch or frame counts as one write.
 //!
 //! A log cannot tell a damaged tail from a write that a crash interrupted. The watermark can: it is
 //! written after the data is durable and before the write is acknowledged, so it is never ahead of
@@ -130,7 +130,7 @@ impl Watermark {
     }
 
     /// Like `advance`, and permits deleting the segments up to and including `segment`. Syncs,
-    /// because an older value would report them as lost.
+    /// because with an older record, recovery would report the deleted segments as lost.
     pub(crate) fn release_segments_through(
         &mut self,
         segment: u64,

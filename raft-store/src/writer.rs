@@ -3,7 +3,11 @@
 //! `Writer`.
 //!
 //! Writes are ordered so that a crash at any point leaves a log without gaps. In particular, a
-//! purge is deferred until a durable snapshot covers it. Nothing is written after the first error.
+//! purge (removal of the oldest entries) is deferred until a durable snapshot covers it. A follower
+//! needs this when it installs a snapshot: openraft requests the purge before the snapshot has been
+//! stored, and may then append entries that follow the snapshot. Those appends wait too.
+//!
+//! Nothing is written after the first error.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -45,16 +49,19 @@ pub(crate) struct Writer<C: StoreTypes> {
     durable_snapshot: Option<LogId<u64>>,
     /// A purge that no durable snapshot covers yet.
     deferred_purge: Option<LogId<u64>>,
-    /// Log jobs that arrived after `deferred_purge` and would leave a gap if they ran before it.
+    /// Appends and truncations that arrived after `deferred_purge` and would leave a gap if they
+    /// ran before it.
     deferred_jobs: VecDeque<Job<C>>,
     /// Previously deferred jobs that can now run.
     ready_jobs: VecDeque<Job<C>>,
     /// Key ranges that remain to be deleted in the background.
     pending_deletes: VecDeque<RangeDelete>,
-    /// The committed log ID that was last written to the engine.
+    /// The committed log ID that was last written to the engine. openraft updates only `committed`
+    /// in `shared`, and each sync writes that value if it is newer.
     persisted_committed: Option<LogId<u64>>,
     /// Number of keys written since background deletion last ran.
     written_keys: usize,
+    /// The first error. Once it is set, every job is rejected.
     failure: Option<StoreError>,
     /// Whether anything was written since the last sync.
     dirty: bool,
@@ -64,6 +71,7 @@ pub(crate) struct Writer<C: StoreTypes> {
 pub(crate) struct WriteGroup<C: StoreTypes> {
     writes: Vec<Write>,
     bytes: usize,
+    /// The index of the last log entry in `writes`, if there is one.
     last_appended: Option<u64>,
     /// The last log ID of the newest snapshot that this group commits.
     snapshot_log_id: Option<LogId<u64>>,
@@ -72,6 +80,7 @@ pub(crate) struct WriteGroup<C: StoreTypes> {
 
 /// How to notify a job's sender of the result.
 enum Completion<C: StoreTypes> {
+    /// openraft's callback for an append.
     Log(LogFlushed<C>),
     Done(oneshot::Sender<Result<(), StoreError>>),
 }
@@ -143,7 +152,8 @@ impl<C: StoreTypes> Writer<C> {
         self.failure.is_none() && !(self.ready_jobs.is_empty() && self.pending_deletes.is_empty())
     }
 
-    /// Whether background deletion has finished and some changes are not synced yet.
+    /// Whether background deletion has finished and some changes are not synced yet. The I/O worker
+    /// then syncs, because the space of deleted keys is freed only by a sync.
     pub(crate) fn has_unsynced_deletes(&self) -> bool {
         self.dirty && self.failure.is_none() && self.pending_deletes.is_empty()
     }
@@ -216,6 +226,7 @@ impl<C: StoreTypes> Writer<C> {
         if let Some(last_index) = group.last_appended.take()
             && self.failure.is_none()
         {
+            // Readers can now get these entries from the engine, so the cache may evict them.
             self.shared.lock().cache.mark_written(last_index);
         }
     }
@@ -314,8 +325,9 @@ impl<C: StoreTypes> Writer<C> {
         }
     }
 
-    /// Whether running a log job now would leave a gap. That is the case while a purge past the end
-    /// of the log waits for its snapshot to become durable.
+    /// Whether an append or truncation must wait. While a purge past the end of the log waits for
+    /// its snapshot to become durable, running one would leave a gap. Once a job is deferred, later
+    /// ones queue behind it to stay in order.
     fn must_defer(&self) -> bool {
         let is_past_log_end = |purge: LogId<u64>| purge.index >= self.log_end;
         !self.deferred_jobs.is_empty() || self.deferred_purge.is_some_and(is_past_log_end)
@@ -400,8 +412,8 @@ impl<C: StoreTypes> Writer<C> {
         }
     }
 
-    /// Records the error and rejects all deferred jobs. Nothing is written afterwards, because the
-    /// state of the disk is unknown.
+    /// Records the error, reports the store as failed and rejects all deferred jobs. Nothing is
+    /// written afterwards, because the state of the disk is unknown.
     fn fail(&mut self, error: StoreError) {
         self.shared.health().fail(&error);
         let error = self.failure.get_or_insert(error).clone();

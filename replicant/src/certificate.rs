@@ -40,14 +40,15 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
             failed_checks += 1;
         }
         if failed_checks == MAX_FAILED_CHECKS {
-            // By now the node is also fenced: without a core to renew its permission to serve
-            // clients, it acknowledges nothing.
+            // By now the node is also *fenced*: no core has renewed its lease (its permission to
+            // serve clients), so it acknowledges nothing.
             let elapsed_s = (CHECK_INTERVAL * MAX_FAILED_CHECKS).as_secs();
             tracing::warn!(
                 elapsed_s,
                 "no core reachable; rediscovering cores, and fenced until one responds"
             );
         }
+        // `None` means that the request failed or that no renewal is needed.
         let should_continue = match response.flatten() {
             Some(issued) => install_issued(inner, transport, issued),
             None if failed_checks >= MAX_FAILED_CHECKS => {
@@ -71,6 +72,7 @@ async fn request_renewal(
     let credentials = inner.identity().membership?.credentials;
     // The serial numbers of the CAs that this node trusts.
     let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
+    // Describes the current credentials, from which the core decides whether to renew them.
     let held = Box::new(HeldCredentials {
         signer: credentials.issuer_serial(),
         trusted: trusted.collect(),
@@ -148,8 +150,9 @@ async fn readmit(inner: &Inner, transport: &Transport, attempt: u32) -> bool {
     let known_cores = inner.cores();
     let mut cores = membership.cores.iter();
     if cores.any(|core| !known_cores.contains(&core.node)) {
-        // The view (this node's copy of the cluster state) lacks some of the current cores.
-        // Invalidating it makes the node use the stored list.
+        // The node chooses its upstream from the cores in its view (its copy of the cluster state),
+        // which lacks some of the current ones. Store the new list and invalidate the view: until a
+        // snapshot replaces the view, the node considers the stored cores too.
         let is_saved = inner.update_identity(|identity| {
             if let Some(stored) = &mut identity.membership {
                 stored.cores = membership.cores;

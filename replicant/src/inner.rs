@@ -33,7 +33,8 @@ use crate::view_replica::{Divergence, ViewReplica};
 /// Why the view must be replaced by a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum InvalidView {
-    /// The view cannot be updated incrementally. The snapshot must be at least as recent.
+    /// The view cannot be updated incrementally. The snapshot must be at least as recent as the
+    /// view.
     Unusable,
     /// The cluster was restored to an older state, so an older snapshot is acceptable.
     HistoryMismatch,
@@ -54,7 +55,9 @@ pub(crate) struct Inner {
     invalid_view: Mutex<Option<InvalidView>>,
     /// The revision of the view.
     pub(crate) applied: watch::Sender<Revision>,
-    /// The highest revision whose changes and notices (such as takeovers) this node has acted on.
+    /// The highest revision whose changes and *notices* this node has acted on; it may trail
+    /// `applied`. A notice is an instruction from the cluster, such as to drop a client that has
+    /// connected to another node.
     processed: AtomicU64,
     /// The latest revision that the upstream core has reported.
     upstream_revision: AtomicU64,
@@ -71,8 +74,9 @@ pub(crate) struct Inner {
     /// One such proposer per shard of the message log, which stores messages for persistent
     /// sessions.
     pub(crate) log_writers: LogWriters,
+    /// Whether the node can serve clients. Computed by `update_readiness`.
     pub(crate) readiness: watch::Sender<Readiness>,
-    /// Whether the cluster has marked up the current incarnation (this run of the node).
+    /// Whether the cluster has recorded the current incarnation (this run of the node) as up.
     pub(crate) is_registered: watch::Sender<bool>,
     /// Whether the broker has also registered its clients and routes (subscribed topic filters)
     /// with the cluster.
@@ -80,10 +84,12 @@ pub(crate) struct Inner {
     pub(crate) last_join_error: Mutex<Option<JoinError>>,
     /// The first fatal error.
     pub(crate) failure: watch::Sender<Option<String>>,
+    /// Set to ask the replicant's tasks to stop.
     pub(crate) is_stopping: watch::Sender<bool>,
     /// Set when the node marks itself down for shutdown, so that it does not rejoin with a new
     /// incarnation.
     pub(crate) is_deregistering: AtomicBool,
+    /// Set once the tasks and the transport have stopped.
     pub(crate) is_stopped: watch::Sender<bool>,
     /// The number of times the view was restored from a snapshot.
     pub(crate) snapshots: AtomicU64,
@@ -162,7 +168,7 @@ impl Inner {
         }
     }
 
-    /// Reports a fatal error. Only the first one is kept.
+    /// Reports a fatal error, which stops the node. Only the first error is kept.
     pub(crate) fn fail(&self, reason: String) {
         self.failure.send_if_modified(|failure| {
             let is_first = failure.is_none();
@@ -172,8 +178,8 @@ impl Inner {
     }
 
     pub(crate) fn replica(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
-        // Poisoning can be ignored: a half-updated view fails the next digest check and is
-        // replaced.
+        // Poisoning can be ignored: a half-updated view fails the next comparison of its digest
+        // (hash) with the core's, and is replaced.
         self.replica.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -181,9 +187,9 @@ impl Inner {
         self.replica.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the view with one restored from a snapshot. Returns `false` if that is older than
-    /// the current view, whose effects clients may have seen, unless the cluster's history has
-    /// changed.
+    /// Replaces the view with one restored from a snapshot. Refuses a snapshot that is older than
+    /// the current view and returns `false`, because clients may have seen the effects of the newer
+    /// revisions. An older snapshot is accepted only after a `HistoryMismatch`.
     pub(crate) fn install_view(&self, replica: ViewReplica) -> bool {
         let revision = replica.revision();
         let is_history_mismatch = *lock(&self.invalid_view) == Some(InvalidView::HistoryMismatch);
@@ -196,6 +202,8 @@ impl Inner {
                 return false;
             }
             self.update_members(replica.view());
+            // Any of the snapshot's bans may be new. `observer.banned` disconnects the clients that
+            // match them.
             let banned = replica.view().banned();
             self.settings.observer.banned(banned.cloned().collect());
             *current = Some(replica);

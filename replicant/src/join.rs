@@ -115,12 +115,14 @@ pub(crate) async fn try_join(
     let applicant = Applicant {
         environment: &settings.environment,
         transport: &settings.transport,
-        // The shared secret.
+        // The cookie is the secret that all nodes of the cluster share.
         cookie: settings.cookie.as_ref(),
+        // A certificate from the operator's own CA, if configured.
         external_credentials: settings.pki.as_ref(),
         token: settings.token.as_ref(),
         candidate: &candidate,
         key: &identity.key,
+        // Used to detect an address that leads back to this node.
         own_id: Some(identity.node),
         expected_cluster: stored.map(|membership| membership.cluster),
         now: inner.platform.now(),
@@ -148,8 +150,9 @@ pub(crate) async fn try_join(
     })
 }
 
-/// A refusal of the cookie (the cluster's shared secret) can also mean that the core belongs to a
-/// cluster with another name. Probes the core to report that more helpful error.
+/// Refines an admission error. A refusal of the cookie (the cluster's shared secret) can also mean
+/// that the core belongs to a cluster with another name, so this probes the core for that mismatch,
+/// which is the more helpful error. Otherwise returns `error` unchanged.
 async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) -> JoinError {
     let settings = &inner.settings;
     let is_wrong_cookie = matches!(

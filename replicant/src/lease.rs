@@ -14,19 +14,22 @@ use tokio::time::Instant;
 /// history under load, when there are thousands of polls a second.
 const COALESCE_WINDOW: Duration = Duration::from_millis(10);
 
-/// Every poll requests a lease. When the leader grants one, it runs from the time that poll was
-/// sent. It takes effect only once this node has processed all entries committed before the grant,
-/// because they may have moved its clients to other nodes.
+/// Every poll requests a lease. When the leader grants one, the lease runs from the time that poll
+/// was sent. The grant takes effect only once this node has processed all entries committed before
+/// it, because those entries may have moved this node's clients to other nodes.
 #[derive(Debug)]
 pub(crate) struct Lease {
     duration: Duration,
     /// The sequence number and send time of each recent poll, oldest first.
     polls: VecDeque<(u64, Instant)>,
+    /// The sequence number of the latest poll sent.
     last_seq: u64,
     /// A grant that is not yet in effect: its deadline and the revision to process first.
     pending_grant: Option<(Instant, Revision)>,
-    /// The latest poll for which the leader has granted a lease.
+    /// The latest poll for which the leader has granted a lease, whether or not that grant is in
+    /// effect. The caller watches it to detect an upstream that no longer obtains renewals.
     granted_seq: u64,
+    /// When the lease in effect ends, possibly in the past. `None` if there is no such lease.
     deadline: Option<Instant>,
 }
 
@@ -44,6 +47,7 @@ impl Lease {
 
     /// Records that a poll is about to be sent, and returns its sequence number.
     pub(crate) fn record_poll(&mut self, now: Instant) -> u64 {
+        // Forget polls so old that a lease granted for them would already have ended.
         let expired = self
             .polls
             .partition_point(|(_, sent_at)| *sent_at + self.duration <= now);
@@ -60,8 +64,8 @@ impl Lease {
 
     /// Handles a poll response. `granted` is the sequence number of the latest poll for which the
     /// leader has granted a lease. The grant takes effect once `processed`, the last revision that
-    /// this node has applied and acted on, reaches `upstream_revision`, which covers all entries
-    /// before the grant.
+    /// this node has applied and acted on, reaches `upstream_revision`, the upstream's revision
+    /// in this response, which covers all entries before the grant.
     pub(crate) fn record_response(
         &mut self,
         granted: Option<u64>,
@@ -69,7 +73,8 @@ impl Lease {
         processed: Revision,
     ) {
         self.granted_seq = self.granted_seq.max(granted.unwrap_or_default());
-        // Never replace a pending grant: under constant load, none would ever take effect.
+        // Never replace a pending grant. Under constant load each new grant requires a later
+        // revision, so none would ever take effect.
         if self.pending_grant.is_none() {
             self.pending_grant = granted
                 .and_then(|poll_seq| self.take_sent_at(poll_seq))
@@ -99,8 +104,8 @@ impl Lease {
         self.granted_seq
     }
 
-    /// Drops the lease and all pending requests, when the node is marked down or restores its state
-    /// from a snapshot.
+    /// Drops the lease and forgets earlier polls, so that late grants for them are ignored. Called
+    /// when the leader marks the node down or the node restores its state from a snapshot.
     pub(crate) fn revoke(&mut self) {
         self.polls.clear();
         self.pending_grant = None;

@@ -1,10 +1,14 @@
 //! The main task of a *replicant*, a node that serves MQTT clients from its *view*: a partial copy
-//! of the cluster state, replicated from the *cores* (the Raft members). Joins the cluster, runs
-//! the tasks of a member, and joins again under a new identity if it is removed. Also serves RPCs
-//! from other nodes.
+//! of the cluster state, replicated from the *cores* (the Raft members). The task joins the
+//! cluster, runs the tasks of a member, and joins again under a new identity if the node is
+//! removed. This module also serves RPCs from other nodes.
 //!
-//! A replicant may serve clients only while it holds a *lease* from the leader. If that expires, it
-//! registers again as a new *incarnation* (run of the node).
+//! The node's *identity* is stored on disk. Once the node has joined, the identity includes a
+//! *membership*: the cluster's ID, the node's credentials and the known cores.
+//!
+//! A replicant may serve clients only while it holds a *lease* from the leader. If the lease
+//! expires, the node *registers* (has the cluster mark it up) again as a new *incarnation* (run of
+//! the node).
 //!
 //! ```text
 //! join ──> start transport ──> replicate view ──> register ──> serve clients
@@ -60,6 +64,9 @@ pub(crate) async fn run(inner: Arc<Inner>) {
     inner.is_stopped.send_replace(true);
 }
 
+/// Returns only on shutdown or after a fatal error, which is reported through `Inner::fail`. If
+/// `update_identity` cannot save the identity to disk, it reports such an error and returns
+/// `false`.
 async fn join_and_serve(inner: &Arc<Inner>) {
     loop {
         let membership = match inner.identity().membership {
@@ -106,7 +113,7 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
         }
     };
     *lock(&inner.transport) = Some(transport.clone());
-    // The handler is the broker's end of the forwarding of MQTT messages between nodes.
+    // The forward handler is the part of the broker that exchanges MQTT messages with other nodes.
     inner.settings.forward_handler.set_transport(&transport);
     // The other tasks return only after a fatal error or when the node is stopping.
     let end = tokio::select! {
@@ -122,8 +129,9 @@ async fn run_member(inner: &Arc<Inner>, membership: &Membership) -> MembershipEn
     end
 }
 
-/// Marks the node (`is_registered`) and its clients and routes (`is_synced`) as not registered with
-/// the cluster, forgets the core that it replicates from, and shuts the transport down.
+/// Resets the state that depends on the transport, then shuts the transport down. `is_registered`
+/// says that the cluster has marked this node up, `is_synced` that the node's clients and
+/// subscriptions are registered too, and `upstream` is the core that the node replicates from.
 async fn disconnect(inner: &Inner) {
     inner.is_registered.send_replace(false);
     inner.is_synced.send_replace(false);
@@ -140,6 +148,7 @@ async fn start_transport(
     membership: &Membership,
 ) -> Result<Transport, TransportError> {
     let settings = &inner.settings;
+    // Seed the transport's directory of peer addresses with the cores stored on disk.
     for core in membership.cores.clone() {
         let directory = &inner.directory;
         directory.set_member(core.node, core.name, core.addresses, core.incarnation);

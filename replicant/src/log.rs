@@ -70,8 +70,8 @@ impl Replicant {
         request: &LogRequest,
         timeout: Duration,
     ) -> Result<LogResponse, FeedRefusal> {
-        // Until this node has registered its routes (the topic filters that its clients subscribe
-        // to), the cores would skip its messages.
+        // `is_synced` is set once this node has registered its routes (the topic filters that its
+        // clients subscribe to). A read before then would skip the messages that this node needs.
         if !*self.inner.is_synced.borrow() {
             return Err(unavailable(
                 "this node has not registered its clients and routes yet",
@@ -96,6 +96,7 @@ impl Replicant {
     }
 }
 
+/// Reports a local or transport failure with the same error type as a refusal by the core.
 fn unavailable(detail: impl ToString) -> FeedRefusal {
     FeedRefusal::Unavailable {
         detail: detail.to_string(),
@@ -127,6 +128,8 @@ impl Inner {
             Ok(_) => Err(String::from("unexpected response from the core")),
             Err(error) => Err(error.to_string()),
         };
+        // Retries, through whichever core is the upstream, until there is an outcome or a permanent
+        // refusal. The shard recognises a retry by its unchanged sequence number.
         self.submit(Service::Log, message.into(), decode).await
     }
 }

@@ -57,6 +57,7 @@ pub struct ReplicantSettings {
     pub token: Option<JoinToken>,
     /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
     pub pki: Option<Credentials>,
+    /// The timeouts and intervals of the cluster protocols, such as the lease duration.
     pub timing: Timing,
     pub transport: TransportConfig,
     /// The runtime, clock and DNS resolver, which the simulator replaces.
@@ -67,7 +68,7 @@ pub struct ReplicantSettings {
     pub observer: Arc<dyn ViewObserver>,
     /// Receives the messages that other brokers forward to this node.
     pub forward_handler: Arc<dyn ForwardHandler>,
-    /// Returns the number of connected MQTT clients.
+    /// Returns the number of connected MQTT clients, or `None` if the broker has not started.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
@@ -106,12 +107,13 @@ pub enum ReplicantError {
 
 impl Replicant {
     /// Starts the replicant in the background. Use [`Replicant::watch_readiness`] to learn when it
-    /// can serve clients.
+    /// can serve clients. `platform` provides the stored identity, the sockets and randomness.
     pub fn start(
         settings: ReplicantSettings,
         platform: Arc<dyn Platform>,
     ) -> Result<Self, ReplicantError> {
         let identity = start_incarnation(&settings, &*platform)?;
+        // A node that is not yet a member needs a credential with which to join.
         let can_join = settings.token.is_some() || settings.cookie.is_some();
         if identity.membership.is_none() && !can_join {
             return Err(ReplicantError::MissingCredentials);
@@ -134,12 +136,12 @@ impl Replicant {
         self.inner.readiness.subscribe()
     }
 
-    /// Why the latest admission attempt failed. `None` once the node is admitted.
+    /// Why the latest attempt to join the cluster failed. `None` once the node is admitted.
     pub fn last_join_error(&self) -> Option<JoinError> {
         lock(&self.inner.last_join_error).clone()
     }
 
-    /// Commits the commands in order, in one entry, and waits until this node has applied it.
+    /// Commits the commands in order, in one Raft entry, and waits until this node has applied it.
     /// Retries without a time limit. If the future is dropped, the outcome is unknown.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
         // The cluster rejects requests from an unregistered incarnation.
@@ -150,7 +152,7 @@ impl Replicant {
     }
 
     /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the
-    /// call, so it must be quick.
+    /// call, so `read` must be quick.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         if let Some(replica) = &*self.inner.replica() {
             read(replica.view());
@@ -160,7 +162,7 @@ impl Replicant {
     /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
     /// acted on it.
     pub async fn wait_until_visible(&self, revision: Revision) {
-        // The watermark is the highest revision for which that holds.
+        // The watermark is the highest revision that all those nodes have acted on.
         let mut watermark = self.inner.watermark.subscribe();
         // The sender lives as long as this handle.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
@@ -194,7 +196,7 @@ impl Replicant {
         reports
     }
 
-    /// Sends one control request to a member, which may be this node.
+    /// Sends one control (cluster management) request to a member, which may be this node.
     pub async fn call(
         &self,
         node: NodeId,
@@ -213,7 +215,7 @@ impl Replicant {
         ControlResponse::decode(&response).map_err(|error| error.to_string())
     }
 
-    /// The number of entries by which this node trails its upstream core.
+    /// The number of Raft entries by which this node trails its upstream core.
     pub fn lag(&self) -> u64 {
         self.inner.lag()
     }
@@ -258,6 +260,7 @@ impl Replicant {
     pub async fn deregister(&self) {
         let Origin { node, incarnation } = self.inner.origin();
         let down = Command::MemberDown { node, incarnation };
+        // Keeps the node from rejoining with a new incarnation once it sees itself marked down.
         self.inner.is_deregistering.store(true, Relaxed);
         let is_registered = *self.inner.is_registered.borrow();
         if is_registered {

@@ -8,8 +8,8 @@ use quorate_model::state::view::ClusterView;
 
 /// Reacts to changes in the *view*, the replicant's partial copy of the cluster state.
 pub trait ViewObserver: Send + Sync + 'static {
-    /// Called when the member table has changed. The view is locked during the call, so it must be
-    /// quick.
+    /// Called when the table of cluster members has changed. The view is locked during the call, so
+    /// the implementation must return quickly.
     fn members_changed(&self, view: &ClusterView);
 
     /// Disconnects the clients that match the newly banned client IDs, users or addresses.
@@ -21,7 +21,8 @@ pub trait ViewObserver: Send + Sync + 'static {
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
 
     /// Registers this node's clients and routes (subscribed topic filters) with the cluster again.
-    /// Called after the node has restarted or rejoined, or after a snapshot that may have skipped
-    /// notices. The future completes once the cluster has recorded them.
+    /// Called after the node has restarted or rejoined, or after it has replaced its view with a
+    /// snapshot and may therefore have missed notices. The future completes once the cluster has
+    /// recorded the clients and routes.
     fn resync(&self) -> BoxFuture<'static, ()>;
 }

@@ -36,8 +36,9 @@ pub enum ProposeError {
     Refused(FeedRefusal),
 }
 
-/// Numbers the requests of one incarnation of this node, which lasts until it restarts, or rejoins
-/// the cluster after losing its lease (its permission to serve clients).
+/// Numbers the requests of one *incarnation* of this node. A new incarnation begins when the node
+/// restarts, or when it rejoins the cluster after losing its lease (its permission to serve
+/// clients).
 #[derive(Debug)]
 pub(crate) struct Proposer {
     /// This node's ID and incarnation.
@@ -84,9 +85,11 @@ impl Inner {
             Err(error) => Err(error.to_string()),
         };
         let replies = self.submit(Service::Feed, message.into(), decode).await?;
+        // The request has its outcome, so the next one may start while this call waits.
         drop(proposer);
         let mut applied = self.applied.subscribe();
-        // The sender lives as long as the node.
+        // `applied` is the revision of this node's view. Its watch sender lives as long as the
+        // node, so the wait cannot fail.
         let _ = applied
             .wait_for(|applied| *applied >= replies.revision)
             .await;
@@ -122,8 +125,8 @@ impl Inner {
                 // Retry on the new upstream at once instead of waiting for the old one to time out.
                 _ = upstream.changed() => continue,
             };
-            // From the outside in, the results are those of the call, of decoding the response, and
-            // of the core accepting the request.
+            // The three nested results say, from the outside in, whether the call succeeded,
+            // whether the response could be decoded, and whether the core accepted the request.
             match response.map(|response| decode(&response)) {
                 Ok(Ok(Ok(outcome))) => match wire::decode_outcome(&outcome) {
                     Ok(outcome) => return outcome.map_err(ProposeError::Rejected),

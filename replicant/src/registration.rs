@@ -21,8 +21,9 @@ use crate::proposer::ProposeError;
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     // Changes whenever the view advances.
     let mut applied = inner.applied.subscribe();
-    // Get a view first: once this node is up, every SUBACK in the cluster waits until this node has
-    // applied the subscription, and fetching a snapshot can take long.
+    // Wait for a valid view before registering. Once this node is up, every SUBACK in the cluster
+    // waits until this node has applied the subscription, and fetching the view as a snapshot can
+    // take a long time.
     while inner.needs_snapshot() {
         if applied.changed().await.is_err() {
             return;
@@ -34,18 +35,23 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
         }
         inner.is_registered.send_replace(true);
         while !is_marked_down(inner) {
+            // The number of times that the view has been restored from a snapshot. A snapshot skips
+            // changes that the broker would have acted on, so each one requires another resync.
             let snapshot_count = inner.snapshots();
             tokio::select! {
+                // The observer is the broker.
                 () = inner.settings.observer.resync() => {}
                 // The cluster rejects requests from an incarnation that is down, so the resync
                 // cannot finish.
                 () = wait_until_marked_down(inner) => break,
             }
-            // A snapshot installed in the meantime needs another resync.
+            // The resync counts only if no snapshot was installed while it ran. The node is not
+            // ready to serve clients until `is_synced` is set.
             if snapshot_count == inner.snapshots() {
                 inner.is_synced.send_replace(true);
                 inner.update_readiness();
             }
+            // Wait until the node has to register or resync again.
             while !is_marked_down(inner) && snapshot_count == inner.snapshots() {
                 if applied.changed().await.is_err() {
                     return;
@@ -118,7 +124,7 @@ async fn register(inner: &Inner, transport: &Transport) -> bool {
 }
 
 /// Moves to an incarnation above both the local one and `cluster_incarnation`. Returns `false` if
-/// it could not be saved.
+/// the new incarnation could not be saved to disk, which is fatal to the node.
 fn start_next_incarnation(
     inner: &Inner,
     transport: &Transport,

@@ -3,8 +3,9 @@
 //! core when the upstream fails, and restores from a snapshot when the feed cannot be resumed.
 //!
 //! Progress is measured in *revisions* (Raft log indexes). Along with the changes come *notices*:
-//! instructions for this node alone, such as to disconnect a client that was taken over. Each poll
-//! also requests a renewal of this node's *lease*, its time-limited permission to serve clients.
+//! instructions for this node alone, such as to disconnect a client that was taken over. A revision
+//! is *processed* once its changes are applied and its notices carried out. Each poll also requests
+//! a renewal of this node's *lease*, its time-limited permission to serve clients.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -21,8 +22,8 @@ use crate::core_selector::CoreSelector;
 use crate::inner::{Inner, lock};
 use crate::view_replica::{Divergence, PartialEntry, ViewReplica};
 
-/// A core holds a poll for at most 300 ms. One that has not responded after this long is considered
-/// failed.
+/// A core holds a poll for at most 300 ms, so a core that has not responded within this timeout is
+/// considered failed.
 const POLL_TIMEOUT: Duration = Duration::from_millis(750);
 /// Timeout for a snapshot chunk, and the upper limit for the first poll after a failover, when many
 /// replicants may reach the same core at once.
@@ -30,8 +31,8 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Short enough to try several cores within one lease.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// An upstream that obtains no lease renewal for this long may be cut off from the leader. Leaves
-/// time to switch cores before the lease expires.
+/// An upstream that obtains no lease renewal for this long may be cut off from the leader. The
+/// timeout leaves time to switch cores before the lease expires.
 const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -63,8 +64,8 @@ impl LogThrottle {
     }
 }
 
-/// Runs until the node is removed or stops. `inner` is the state shared by the tasks of this
-/// replicant (a node outside Raft).
+/// Replicates until the caller drops the future, when the node is removed or stops. `inner` is the
+/// state shared by the tasks of this replicant (a node outside Raft).
 pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     let node = inner.identity().node;
     let mut selector = CoreSelector::new(node);
@@ -90,8 +91,11 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
         )
         .await;
         match interruption {
+            // Nothing failed, so choose a core again without delay.
             None => {}
             Some(Interruption::SnapshotRequired(reason)) => {
+                // After a history mismatch, for example because the cluster was restored to an
+                // older state, even a snapshot that is older than the view may replace it.
                 let is_history_mismatch = reason == ResyncReason::HistoryMismatch;
                 if is_history_mismatch {
                     inner.divergences.fetch_add(1, Relaxed);
@@ -134,8 +138,8 @@ pub(crate) async fn run(inner: &Inner, transport: &Transport) {
     }
 }
 
-/// Replicates from `core` until interrupted. Returns `None` if a preferred core is available or the
-/// view was invalidated elsewhere.
+/// Replicates from `core` until interrupted. Returns `None` if nothing failed, but `selector` now
+/// prefers another core or another task has invalidated the view.
 async fn replicate_from(
     inner: &Inner,
     transport: &Transport,
@@ -150,7 +154,8 @@ async fn replicate_from(
         return Some(interruption);
     }
     let mut timeout = first_poll_timeout(*failures);
-    // The sequence number of the last poll that renewed the lease, and when that was noticed.
+    // The sequence number of the last poll that renewed the lease, and when this node learnt of the
+    // renewal.
     let mut last_renewal = (lock(&inner.lease).granted_seq(), Instant::now());
     // Collects an entry that is too large for one response.
     let mut partial = PartialEntry::default();
@@ -172,11 +177,13 @@ async fn replicate_from(
         timeout = POLL_TIMEOUT;
         *failures = 0;
         partial.reassemble(&mut update);
+        // The update brings the view to `revision`; `core_revision` is the latest that the core
+        // has.
         let is_caught_up = update.revision >= update.core_revision;
         if let Err(divergence) = process_update(inner, update).await {
             inner.divergences.fetch_add(1, Relaxed);
-            // `false`: this is not a history mismatch, so the snapshot that replaces the view must
-            // not be older than it.
+            // Pass `false` because this is not a history mismatch: the snapshot that replaces the
+            // view must be at least as recent as the view.
             inner.invalidate_view(false);
             return Some(Interruption::Diverged(divergence));
         }
@@ -208,10 +215,12 @@ fn first_poll_timeout(failures: u32) -> Duration {
     MAX_REQUEST_TIMEOUT.min(POLL_TIMEOUT * (1 << doublings))
 }
 
+/// Applies the changes in `update` to the view, has the broker carry out the notices, and records
+/// any lease renewal.
 async fn process_update(inner: &Inner, update: FeedUpdate) -> Result<(), Divergence> {
     inner.apply_update(&update)?;
     if !update.notices.is_empty() {
-        // Must finish before the next poll reports this revision as processed.
+        // The notices must be carried out before the next poll reports this revision as processed.
         inner.settings.observer.notices(update.notices).await;
     }
     inner.set_processed(update.revision);
@@ -237,6 +246,7 @@ async fn restore_snapshot(
     let mut restoring = RestoringView::default();
     let mut chunk = 0;
     loop {
+        // The core counts a snapshot request as a poll for the purposes of the lease.
         let poll_seq = lock(&inner.lease).record_poll(Instant::now());
         let request = FeedRequest::Snapshot { chunk, poll_seq };
         let (bytes, is_last) =
@@ -258,8 +268,8 @@ async fn restore_snapshot(
     let restored = restoring.finish(inner.settings.hash_seed);
     let restored = restored.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
     let replica = ViewReplica::restored(restored, inner.identity().node);
-    // A snapshot carries no notices, so this node may have missed takeovers and must register its
-    // clients again.
+    // A snapshot carries no notices, so this node may have missed takeovers. It must register its
+    // clients with the cluster again, and `is_synced` stays false until it has done so.
     inner.is_synced.send_replace(false);
     if !inner.install_view(replica) {
         return Err(Interruption::UpstreamFailed(String::from(

@@ -58,8 +58,8 @@ impl PartialEntry {
         self.0.len() as u64
     }
 
-    /// Buffers the page in `update.partial`, if any. The last page arrives as the first element of
-    /// `update.changes` instead, and is replaced there by the whole entry.
+    /// Buffers the page in `update.partial`, if any. The last page of an entry arrives as the first
+    /// element of `update.changes` instead; this method replaces that element with the whole entry.
     pub(crate) fn reassemble(&mut self, update: &mut FeedUpdate) {
         if !self.0.is_empty()
             && let Some(last_page) = update.changes.first_mut()

@@ -15,10 +15,11 @@ const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 pub(crate) const PEER_WINDOW_BYTES: u32 = 64 << 20;
 /// Upper bound for MTU discovery; loopback and jumbo-frame paths reach it.
 ///
-/// quinn passes up to ten datagrams to the kernel in one send, which is limited to 64 KiB. Larger
-/// sends are dropped silently. quinn takes that for an MTU black hole and falls back to small
-/// datagrams permanently.
+/// quinn passes up to ten datagrams to the kernel in one send, and a send is limited to 64 KiB.
+/// Larger sends are dropped silently; quinn mistakes the loss for an MTU black hole and falls back
+/// to small datagrams permanently.
 pub(crate) const MAX_DATAGRAM_BYTES: u16 = 6_500;
+/// Send and receive window of an incoming connection until the dialler has authenticated.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
 const MAX_UNAUTHENTICATED_STREAMS: u32 = 2;
 
@@ -44,8 +45,9 @@ pub struct TransportLimits {
     /// Maximum number of streams that a peer may open, counted separately for bidirectional and
     /// unidirectional streams.
     pub max_streams: u32,
-    /// Maximum number of concurrent incoming handshakes. From half of this limit, senders must
-    /// validate their address with a QUIC Retry. At the limit, the oldest handshake is aborted.
+    /// Maximum number of concurrent incoming handshakes. Once half of this limit is reached,
+    /// diallers must validate their address with a QUIC Retry. At the limit, the oldest handshake
+    /// is aborted.
     pub max_handshakes: usize,
     /// Maximum number of concurrent connections from joining nodes, which are unauthenticated.
     pub max_join_connections: usize,
@@ -58,14 +60,16 @@ pub struct TransportTiming {
     pub keep_alive_interval: Duration,
     /// Timeout for one connection attempt to one address.
     pub dial_timeout: Duration,
-    /// Time allowed for an incoming connection to complete the TLS and `Hello` handshakes.
+    /// Time allowed for an incoming connection to complete the TLS handshake and the exchange of
+    /// `Hello` messages, in which the two nodes identify themselves.
     pub handshake_timeout: Duration,
     /// Maximum delay between connection attempts.
     pub max_backoff: Duration,
-    /// Maximum delay between connection attempts after a refusal that is likely to persist.
+    /// Replaces `max_backoff` after the peer has refused a connection for a reason that is likely
+    /// to persist.
     pub max_refused_backoff: Duration,
-    /// If a call's connection is silent for this long, a new connection is dialled. The peer may
-    /// have restarted, and after a partition QUIC's own retransmissions can be seconds apart.
+    /// If an RPC's connection receives nothing for this long, a new connection is dialled. The peer
+    /// may have restarted, and after a partition QUIC's own retransmissions can be seconds apart.
     pub redial_after_silence: Duration,
 }
 

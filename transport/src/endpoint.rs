@@ -1,8 +1,9 @@
 //! [`Transport`], a node's QUIC endpoint for talking to the other nodes of its cluster.
 //!
-//! It keeps one `PeerLink` per remote node. A connection carries calls in both directions,
-//! whichever side dialled it. Each handshake announces the node's *incarnation*, a counter that
-//! increases whenever the node restarts or rejoins the cluster.
+//! It keeps one `PeerLink` per remote node, which holds the connections to that node and dials it
+//! when needed. A connection carries calls in both directions, whichever side dialled it. After the
+//! TLS handshake, the nodes exchange a `Hello` that announces their *incarnation*, a counter that
+//! increases whenever a node restarts or rejoins the cluster.
 //!
 //! ```text
 //! call ── PeerLink ── dial ── handshake ──┐
@@ -70,7 +71,6 @@ pub(crate) struct TransportInner {
     /// Cleared at shutdown, like the connections: the handler may hold this transport, which would
     /// form a reference cycle.
     handler: Mutex<Option<Arc<dyn Serve>>>,
-    /// The link to each remote node, which holds its connections and dials it when needed.
     peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
     /// Incoming connections that are not authenticated.
     pub(crate) pending_peers: PendingPeers,
@@ -148,7 +148,8 @@ impl Transport {
         Ok(Self { inner })
     }
 
-    /// Returns a [`Link`], a handle for calling any node, that is restricted to one RPC `service`.
+    /// Returns a handle for calling one RPC `service` on any node. Despite its name, a [`Link`] is
+    /// not tied to one node as a `PeerLink` is.
     pub fn link(&self, service: Service) -> Arc<dyn Link> {
         Arc::new(ServiceLink {
             transport: self.clone(),
@@ -197,7 +198,8 @@ impl Transport {
             .client_tls_config
             .write()
             .unwrap_or_else(PoisonError::into_inner) = client_tls_config;
-        // Peers that refused the old certificate may accept the new one.
+        // Peers that refused the old certificate may accept the new one, so cut short any backoff
+        // between dial attempts.
         for link in inner.lock_peers().values() {
             link.dial_now();
         }
@@ -334,6 +336,7 @@ impl TransportInner {
                 is_persistent: false,
             });
         };
+        // The operator can configure an address to use instead of those that the node advertises.
         let addresses = match self.config.dial_overrides.get(&entry.name) {
             Some(address) => std::slice::from_ref(address),
             None => &entry.addresses[..],
@@ -363,7 +366,9 @@ impl TransportInner {
         }
     }
 
-    /// Completes the handshakes of a dialled connection and checks that it leads to `node`.
+    /// Completes the TLS handshake and the `Hello` exchange of a dialled connection, and checks
+    /// that it leads to `node`. `Refused` means that this node refuses the peer, and
+    /// `RefusedByPeer` the reverse.
     async fn complete_outgoing(
         self: &Arc<Self>,
         connecting: Result<quinn::Connecting, HandshakeError>,
@@ -415,6 +420,7 @@ impl TransportInner {
         let limits = &self.config.limits;
         let refusals = Arc::clone(&self.refusals);
         let context = ConnectionContext { quic, refusals };
+        // There is no handler after shutdown.
         if let Some(handler) = self.lock_handler().clone() {
             let server = StreamServer {
                 context: context.clone(),

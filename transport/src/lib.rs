@@ -7,7 +7,8 @@
 //! A node that is not a member yet connects to a core (a node that runs Raft) without a
 //! certificate, through a [`JoinConnection`], and may only use the admission service.
 //!
-//! - `admission`: joining a cluster with a token or cookie (shared secret), and bootstrap probes.
+//! - `admission`: joining a cluster with a token or cookie (shared secret), and the probes with
+//!   which new cores find each other to form one.
 //! - `config`: limits, timeouts and QUIC parameters.
 //! - `connection`: dialling, accepting and the handshake between nodes.
 //! - `endpoint`: the `Transport` handle and its shared state.

@@ -83,7 +83,7 @@ impl BanSubject {
         }
     }
 
-    /// A stable number for the variant, used in state digests.
+    /// A stable number for the variant, used in the hash with which nodes compare their state.
     pub(crate) fn tag(&self) -> u64 {
         match self {
             Self::Client(_) => 0,
@@ -92,7 +92,8 @@ impl BanSubject {
         }
     }
 
-    /// Client IDs are exempt: they have their own limit of 65,535 bytes.
+    /// Whether the text is short enough to store. Client IDs are exempt, because they have their
+    /// own limit of 65,535 bytes.
     pub(crate) fn is_within_limits(&self) -> bool {
         matches!(self, Self::Client(_)) || self.text().len() <= MAX_BAN_TEXT_BYTES
     }

@@ -14,15 +14,17 @@ use crate::ids::{NodeId, TokenId};
 pub struct Candidate {
     pub id: NodeId,
     pub name: NodeName,
+    /// Whether the node will be a Raft member, serve MQTT clients, or both.
     pub roles: Roles,
     /// The public key for which the node's certificate will be issued.
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
+    /// The version of the software that the node runs.
     pub version: String,
 }
 
-/// How a candidate authenticated. The core (Raft member) that proposes the join has verified the
-/// proof; the replicated state holds no secret to verify it with.
+/// How a candidate authenticated. The core (Raft member) that proposes the join has already checked
+/// that the candidate holds the credential, so this records only which one it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum JoinCredential {
     /// A join token created by an operator.

@@ -81,7 +81,7 @@ impl Member {
     }
 }
 
-/// Returns the first size limit that a node's addresses or version exceed, and its value.
+/// Returns the kind and value of the first size limit that a node's addresses or version exceed.
 pub(crate) fn exceeded_attribute_limit(
     addresses: &[String],
     version: &str,

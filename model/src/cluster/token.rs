@@ -14,12 +14,13 @@ pub const TOKEN_KEY_BYTES: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Token {
     pub role: TokenRole,
-    /// The token's public key. The private key is the token's secret, which no core stores.
+    /// The token's public key. The private key is the token's secret, which the cluster does not
+    /// store.
     pub key: [u8; TOKEN_KEY_BYTES],
     pub created: Timestamp,
     pub created_by: NodeId,
     pub expires: Timestamp,
-    /// The node that a core token admitted. Core tokens are single-use.
+    /// The node that this token admitted, if its role is `Core`. Such tokens are single-use.
     pub used_by: Option<NodeId>,
 }
 

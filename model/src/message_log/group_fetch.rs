@@ -34,7 +34,8 @@ pub struct GroupFetch {
     /// request.
     pub min_revision: Revision,
     /// The `leader_term` of the previous response, or 0 if there was none. The leader assigns
-    /// messages only if this is its own term, because only then has it seen all of the node's acks.
+    /// messages only if this is its own term. Otherwise the node may have reported acks to an
+    /// earlier leader that this one has not seen.
     pub leader_term: u64,
     /// Messages that were delivered to a member or cannot be delivered to any.
     pub acked: Vec<Offset>,
@@ -53,8 +54,8 @@ pub struct GroupFetch {
 /// The shard leader's response to a [`GroupFetch`].
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The leader's Raft term. When it changes, the node must report all acks from `committed` on
-    /// again.
+    /// The leader's Raft term. When it changes, the node must report again every ack at or above
+    /// the offset `committed`.
     pub leader_term: u64,
     /// The group's progress as saved in the cluster state: all messages below this offset are
     /// acked.

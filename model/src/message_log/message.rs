@@ -7,9 +7,11 @@
 //! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
 //! ```
 //!
-//! The session and packet ID identify a QoS 2 message until its PUBREL. The epoch increases
-//! whenever a node takes over the publishing client, so that appends from a former owner can be
-//! discarded. The body is opaque to the log; only brokers encode and decode it.
+//! The publisher's session ID and the packet ID identify a QoS 2 message until its PUBREL releases
+//! it, hence `UnreleasedId`. The epoch increases whenever a node takes over the publishing client,
+//! so that appends from the client's former node can be discarded; it is stored as the revision
+//! (Raft log index) of that takeover. The body is opaque to the log; only brokers encode and decode
+//! it.
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};
@@ -38,6 +40,7 @@ pub struct MessageWriter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message at byte {position}")]
 pub struct MalformedMessages {
+    /// The byte offset at which the malformed message starts.
     pub position: usize,
 }
 

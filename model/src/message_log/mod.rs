@@ -11,8 +11,8 @@
 //!                                     -> Trim:       allow the Raft log to be purged
 //! ```
 //!
-//! `apply` is total, synchronous and deterministic, like that of
-//! [`ClusterState`](crate::state::ClusterState).
+//! A `Batch` is one Raft entry, and holds requests from the nodes. `apply` accepts any batch, and
+//! is synchronous and deterministic, like that of [`ClusterState`](crate::state::ClusterState).
 //!
 //! - `state`, `snapshot`: the state machine of a shard and its snapshots.
 //! - `message`, `record`: the binary encoding of stored messages.

@@ -34,13 +34,14 @@ pub enum LogRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct LogRead {
     pub shard: u8,
-    /// The offset to start at.
+    /// The offset at which a tail read starts. A catch-up read uses the offsets in `sessions`.
     pub from: Offset,
     /// The cluster state revision that the core must have applied first, so that it knows the
     /// subscriptions to filter by.
     pub min_revision: Revision,
-    /// For a catch-up read: the sessions to read for, each with its offset, in ascending order of
-    /// offset. If empty, this is a tail read: a long poll on behalf of all sessions of the node.
+    /// For a *catch-up read*, which serves sessions that have fallen behind: each session with its
+    /// next offset, in ascending order of offset. If empty, this is a *tail read*: a long poll for
+    /// new messages on behalf of all sessions of the node.
     pub sessions: Vec<(ClientId, Offset)>,
     /// Respond at once, even without messages, instead of long-polling.
     pub no_wait: bool,
@@ -55,7 +56,8 @@ impl LogRead {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum LogResponse {
-    /// An encoded [`RequestOutcome`](crate::state::reply::RequestOutcome).
+    /// The response to `Propose`: an encoded
+    /// [`RequestOutcome`](crate::state::reply::RequestOutcome).
     Proposed { outcome: Vec<u8> },
     /// The response to `Read`.
     Messages(MessageBatch),
@@ -72,7 +74,8 @@ pub struct MessageBatch {
     /// The offset at which the next read should start.
     pub next: Offset,
     /// Ascending indexes into [`LogRead::sessions`] of the sessions that this response does not
-    /// cover. Their offsets must not advance.
+    /// cover, because the node does not own them or the read reached its limit on topic filters.
+    /// Their offsets must not advance.
     pub skipped: Vec<u32>,
     /// The offset, view revision and time of each message; see [`FetchedMessage`].
     metadata: Vec<(Offset, Revision, Timestamp)>,
@@ -159,6 +162,7 @@ impl LogRequest {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
+        // Leave room for a `Propose` that wraps a request of the maximum size.
         frame::check_size(REQUEST_FORMAT, bytes, 2 * MAX_ENTRY_BYTES)?;
         frame::decode(REQUEST_FORMAT, bytes)
     }

@@ -22,7 +22,9 @@ pub struct Record<'a> {
     pub retain: bool,
     /// Hash of the publisher's client ID. `None` if the broker publishes on a client's behalf.
     pub publisher: Option<ClientHash>,
+    /// When the message expires. `None` if it has no Message Expiry Interval.
     pub expires: Option<Timestamp>,
+    /// The encoded MQTT 5 properties.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
 }

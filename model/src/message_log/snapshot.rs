@@ -33,7 +33,7 @@ enum Chunk {
         /// Messages below this offset are no longer needed.
         trim_offset: Offset,
     },
-    /// The last applied request of each node.
+    /// The last applied request of each node, to deduplicate retries.
     Requests(Vec<(NodeId, AppliedRequest)>),
     /// The highest epoch seen for each publishing session. The epoch is a fencing token that
     /// increases whenever a node takes ownership of the session.
@@ -53,7 +53,8 @@ pub struct ShardSnapshot {
     next_stage: Option<Stage>,
 }
 
-/// The next chunk to write. Table stages hold the last key written, if any.
+/// The next chunk to write. A table may need several chunks, so its stage holds the last key
+/// written so far, if any.
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Header,

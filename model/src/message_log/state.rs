@@ -18,12 +18,13 @@ use crate::state::table::Table;
 #[derive(Clone, Debug, Default)]
 pub struct ShardState {
     pub(super) progress: Progress,
-    /// The last request applied for each node, to deduplicate retries.
+    /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
-    /// The highest epoch seen for each publishing session. The epoch increases whenever a node
-    /// takes ownership of the client, so it fences off former owners.
+    /// The highest *epoch* seen for each session that publishes at QoS 2. A client's epoch
+    /// increases whenever a node becomes its *owner* (the node that serves it), so a lower epoch
+    /// marks a late command from a former owner.
     pub(super) publishers: Table<Publishers>,
 }
 
@@ -93,7 +94,7 @@ impl ShardState {
         discarded: &mut Vec<Offset>,
     ) -> RequestOutcome {
         let early_outcome = self.check_request(request).transpose();
-        // A retry or a rejected request is not executed.
+        // A retry or a rejected request is not executed, but its messages still consume offsets.
         if let Some(outcome) = early_outcome {
             for command in &request.commands {
                 if let Command::Append { messages, .. } = command {
@@ -156,6 +157,9 @@ impl ShardState {
         match command {
             Command::Append { messages, .. } => self.append(messages, discarded),
             Command::ReleaseIds { ids } => {
+                // The publishers will not resend these QoS 2 messages, so their packet IDs may be
+                // reused. Ignore a former owner's release: the ID may belong to a new message by
+                // now.
                 for id in ids {
                     if self.observe_epoch(*id) {
                         self.unreleased.remove(&id.unreleased);
@@ -168,6 +172,8 @@ impl ShardState {
                 removed_nodes,
                 ended_sessions,
             } => {
+                // Mark the messages below `before` as no longer needed, and drop the deduplication
+                // state of the given nodes and sessions.
                 let before = (*before).min(self.progress.next_offset);
                 self.progress.trim_offset = self.progress.trim_offset.max(before);
                 for node in removed_nodes {
@@ -178,6 +184,7 @@ impl ShardState {
                     .for_each(|session| self.remove_session(*session));
                 Reply::Done
             }
+            // All other commands are for the Raft group that holds the cluster state.
             _ => Reply::Rejected(Rejection::WrongRaftGroup),
         }
     }
@@ -190,6 +197,7 @@ impl ShardState {
             return Reply::Rejected(Rejection::MalformedMessage { position });
         }
         for message in read_messages(messages).flatten() {
+            // Only QoS 2 messages have an ID.
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
             discarded.extend(is_discarded.then_some(self.progress.next_offset));
             self.progress.next_offset = self.progress.next_offset.next();
@@ -204,8 +212,8 @@ impl ShardState {
         self.observe_epoch(id) && self.unreleased.insert(id.unreleased, ()).is_none()
     }
 
-    /// Records the epoch of `id` if it is the session's highest so far. Returns `false` if it is
-    /// stale.
+    /// Records the epoch of `id` if it is the session's highest so far. Returns `false` if a higher
+    /// epoch has been seen, which means that `id` comes from a former owner.
     fn observe_epoch(&mut self, id: PublishId) -> bool {
         let session = id.unreleased.session;
         match self.publishers.get(&session) {
@@ -219,6 +227,7 @@ impl ShardState {
 
     /// Removes the deduplication state of a session that has ended.
     fn remove_session(&mut self, session: SessionId) {
+        // A session without a recorded epoch has no unreleased IDs either.
         if self.publishers.remove(&session).is_none() {
             return;
         }

@@ -2,11 +2,13 @@
 //! persistent sessions. Each shard is its own Raft group.
 //!
 //! Every appended message takes the next offset. One that must not be delivered, such as a
-//! duplicate, keeps its offset and is reported as *discarded*. The shard detects a resent QoS 2
-//! message by remembering its ID as *unreleased* until a `ReleaseIds` command, and ignores IDs from
-//! a node that no longer owns the client. `Trim` marks the messages before an offset as no longer
-//! needed, and drops the deduplication state of removed nodes and ended sessions. The tests also
-//! cover snapshots and message framing.
+//! duplicate, keeps its offset and is reported as *discarded*. To detect a resent QoS 2 message,
+//! the shard remembers its ID as *unreleased* until a `ReleaseIds` command, which follows the
+//! client's PUBREL. The shard discards the QoS 2 messages, and ignores the releases, of a node that
+//! no longer owns (serves) the client.
+//!
+//! `Trim` marks the messages before an offset as no longer needed, and drops the deduplication
+//! state of removed nodes and ended sessions. The tests also cover snapshots and message framing.
 
 #![allow(clippy::unwrap_used)]
 
@@ -208,6 +210,7 @@ fn malformed_message_rejects_whole_append() {
         unreachable!();
     };
     let position = messages.len() as u64;
+    // Two valid messages are followed by garbage.
     messages.extend([9; 20]);
     let applied = apply(
         &mut state,

@@ -2,8 +2,8 @@
 //! header that gives its `Format`: a four-byte kind and a version.
 //!
 //! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
-//! they compress well. Every Raft member holds an entry in its log cache and in the store's pages
-//! and buffers, which multiplies the saving.
+//! they compress well. The saving is multiplied because every Raft member holds several copies of
+//! an entry: in its log cache and in its store's pages and buffers.
 
 use std::borrow::Cow;
 

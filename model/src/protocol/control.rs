@@ -19,8 +19,9 @@ use crate::session::client_id::ClientId;
 use crate::topic::filter::TopicFilter;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// Maximum age of the leader's decision that a lease has expired, at the time it becomes a Raft
-/// entry. Shorter than any election, after which another leader may have renewed the lease.
+/// The longest time that may pass between the leader finding a lease expired and that decision
+/// becoming a Raft entry. An older decision is rejected. The limit is shorter than any election,
+/// because a new leader may have renewed the lease.
 pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
 
 // The four-byte tag and the format version that identify each kind of frame.
@@ -40,10 +41,11 @@ pub enum ControlRequest {
     TransferLeader,
     /// To the leader: renew the leases of these incarnations, which have just been heard from.
     RenewLeases { incarnations: Vec<Origin> },
-    /// To the leader: the revision that each of these nodes has applied.
+    /// To the leader: record the revision that each of these nodes has applied and acted on. The
+    /// response is the `Watermark`.
     Progress { applied: Vec<(NodeId, Revision)> },
     /// To the leader: long-poll until the visibility watermark (the highest revision that every
-    /// node with a lease has applied) exceeds `known`.
+    /// node with a lease has applied and acted on) exceeds `known`.
     Watermark { known: Revision },
     /// To any core: issue new credentials if those in `held` need renewal.
     RenewCertificate { held: Box<HeldCredentials> },

@@ -35,7 +35,7 @@ pub enum FeedRequest {
     /// Fetches one chunk of a snapshot of the view. Requesting chunk 0 starts a new snapshot.
     Snapshot {
         chunk: u32,
-        /// See `FeedPoll::poll_seq`.
+        /// A snapshot request counts as a poll for the lease; see `FeedPoll::poll_seq`.
         poll_seq: u64,
     },
     /// An encoded [`Request`](crate::state::command::Request) for the leader.
@@ -51,9 +51,11 @@ pub struct FeedPoll {
     /// A hash chained over all Raft entries up to `after`. Detects a replicant with a different
     /// history.
     pub chain_hash: Digest,
-    /// Bytes of the next entry's changes already received through `FeedUpdate::partial`.
+    /// How many bytes of the next entry's changes the replicant has already received through
+    /// `FeedUpdate::partial`.
     pub offset: u64,
-    /// The revision up to which the replicant has acted on the changes that it received.
+    /// The revision up to which the replicant has also acted on the changes, beyond applying them
+    /// to its view. It may lag behind `after`.
     pub applied: Revision,
     /// The highest `FeedUpdate::watermark` that the replicant has received.
     pub watermark: Revision,
@@ -90,12 +92,14 @@ pub struct FeedUpdate {
     /// One [`encode_changes`] frame per entry that changed the view. The first starts at byte
     /// `FeedPoll::offset`.
     pub changes: Vec<Vec<u8>>,
-    /// The next page of an entry too large for one response. While this is in use, `changes` is
-    /// empty, except that the entry's last page arrives there.
+    /// An entry whose changes are too large for one response is sent in pages, one per update.
+    /// Every page but the last arrives here, with `changes` empty; the last arrives in `changes`.
     pub partial: Vec<u8>,
     /// Notifications addressed to this replicant only, such as client takeovers.
     pub notices: Vec<Notice>,
-    /// The core's latest revision. It covers everything committed before the lease was granted.
+    /// The core's latest revision, which may be ahead of `revision`. It covers everything committed
+    /// before the lease in `leased_poll_seq` was granted, so that lease takes effect only once the
+    /// replicant has caught up to here.
     pub core_revision: Revision,
     /// The visibility watermark: every node that serves clients has applied this revision.
     pub watermark: Revision,

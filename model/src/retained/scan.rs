@@ -49,6 +49,7 @@ pub(crate) fn scan(
     };
     // The filter without any `$share/GROUP/` prefix.
     let pattern = filter.pattern();
+    // The bounds of the range need not be valid topics, hence `TopicName::unchecked`.
     let mut from = match after {
         Some(after) => Bound::Excluded(after.clone()),
         None => Bound::Included(TopicName::unchecked(first_candidate(pattern))),
@@ -112,12 +113,14 @@ fn step(pattern: &str, topic: &str) -> Step {
     }
 }
 
-/// Computes where to seek when the level of `topic` after `parent` differs from `literal`.
+/// Computes where to seek when the level of `topic` after `parent` differs from `literal`, the
+/// pattern's level. `parent` is the prefix that has matched, including its trailing slash.
 fn seek_after_mismatch(parent: &str, literal: &str, topic: &str) -> Step {
     let exact = format!("{parent}{literal}");
     if topic < exact.as_str() {
         return Step::Seek(exact);
     }
+    // Topics such as `a!` sort between `a` and `a/...`, so matches may still lie ahead.
     let children_prefix = format!("{exact}/");
     if topic < children_prefix.as_str() {
         return Step::Seek(children_prefix);

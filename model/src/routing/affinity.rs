@@ -1,9 +1,9 @@
 //! Maps each message of a shared subscription to a node, and to a member (subscriber) on that node.
 //!
 //! A message is either forwarded directly by the publisher's broker or dispatched from the message
-//! log, the sharded store for persistent sessions. Both paths use these functions. Each step
-//! rehashes the message's routing key with its own seed; otherwise the keys that reach one node
-//! would select only some of its members.
+//! log, the sharded store for persistent sessions. Both paths use these functions. Selecting the
+//! node and selecting the member hash the message's routing key with different seeds; otherwise the
+//! keys that reach one node would select only some of its members.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -56,7 +56,7 @@ impl RoutingKey {
         })
     }
 
-    /// Selects the index of one of a node's members.
+    /// Selects one of the `count` members on a node, and returns its index.
     ///
     /// # Panics
     /// If `count` is zero.

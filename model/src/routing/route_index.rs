@@ -2,11 +2,14 @@
 //!
 //! A *route* pairs a topic filter with a *holder*, which wants the matching messages. The holder is
 //! usually a node with subscribers. Pseudo node IDs stand for two other holders: the message log,
-//! which stores messages for persistent sessions, and a node's sessions that read from that log.
-//! The index is keyed by *pattern*: the filter without any `$share/GROUP/` prefix.
+//! which stores messages for persistent sessions, and a node's *reader*, which represents its
+//! sessions that read from that log. A `node` below may be any holder. The index is keyed by
+//! *pattern*: the filter without any `$share/GROUP/` prefix.
 //!
-//! When a holder is dropped, its routes are hidden at once by a generation stamp, and later
-//! *swept*: freed a few at a time.
+//! When a node goes down or restarts, all its routes are *dropped*. Freeing them at once could take
+//! long, so they are only hidden, and later *swept*: freed a few at a time. Each non-shared route
+//! is stamped with the *generation* in which it was inserted, and is *live* (visible to lookups)
+//! unless its holder has been dropped since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,7 +126,8 @@ impl RouteIndex {
                 continue;
             };
             routes.remove(&key);
-            // The holder may have added the route again since.
+            // Keep the route if the holder has added it again since the drop: it then has a live
+            // stamp. Shared routes were already removed by `drop_holder`.
             let targets = self.index.get(key.filter.pattern());
             let generation = targets.and_then(|targets| targets.generation_of(key.node));
             let is_hidden = generation.is_some_and(|stamp| !self.is_live(key.node, stamp));
@@ -171,6 +175,7 @@ impl RouteIndex {
         let Some(targets) = self.index.get_mut(filter.pattern()) else {
             return;
         };
+        // Remove the pattern itself once its last route is gone.
         if targets.remove(filter, node) {
             let _ = self.index.remove(filter.pattern());
         }
@@ -215,6 +220,7 @@ impl RouteIndex {
                 self.live_targets(expected_targets),
                 "{pattern}"
             );
+            // A single non-shared route must be stored as `Targets::One`.
             if let Some(Targets::Many(subscribers)) = actual {
                 assert!(
                     subscribers.nodes.len() > 1 || !subscribers.groups.is_empty(),

@@ -66,8 +66,10 @@ impl RouteList {
                 continue;
             }
             let nodes = page.entry(key.filter.clone()).or_default();
-            // A route held by the message log itself names no node, so a filter is listed without
-            // nodes if its only subscribers are persistent sessions that no node serves.
+            // List the node that has the subscribers, whether they receive messages directly
+            // (`Node`) or read them from the log (`LogReader`). The log's own route names no node,
+            // so a filter has none if its only subscribers are persistent sessions that no node
+            // serves.
             if let Target::Node(node) | Target::LogReader(node) = Target::from_holder(key.node)
                 && !nodes.contains(&node)
             {

@@ -1,6 +1,7 @@
 //! The replicated table of routes. A route pairs a topic filter with its holder, usually a node
-//! with matching subscribers. Its value is the incarnation (restart count) of the node that added
-//! it. The table is partitioned by holder so that a node's routes can be dropped in one step.
+//! with matching subscribers. The value stored for a route is the incarnation (restart count) of
+//! the node that added it. The table is partitioned by holder so that a node's routes can be
+//! dropped in one step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,6 +19,7 @@ const ROUTE_BYTES: usize = 192;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteTable {
     partitions: BTreeMap<NodeId, Partition>,
+    /// The sum of the partitions' digests. `with` adds one to it and `without` subtracts one.
     digest: Digest,
     bytes: usize,
 }
@@ -51,7 +53,7 @@ impl RouteTable {
         self.bytes
     }
 
-    /// The table's own copy of `key`, if the route exists. See [`Table::stored_key`].
+    /// The table's own copy of `key`, if the route exists. Cloning that copy shares its allocation.
     pub(crate) fn stored_key(&self, key: &RouteKey) -> Option<&RouteKey> {
         self.partitions.get(&key.node)?.rows.stored_key(key)
     }
@@ -99,6 +101,7 @@ impl RouteTable {
             .digest
             .without(old_digest)
             .with(partition.rows.digest());
+        // Every route has a non-zero size, so the partition is empty.
         if partition.bytes == 0 {
             self.partitions.remove(&key.node);
         }

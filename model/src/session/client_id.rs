@@ -10,8 +10,8 @@ use crate::text::{Text, TextError};
 use crate::topic::filter::TopicFilter;
 use crate::validated_text::validated_text;
 
-/// An MQTT client ID. Never empty: the broker assigns an ID to a client that sends none before the
-/// cluster learns of it.
+/// An MQTT client ID. It is never empty: if a client sends none, the broker assigns one before
+/// registering the client with the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify))]
 pub struct ClientId(#[rkyv(with = Text)] Arc<str>);
@@ -30,8 +30,8 @@ impl ClientId {
         Ok(Self(id.into()))
     }
 
-    /// The reserved ID under which the cluster stores the state of a shared subscription group.
-    /// Real clients cannot claim it.
+    /// The reserved ID under which the cluster stores the state of a shared subscription group: its
+    /// whole `$share/` filter. Real clients cannot use such an ID.
     pub fn for_group(filter: &TopicFilter) -> Self {
         Self(Arc::from(filter.as_str()))
     }
@@ -53,9 +53,11 @@ fn check(id: &str) -> Result<(), ClientIdError> {
     if id.is_empty() {
         return Err(ClientIdError::Empty);
     }
+    // Apply the rules that hold for every MQTT string, such as the ban on U+0000.
     Ok(text::check(id)?)
 }
 
+// Implements `as_str` and the common string traits, and runs `check` when an ID is decoded.
 validated_text!(ClientId, ArchivedClientId, check);
 
 #[cfg(test)]

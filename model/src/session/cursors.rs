@@ -10,7 +10,8 @@
 //! cursor = shard | next | sent - next | number of received offsets | deltas between them
 //! ```
 //!
-//! Every field is an unsigned LEB128 varint.
+//! Every field is an unsigned LEB128 varint. The first delta is relative to `next`. Differences
+//! wrap around, so that any cursor round-trips, even one whose offsets are out of order.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

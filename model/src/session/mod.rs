@@ -52,9 +52,10 @@ pub struct Cursor {
     pub shard: u8,
     /// All messages before this offset have been consumed.
     pub next: Offset,
-    /// Messages before this offset may already have been sent to the client.
+    /// Messages from `next` up to this offset may already have been sent to the client, so they are
+    /// sent again as duplicates. `Offset::MAX` if it is unknown how far the owner got.
     pub sent: Offset,
-    /// QoS 2 messages at or after `next` whose receipt the client has confirmed.
+    /// QoS 2 messages at or after `next` for which the client has sent PUBREC.
     pub received: Vec<Offset>,
 }
 
@@ -75,14 +76,16 @@ pub struct SessionRequest {
     pub expected: Option<Epoch>,
     /// Discard any existing session (MQTT Clean Start).
     pub clean_start: bool,
+    /// The session expiry interval.
     pub expiry_s: u32,
     /// The client's user name. Only the same user may claim the session later.
     pub user: Option<String>,
     pub will: Option<Will>,
-    /// The initial cursors for a new session: the end of each shard at some earlier time.
+    /// The initial cursors if the claim creates a new session: the end of each shard, as last seen
+    /// by the claiming node.
     pub cursors: Vec<Cursor>,
-    /// The requesting node served the session under the `expected` epoch and still has all of its
-    /// state.
+    /// The claiming node served the session under the `expected` epoch and still has all of the
+    /// session's state in memory.
     pub has_local_state: bool,
     /// Do not wait for the current owner to hand the session over, because the wait has timed out.
     pub force_takeover: bool,
@@ -126,7 +129,8 @@ pub struct SessionGrant {
     /// epoch, its local state is still valid.
     pub previous_epoch: Option<Epoch>,
     pub checkpoint: SessionCheckpoint,
-    /// No message published after this time has been sent to the client.
+    /// No message published after this time has been sent to the client. Together with
+    /// `Cursor::sent`, it tells the new owner which messages may be duplicates.
     pub sent_until: Timestamp,
     /// Empty if the claiming node already has the subscriptions.
     pub subscriptions: Vec<Subscription>,
@@ -138,16 +142,17 @@ pub struct SessionGrant {
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSession {
     pub id: SessionId,
-    /// The epoch of the last claim. It also changes when the session loses messages, which
-    /// invalidates the previous owner's local state.
+    /// The epoch of the last claim. It also changes when `skip_to` drops messages that the session
+    /// has not consumed, so that the last owner cannot resume from its outdated copy in memory.
     pub epoch: Epoch,
     pub user: Option<Box<str>>,
+    /// The session expiry interval, which starts when the client disconnects.
     pub expiry_s: u32,
     /// When the session expires. `None` while its client is connected.
     pub expires: Option<Timestamp>,
     pub cursors: CompactCursors,
-    /// The latest time at which a message may have been sent to the client: that of the last
-    /// checkpoint, or of losing the owner without a handover.
+    /// The latest time at which a message may have been sent to the client: the time of the last
+    /// checkpoint, or the time at which the owner was lost without a handover.
     pub sent_until: Timestamp,
     /// See `SessionCheckpoint::awaiting_rel`.
     pub awaiting_rel: Box<[u16]>,
@@ -163,6 +168,8 @@ pub(crate) struct PendingHandover {
     pub since: Timestamp,
 }
 
+/// A subscription's row in the cluster state: a `Subscription` without its filter, which is part of
+/// the row's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) struct PersistentSubscription {
     pub since: Revision,
@@ -189,8 +196,9 @@ fn hash_packet_ids(packet_ids: &[u16], hasher: &mut RowHasher) {
 }
 
 impl Cursor {
-    /// Merges a newer checkpoint. `next` never moves backwards, but the newer `received` list is
-    /// used even if its `next` is lower.
+    /// Merges the cursor from a newer checkpoint into this stored one. `next` never moves
+    /// backwards. `sent` and `received` come from `newer` even if its `next` is lower, so that
+    /// newly confirmed QoS 2 messages are recorded.
     fn advance(&mut self, newer: &Self) {
         let next = self.next.max(newer.next);
         let received = newer.received.iter().copied();
@@ -327,8 +335,9 @@ impl PersistentSession {
         self.awaiting_rel = checkpoint.awaiting_rel.as_slice().into();
     }
 
-    /// Moves the cursor for `shard` forward to `next`. If that drops messages that the session
-    /// subscribed to, the caller passes a `loss_epoch`, which becomes the session's epoch.
+    /// Moves an offline session's cursor for `shard` forward to `next`. If that drops messages that
+    /// the session subscribed to, the caller passes a `loss_epoch`, which becomes the session's
+    /// epoch.
     ///
     /// Does nothing while the client is connected or has a QoS 2 delivery in progress on that
     /// shard, because only the owner knows the exact state then.

@@ -20,8 +20,8 @@ use crate::topic::name::TopicName;
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Will {
     pub topic: TopicName,
-    /// Its `expires` is `None`: the expiry interval, `expiry_s`, starts only when the will is
-    /// published.
+    /// The payload and properties. `message.expires` is `None`, because the expiry interval,
+    /// `expiry_s`, starts only when the will is published.
     pub message: Message,
     pub retain: bool,
     /// The Will Delay Interval: how long the client has to reconnect before the will is published.

@@ -16,6 +16,7 @@ use crate::topic::name::TopicName;
 pub enum Change {
     /// The cluster was created, with this ID and name.
     Formed(Cluster),
+    /// Adds a member or replaces its record. The other `Set` variants likewise insert or replace.
     MemberSet(Member),
     MemberRemoved {
         node: NodeId,

@@ -40,8 +40,8 @@ pub struct Batch {
     pub requests: Vec<Request>,
 }
 
-/// The commands that one node has in flight. The request is retried with the same sequence number
-/// until it gets a response, and is applied once.
+/// The commands that one node has in flight. The node retries the request with the same sequence
+/// number until it gets a response, and the request is applied only once.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Request {
     pub origin: Origin,
@@ -62,9 +62,9 @@ pub enum Command {
         name: ClusterName,
         founders: Vec<Member>,
     },
-    /// Admits a node, which stays down until it sends `MemberUp`. If the candidate is already a
-    /// member and has the same public key, this updates its addresses and version without checking
-    /// the credential again.
+    /// Admits `candidate`, a node that has asked to join. It stays down until it sends `MemberUp`.
+    /// If the candidate is already a member and has the same public key, this updates its addresses
+    /// and version without checking the credential again.
     AddMember {
         #[rkyv(with = AsBox)]
         candidate: Candidate,
@@ -94,7 +94,7 @@ pub enum Command {
     },
 
     /// Creates a join token, a credential that admits new nodes. It is valid for `lifetime_ms` from
-    /// now.
+    /// now, and `key` is its public key.
     CreateToken {
         id: TokenId,
         role: TokenRole,
@@ -105,16 +105,16 @@ pub enum Command {
     RevokeToken {
         id: TokenId,
     },
-    /// Adds a certificate authority, which signs from now on. `serial` must be one more than the
-    /// newest serial, or 1 for the first.
+    /// Adds a certificate authority (CA), which signs node certificates from now on. `serial` must
+    /// be one more than the newest serial, or 1 for the first.
     AddAuthority {
         serial: u32,
         certificate: Vec<u8>,
         key: SecretKey,
     },
     /// Completes a CA rotation by no longer trusting the old authority. `renewed` lists the nodes
-    /// with a certificate from the new one. Rejected if any member is missing from it, for example
-    /// because it has just joined.
+    /// with a certificate from the new one. Rejected if that list lacks a member, such as one that
+    /// has just joined.
     RemoveAuthority {
         serial: u32,
         renewed: Vec<NodeId>,
@@ -186,7 +186,8 @@ pub enum Command {
         client: ClientId,
         epoch: Epoch,
     },
-    /// Notifies the node `to` of wills that are due, so that it takes and publishes them.
+    /// Notifies the node `to` of wills whose owner has gone and whose delay has passed, so that it
+    /// takes and publishes them.
     OfferWills {
         to: NodeId,
     },
@@ -195,7 +196,7 @@ pub enum Command {
         client: ClientId,
     },
     /// Like `MemberDown`, proposed by a leader that found the lease expired at `decided_at`.
-    /// Rejected if that is too long ago, because another leader may have renewed the lease since.
+    /// Rejected if that was too long ago, because another leader may have renewed the lease since.
     ExpireLease {
         node: NodeId,
         incarnation: Incarnation,
@@ -204,7 +205,7 @@ pub enum Command {
 
     /// For a shard: appends messages encoded by a
     /// [`MessageWriter`](crate::message_log::MessageWriter). `view_revision` is the cluster state
-    /// revision that the origin had applied.
+    /// revision that the origin had applied; subscriptions made later do not receive the messages.
     Append {
         view_revision: Revision,
         messages: Vec<u8>,
@@ -252,8 +253,8 @@ pub enum Command {
         client: ClientId,
         epoch: Epoch,
         /// The session expiry interval. With `Some`, the origin remains the client's owner. `None`
-        /// means that it never accepted the connection: its ownership is then released, and the
-        /// interval from the claim applies.
+        /// means that the origin never accepted the connection: its ownership is then released, and
+        /// the interval from the claim applies.
         expiry_s: Option<u32>,
     },
     /// Deletes a bounded number of sessions whose expiry time has passed.

@@ -14,7 +14,8 @@ use crate::cluster::token::TOKEN_KEY_BYTES;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::state::command::Command;
 
-/// Allowance for the alignment and pointer of a value stored outside the command itself.
+/// Allowance for the alignment padding and the pointer of each value that is stored outside the
+/// command itself.
 const SLACK_BYTES: usize = 32;
 
 /// An upper bound on the bytes that `command` adds to an encoded request: its size in memory, which
@@ -23,6 +24,8 @@ pub fn command_bytes(command: &Command) -> usize {
     size_of::<Command>() + 2 * SLACK_BYTES + heap_bytes(command)
 }
 
+/// The size of the data that `command` points to: strings, vectors and the fields that are boxed
+/// when it is archived.
 fn heap_bytes(command: &Command) -> usize {
     match command {
         Command::Form { name, founders, .. } => {

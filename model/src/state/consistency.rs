@@ -29,9 +29,10 @@ pub(super) fn find_violation(
         .or_else(|| event_violation(progress, core))
 }
 
-/// Members must be stored under their own ID, each core (and no other node) must have a unique slot
-/// in the order of election timeouts, and no member may have a tombstone, which marks a removed
-/// node.
+/// - Each member (node of the cluster) is stored under its own ID.
+/// - Each core, and no other node, has a unique *election slot*: its rank in the order of election
+///   timeouts.
+/// - No member has a tombstone, the record of a removed node.
 fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (node, member) in view.members.iter() {
         if *node != member.id {
@@ -55,10 +56,11 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// Routes and client ownership must belong to a node that is up, in its current incarnation (run).
-/// A stored will has no `due` time while its client's owner is up. Such a will must come from the
-/// client's current connection, which the owner's `epoch` identifies. Requests cached to
-/// deduplicate retries must come from a member.
+/// - Routes and client IDs belong to nodes that are up, in their current *incarnation* (a counter
+///   of restarts and rejoins). The node that holds a client ID is that client's *owner*.
+/// - A will without a `due` time, at which to publish it, comes from the client's current
+///   connection. The owner's `epoch` identifies that connection.
+/// - Requests that are cached to deduplicate retries come from members.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
         let member = view.members.get(&node);
@@ -123,11 +125,13 @@ fn session_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let routes = view.routes.iter().map(|(key, _)| (key.node, &key.filter));
     let actual_routes = routes.filter(|(holder, _)| !holder.is_real_node());
     let expected_routes = ref_counts.keys().map(|(holder, filter)| (*holder, filter));
+    // Both sequences are sorted by node and filter.
     (!actual_routes.eq(expected_routes))
         .then(|| "the message log's routes do not match the subscriptions".to_owned())
 }
 
-/// Only join tokens for cores are single-use and record the node that they admitted.
+/// The number of join tokens is bounded. Only tokens for cores are single-use, so only they record
+/// the node that they admitted. That node must be a current or former member.
 fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let count = core.tokens.len();
     if count > MAX_TOKENS {
@@ -151,7 +155,7 @@ fn token_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// Certificate authority serials start at 1 or above and are consecutive.
+/// The cluster's CAs are bounded in number, and their serials are consecutive and at least 1.
 fn authority_violation(core: &CoreRows) -> Option<String> {
     let serials: Vec<u32> = core.authorities.iter().map(|(serial, _)| *serial).collect();
     let are_consecutive = |pair: &[u32]| pair[0].checked_add(1) == Some(pair[1]);

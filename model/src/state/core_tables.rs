@@ -34,6 +34,8 @@ pub(super) struct CoreTables {
     will_bytes: usize,
     /// The wills that have a due time, earliest first.
     due_wills: BTreeSet<(Timestamp, ClientId)>,
+    /// Derived from `rows.sessions` and `rows.subscriptions`: their total size, the order in which
+    /// sessions expire, and how many subscriptions use each route (subscribed topic filter).
     pub(super) sessions: SessionIndex,
 }
 
@@ -106,6 +108,7 @@ impl CoreTables {
         self.rows.owners.get(client)
     }
 
+    /// Lists clients and their owners in client ID order, starting at `client` if it is given.
     pub(super) fn owners_from(
         &self,
         client: Option<&ClientId>,
@@ -124,6 +127,7 @@ impl CoreTables {
         self.clients_by_node.insert((node, client));
     }
 
+    /// Removes the client's owner. Its will and session are left unchanged.
     pub(super) fn release(&mut self, client: &ClientId) {
         if let Some(previous) = self.rows.owners.remove(client) {
             self.clients_by_node
@@ -187,8 +191,9 @@ impl CoreTables {
             let due = Some(time.plus_millis(delay_ms));
             self.set_will(client, StoredWill { due, ..stored });
         }
-        // A session without an expiry time was still connected, so its owner never recorded what it
-        // had sent. `mark_owner_lost` assumes that any message up to `time` may have been sent.
+        // A session without an expiry time was still connected, so the lost owner never recorded
+        // which messages it had sent to the client. `mark_owner_lost` therefore records that any
+        // message up to `time` may have been sent.
         self.update_session(client, |session| {
             if session.expires.is_none() {
                 session.mark_owner_lost(time);

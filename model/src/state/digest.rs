@@ -1,5 +1,6 @@
-//! Hashing for comparing replicas of the cluster state, which consists of tables of rows: row
-//! hashes, order-independent digests of sets of rows, and the hash chain over Raft entries.
+//! Hashes with which nodes check that their replicas of the cluster state are equal. The state
+//! consists of tables of rows, so there are three kinds: the hash of one row, the order-independent
+//! digest of a set of rows, and the hash chain over the applied Raft entries.
 
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128_with_seed};
 

@@ -9,8 +9,11 @@
 //!               rejection             reply, and rows of the core-only tables
 //! ```
 //!
-//! `apply` is total, synchronous and deterministic. It reads no clock: the leader writes the time
-//! into each batch.
+//! A *batch* is one Raft entry. It holds *requests*, each a numbered list of *commands* from one
+//! node. The entry's log index is its *revision*.
+//!
+//! `apply` handles every batch without failing, and is synchronous and deterministic. It reads no
+//! clock: the leader writes the time into each batch.
 //!
 //! - Input: `command`, `command_size`.
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
@@ -125,8 +128,8 @@ impl ClusterState {
     }
 
     /// Excludes from topic lookups the routes that lead to the message log, the replicated store of
-    /// messages for persistent sessions. For a node that serves no clients and so never appends to
-    /// it.
+    /// messages for persistent sessions. A node that serves no clients calls this, because it never
+    /// appends to that log.
     pub fn exclude_log_routes(&mut self) {
         self.view.exclude_log_routes();
     }
@@ -249,7 +252,8 @@ impl ClusterState {
             origin,
             revision,
             time: self.progress.time,
-            // Counts the wills and subscriptions that this request handles in claiming client IDs.
+            // The size of the wills and subscriptions that this request has processed so far while
+            // claiming client IDs. It is checked against a per-request limit.
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
             mutant: self.mutant,
@@ -297,9 +301,10 @@ impl ClusterState {
         (last.incarnation == request.origin.incarnation).then_some(last)
     }
 
-    /// Caches the replies for a retry. Skipped for a node that was just removed, whose tombstone
-    /// (record of removal) rejects retries. Also skipped for an incarnation that failed to register
-    /// itself with `MemberUp`, which must not overwrite the row of the current incarnation.
+    /// Caches the replies for a retry, with two exceptions. A node that was just removed needs
+    /// none, because its tombstone (record of removal) rejects retries. A new incarnation whose
+    /// `MemberUp` command failed to register it must not overwrite the replies of the current
+    /// incarnation.
     fn cache_replies(&mut self, request: &Request, replies: &Replies) {
         let Origin { node, incarnation } = request.origin;
         let member = self.view.member(node);

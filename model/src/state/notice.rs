@@ -16,15 +16,16 @@ pub enum Notice {
     /// Another node now owns the client under `epoch`. The recipient must drop its connection and
     /// session.
     TakenOver { client: ClientId, epoch: Epoch },
-    /// A will is due and no node has taken it yet, so the recipient should take and publish it.
-    /// `epoch` identifies the ownership under which the will was registered.
+    /// A will is due. The recipient should try to remove it from the cluster state, and publish it
+    /// only if that succeeds. `epoch` identifies the ownership under which the will was registered.
     WillDue {
         client: ClientId,
         #[rkyv(with = AsBox)]
         will: Will,
         epoch: Epoch,
     },
-    /// The recipient must disconnect the client that it owns under `epoch`.
+    /// The client was kicked or its session has expired. The recipient, which owns the client under
+    /// `epoch`, must disconnect it.
     Kicked { client: ClientId, epoch: Epoch },
     /// The client has connected to another node, which waits for the recipient to hand over the
     /// persistent session: to commit its delivery progress and stop serving it. `epoch` is the

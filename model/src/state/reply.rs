@@ -34,7 +34,8 @@ pub type RequestOutcome = Result<Replies, RequestRejection>;
 /// The replies to a request. They are cached so that a retry gets the same response.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replies {
-    /// The entry in which the request took effect; for a retry, an earlier one.
+    /// The entry in which the request took effect. For a retried request, this is the entry that
+    /// first applied it.
     pub revision: Revision,
     pub replies: Vec<Reply>,
 }
@@ -57,14 +58,14 @@ pub enum Reply {
     /// The client ID and its persistent session were claimed.
     SessionClaimed(#[rkyv(with = AsBox)] SessionGrant),
     /// Another node owns the client and was asked to hand over the session. The proposing node is
-    /// notified when it has.
+    /// notified when the handover is complete, and must then claim again.
     HandoverPending,
     /// The subscription is stored and has been in effect since revision `since`.
     Subscribed {
         since: Revision,
     },
     /// The messages were appended to a shard of the message log, which stores them for persistent
-    /// sessions. Their offsets are below `end`.
+    /// sessions. `end` is an exclusive upper bound on their offsets in that shard.
     Appended {
         end: Offset,
     },
@@ -100,11 +101,14 @@ pub enum Rejection {
     TokenIdInUse { id: TokenId },
     #[error("token lifetime must be between 1 second and 366 days")]
     InvalidTokenLifetime,
+    /// Certificate authorities (CAs) sign the nodes' certificates. The cluster trusts one, or two
+    /// while it rotates from an old CA to a new one.
     #[error(
         "two certificate authorities are trusted already; \
          remove the old one once every node has a certificate from the new one"
     )]
     RotationInProgress,
+    /// The cluster's successive CAs have consecutive serial numbers.
     #[error(
         "the next certificate authority must have serial {expected}; reload the list and retry"
     )]
@@ -132,10 +136,12 @@ pub enum Rejection {
     NoSuchWill,
     #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
-    /// The leader's decision to mark a node down, because the node's lease ran out, was applied too
-    /// late.
+    /// The leader decided to mark a node down because the node's lease (the time for which it may
+    /// serve clients without contacting the leader) had run out, but the command was applied too
+    /// long after that decision.
     #[error("the lease expiry is stale: the node may have renewed its lease since")]
     StaleLeaseExpiry,
+    /// The messages to append to the message log could not be decoded.
     #[error("malformed message at byte {position}")]
     MalformedMessage { position: u64 },
     /// A command for the message log was sent to the cluster state, or the reverse. Each is
@@ -170,7 +176,8 @@ pub enum CommandLimit {
     Sessions,
 }
 
-/// Why a whole request was rejected without executing any of its commands.
+/// Why a whole request was rejected without executing any of its commands. `node` is the sender,
+/// and `found` is the value that its request carried.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum RequestRejection {
     #[error("the cluster is not formed yet")]
@@ -192,8 +199,10 @@ pub enum RequestRejection {
         node: NodeId,
         incarnation: Incarnation,
     },
+    /// The first command of a new incarnation must be `MemberUp`, which registers it.
     #[error("incarnation {found} of node {node} has not registered yet")]
     NotRegistered { node: NodeId, found: Incarnation },
+    /// Each node numbers its requests in increasing order.
     #[error("request {found} is older than the node's last applied request, {last}")]
     StaleSequence { found: Sequence, last: Sequence },
     #[error("a request of {commands} commands exceeds the limit of {limit}")]

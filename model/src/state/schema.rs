@@ -1,13 +1,15 @@
 //! The [`Schema`] of each replicated table: its key and value types, how a row is hashed into the
-//! table's digest, and its approximate size in a snapshot.
+//! table's digest, and the row's approximate size in a snapshot. The constants in `row_bytes` are
+//! rough estimates.
 //!
-//! Most tables belong to the cluster state. The last two belong to each shard of the message log,
-//! the replicated store of messages for persistent sessions. A *revision* is a Raft log index. An
-//! *epoch* is the revision at which a node became the owner of a client ID, and an *incarnation*
-//! counts a node's restarts and rejoins.
+//! Most tables belong to the cluster state. `Unreleased` and `Publishers` belong to each shard of
+//! the message log, the replicated store of messages for persistent sessions. A *revision* is a
+//! Raft log index. An *epoch* is the revision at which a node became the owner of a client ID, and
+//! an *incarnation* counts a node's restarts and rejoins.
 //!
-//! Replicas compare digests, so changing a tag (of a table or of an enum variant) or the order of
-//! hashed fields breaks compatibility.
+//! Replicas compare digests to check that they hold the same state. Changing a *tag* (the number
+//! that identifies a table or an enum variant in the hash) or the order of hashed fields therefore
+//! breaks compatibility.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -36,6 +38,7 @@ pub(crate) struct Members;
 /// The topic filters for which each node has subscribers, with the incarnation that added each.
 pub(crate) struct Routes;
 pub(crate) struct RetainedMessages;
+/// The client IDs, users and addresses that may not connect.
 pub(crate) struct Bans;
 pub(crate) struct Settings;
 /// The node that owns each client ID.
@@ -50,6 +53,7 @@ pub(crate) struct Tokens;
 pub(crate) struct Authorities;
 /// The history of membership and credential changes, for operators.
 pub(crate) struct Events;
+/// The will of each client, stored so that another node can publish it if the owner fails.
 pub(crate) struct Wills;
 /// Persistent MQTT sessions.
 pub(crate) struct Sessions;
@@ -450,7 +454,8 @@ fn hash_addresses(addresses: &[String], hasher: &mut RowHasher) {
         .for_each(|address| hasher.write_str(address));
 }
 
-/// Identifies the variant only; its fields follow from the rest of the state.
+/// The tag of a rejection's variant. Its fields are not hashed, because they follow from the rest
+/// of the state.
 fn rejection_tag(rejection: &Rejection) -> u64 {
     match rejection {
         Rejection::AlreadyFormed => 0,

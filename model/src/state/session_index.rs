@@ -5,8 +5,8 @@
 //! A *route* pairs a topic filter with a *holder*, normally a node that wants the matching
 //! messages. Persistent sessions instead get their QoS 1 and 2 messages from the *message log*, a
 //! replicated store separate from the cluster state, so their routes have pseudo node IDs as
-//! holders. The route table is kept elsewhere, and a route's presence in it counts as the first
-//! reference.
+//! holders. Several subscriptions can need the same route. A route's presence in the route table,
+//! which is kept elsewhere, counts as its first reference; this index counts only the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,6 +103,7 @@ impl SessionIndex {
         self.bytes -= PersistentSubscription::size(client, filter);
     }
 
+    /// Whether `bytes` more fit within the cluster's limit on the total size of sessions.
     pub(super) const fn has_capacity_for(&self, bytes: usize) -> bool {
         self.bytes + bytes <= MAX_SESSION_BYTES
     }
@@ -132,8 +133,8 @@ impl SessionIndex {
         self.extra_refs.contains_key(&(holder, filter.clone()))
     }
 
-    /// Removes a reference to a route. Returns `true` if it was the last, so the route must be
-    /// removed.
+    /// Removes a reference to a route. `route_exists` says whether the route table has it. Returns
+    /// `true` if this was the last reference, so the route must be removed.
     pub(super) fn remove_route_ref(
         &mut self,
         holder: NodeId,

@@ -2,10 +2,11 @@
 //! much of the message log is still needed. They run on a point-in-time copy, so they do not block
 //! the state machine.
 //!
-//! The message log stores the messages for persistent sessions and is split into *shards*. It
-//! serves their non-shared subscriptions whose QoS is or was above 0 (`is_logged`). A session has
-//! one cursor (its next offset) per shard. Its *lag* is the number of stored messages after its
-//! cursors, whether or not they match its subscriptions.
+//! The message log stores the messages for persistent sessions and is split into *shards*. A
+//! subscription is *served from the log* (`is_logged`) if it is not shared and its QoS is or was
+//! above 0. A session has one *cursor* per shard: the offset of the next message to consume. The
+//! session's *lag* is the number of stored messages after its cursors, whether or not they match
+//! its subscriptions. *Trimming* a shard deletes its oldest messages.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,8 +23,8 @@ use crate::topic::filter::TopicFilter;
 #[derive(Debug, PartialEq, Eq)]
 pub struct LaggingSession {
     pub client: ClientId,
-    /// The session's epoch, which changes whenever a node takes ownership of it or it loses
-    /// messages.
+    /// A version of the session that changes whenever a node takes ownership of the session or
+    /// messages that it needs are dropped.
     pub epoch: Epoch,
     /// The session's cursor in the shard.
     pub next: Offset,
@@ -58,7 +59,7 @@ pub struct SessionsSnapshot {
 }
 
 impl SessionsSnapshot {
-    /// Returns those of `ids` that still exist.
+    /// Returns the IDs in `ids` whose sessions still exist.
     pub fn existing_ids(&self, ids: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
         if ids.is_empty() {
             return BTreeSet::new();
@@ -165,8 +166,11 @@ impl SessionsSnapshot {
     }
 
     /// Scans up to `limit` sessions starting at `from`. Returns the offline ones whose lag exceeds
-    /// `lag_threshold`, and the client ID at which to resume. Skips shared subscription groups and
-    /// sessions with a QoS 2 delivery in progress.
+    /// `lag_threshold`, and the client ID at which to resume (`None` at the end). The caller
+    /// enforces the backlog quota on them by advancing their cursors.
+    ///
+    /// Skips shared subscription groups, and sessions with a QoS 2 delivery in progress, whose
+    /// cursors must not be advanced.
     pub fn scan_offline(
         &self,
         from: &ClientId,
@@ -223,7 +227,8 @@ impl SessionsSnapshot {
             let mut cursors = session.cursors.iter();
             let shard_cursor = cursors.find(|cursor| cursor.shard == shard);
             let next = shard_cursor.map_or_else(Offset::default, |cursor| cursor.next);
-            // Compare offsets first: it is cheaper than scanning subscriptions and rarely succeeds.
+            // Compare offsets first: that cheap test rules out most sessions before `reads_log`
+            // scans their subscriptions.
             if slowest.is_none_or(|(min_offset, _)| next < min_offset) && self.reads_log(client) {
                 slowest = Some((next, client));
             }
@@ -238,8 +243,10 @@ impl SessionsSnapshot {
     }
 
     /// Returns up to `limit` offline sessions whose cursor in `shard` is at least `min_lag` below
-    /// `end`, highest lag first. Skips sessions with a QoS 2 delivery in progress and those that
-    /// `is_candidate` rejects.
+    /// `end`, highest lag first. The caller advances their cursors past non-matching messages.
+    ///
+    /// Skips sessions with a QoS 2 delivery in progress, whose cursors must not be advanced, and
+    /// those that `is_candidate` rejects, given their client ID, epoch and cursor.
     pub fn lagging_offline(
         &self,
         shard: u8,
@@ -260,6 +267,7 @@ impl SessionsSnapshot {
         self.lagging_sessions(shard, limit, |_, _, cursor| cursor.next < end)
     }
 
+    /// Returns up to `limit` sessions that satisfy `predicate`, lowest cursor in `shard` first.
     fn lagging_sessions(
         &self,
         shard: u8,

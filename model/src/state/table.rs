@@ -1,8 +1,8 @@
 //! A table of the replicated state: ordered rows with an incrementally maintained digest, the hash
 //! with which replicas check that they agree.
 //!
-//! Rows live in a persistent map, so a clone takes constant time and is unaffected by later writes.
-//! Snapshots are encoded from such clones, off the path that applies entries.
+//! Rows live in a copy-on-write map, so a clone takes constant time and is unaffected by later
+//! writes. Snapshots are encoded from such clones while further Raft entries are applied.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -25,6 +25,7 @@ pub(crate) trait Schema {
 
 pub(crate) struct Table<S: Schema> {
     rows: OrdMap<S::Key, S::Value>,
+    /// The wrapping sum of the row hashes, so a row can be added or removed in any order.
     digest: Digest,
 }
 
@@ -107,7 +108,7 @@ impl<S: Schema> Table<S> {
     }
 }
 
-/// Clones leading rows until their size reaches `max_bytes`.
+/// Clones leading rows until their size reaches `max_bytes`. The last row may exceed the limit.
 pub(crate) fn take_rows<'a, S: Schema>(
     rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,
     max_bytes: usize,

@@ -6,9 +6,16 @@
 //! increases whenever it restarts or rejoins. The *view* is the part of the state that all nodes
 //! hold, and tests compare a *digest* (hash) to show that nothing changed.
 //!
+//! A node sends commands in a request with a sequence number, and one Raft entry holds a batch of
+//! requests. Applying the entry yields one *outcome* per request, which is either a reply to each
+//! command or a rejection of the whole request, and the *changes* to the view.
+//!
 //! The harness starts with a cluster of nodes 1 and 2, both cores (Raft members). Its methods that
-//! submit commands take the sender's node ID and incarnation as their first two arguments. `claim`
-//! takes the epoch that it expects the current owner to have, and `retain` a payload size.
+//! submit commands take the sender's node ID and incarnation as their first two arguments.
+//! `request` only builds a request, `submit` also applies it, and `execute` submits a single
+//! command. `claim` takes the epoch that it expects the current owner to have, `member_down` the ID
+//! and incarnation of the failed node, and `retain` a payload size. `owner_of` returns the owner's
+//! node ID and epoch.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -376,6 +383,7 @@ fn retain_enforces_quota_of_command() {
     let too_large = Some((CommandLimit::RetainedTotal, 300));
     assert_eq!(propose("a", 136, 2, 300), too_large);
     assert_eq!(propose("c", 0, 3, 300), too_large);
+    // A replacement is allowed even above the count limit. This one frees 35 bytes.
     assert_eq!(propose("b", 0, 0, 300), None);
     assert_eq!(propose("c", 0, 3, 330), None);
     assert_eq!(cluster.state.view().retained_count(), 3);
@@ -401,6 +409,8 @@ fn expired_retained_removal_is_bounded_per_entry() {
     assert_eq!(cluster.apply(Vec::new()).changes.len(), MESSAGES - removed);
 }
 
+/// The grace period allows for nodes whose clocks are behind the leader's, and which therefore
+/// still consider the messages valid.
 #[test]
 fn expired_retained_messages_are_removed_after_grace_period() {
     let mut cluster = TestCluster::formed();

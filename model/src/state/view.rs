@@ -34,25 +34,27 @@ use crate::topic::name::TopicName;
 
 /// Hashed into the digest with the cluster's identity, to set it apart from the tables' rows.
 const CLUSTER_TAG: u8 = 0;
-/// How many dropped routes are freed from the index each time the revision advances.
+/// How many of the routes removed by `drop_routes` are freed from the route index each time the
+/// revision advances.
 const SWEEP_BATCH_SIZE: usize = 512;
 
 #[derive(Debug)]
 pub struct ClusterView {
     pub(crate) tables: ViewTables,
-    /// Finds the routes (pairs of filter and node) that match a topic. Built on the first lookup or
-    /// persistent subscription: it takes more memory than the routes themselves, and a node without
-    /// clients may never need it.
+    /// Finds the routes that match a topic. The index takes more memory than the routes themselves,
+    /// and a node without clients may never need it, so it is built only on the first lookup or
+    /// when a route of a persistent session is added.
     route_index: OnceLock<RouteIndex>,
     /// The last Raft entry whose changes have all been applied.
     revision: Revision,
-    /// The node that holds this view. Its routes are not indexed, since it matches its own
-    /// subscribers itself.
+    /// The node on which this copy of the view lives. That node's routes are not indexed, since its
+    /// broker matches topics against the local subscriptions itself.
     local_node: Option<NodeId>,
     /// Whether the message log's routes are left out of the index, because no client publishes on
     /// this node.
     excludes_log_routes: bool,
     hash_seed: u64,
+    /// The total size of the retained messages, and an index of their expiry times.
     retained_totals: RetainedTotals,
     /// The number of members that are not cores.
     replicant_count: usize,
@@ -63,6 +65,7 @@ pub struct ClusterView {
 /// The replicated rows of a view. Everything else is derived from them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ViewTables {
+    /// The cluster's ID and name. `None` until the cluster has been formed.
     pub(crate) cluster: Option<Cluster>,
     pub(crate) members: Table<Members>,
     pub(crate) routes: RouteTable,
@@ -98,7 +101,7 @@ impl ClusterView {
         self.local_node
     }
 
-    /// Sets the node that holds this view, excluding its routes from topic lookups.
+    /// Sets the node on which this view lives, and excludes that node's routes from topic lookups.
     pub fn set_local_node(&mut self, node: NodeId) {
         self.local_node = Some(node);
         self.route_index = OnceLock::new();
@@ -163,7 +166,7 @@ impl ClusterView {
                 self.replicant_count -=
                     previous.map_or(0, |member| usize::from(!member.roles.is_core()));
             }
-            // `origin` is the route's holder, with the incarnation (run) of the node that added it.
+            // `origin` is the route's holder and its incarnation (restart counter).
             Change::RouteAdded { origin, filter } => {
                 let node = origin.node;
                 if let Some(index) = self.route_index.get_mut()
@@ -175,8 +178,9 @@ impl ClusterView {
                     .routes
                     .insert(RouteKey { node, filter }, origin.incarnation);
                 if is_indexed && !node.is_real_node() {
-                    // Message log traffic will need the index. Building it later in one go
-                    // would hold the lock for as long as there are routes to insert.
+                    // A persistent session is using the message log, so lookups will follow. Build
+                    // the index now and keep it up to date: building it later from many routes
+                    // would block everything that waits for the lock around this view.
                     self.route_index();
                 }
             }
@@ -242,13 +246,13 @@ impl ClusterView {
         self.members_version
     }
 
-    /// Whether any member is not a core and therefore needs the stream of changes.
+    /// Whether any member is a replicant, and therefore needs the stream of changes.
     pub const fn has_replicants(&self) -> bool {
         self.replicant_count > 0
     }
 
-    /// All routes, ordered by node and then by filter, each with the incarnation (run) of the node
-    /// that added it.
+    /// All routes, ordered by holder and then by filter, each with the incarnation (restart
+    /// counter) that its holder had when the route was added, or 0 for a pseudo node.
     pub fn routes(&self) -> impl Iterator<Item = (NodeId, &TopicFilter, Incarnation)> {
         self.tables
             .routes
@@ -270,8 +274,8 @@ impl ClusterView {
         self.tables.routes.contains(&RouteKey { node, filter })
     }
 
-    /// Calls `visit` with the targets of every filter that matches `topic`. A node is visited once
-    /// per matching filter.
+    /// Calls `visit` with the targets of every filter that matches `topic`. A target is a route's
+    /// holder or a shared subscription group. A node is visited once per matching filter.
     pub fn for_each_target(&self, topic: &TopicName, visit: impl FnMut(Target<'_>)) {
         self.route_index().for_each_target(topic.as_str(), visit);
     }
@@ -342,6 +346,7 @@ impl ClusterView {
         self.retained_totals.expired_before(cutoff)
     }
 
+    /// The ban on `subject` (such as a client ID), if there is one.
     pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
         self.tables.bans.get(subject)
     }
@@ -405,6 +410,7 @@ impl ClusterView {
         }
     }
 
+    /// Returns the route index, building it on first use.
     fn route_index(&self) -> &RouteIndex {
         self.route_index.get_or_init(|| {
             let mut index = RouteIndex::new(self.hash_seed);

@@ -10,10 +10,14 @@ use crate::text::{self, Text, TextError};
 use crate::topic::name::TopicName;
 use crate::validated_text::validated_text;
 
-/// A validated topic filter: either a plain pattern or a shared one (`$share/group/pattern`).
+/// A validated topic filter: either a plain one, or a shared subscription (`$share/group/pattern`).
+/// The *pattern* is the part that topics are matched against; the error messages call it the
+/// filter.
 ///
 /// In a pattern, `+` matches exactly one level. `#` must be the last level and matches zero or more
 /// levels.
+///
+/// The `Text` wrapper makes rkyv encode the `Arc` as a plain string.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicFilter(#[rkyv(with = Text)] Arc<str>);
@@ -69,7 +73,8 @@ impl TopicFilter {
         split_share(&self.0).map_or(&self.0, |(_, pattern)| pattern)
     }
 
-    /// The pattern as an owned string. Reuses the filter's allocation unless the filter is shared.
+    /// The pattern as an owned string. A plain filter reuses its allocation, whereas a `$share`
+    /// filter needs a new one.
     pub(crate) fn owned_pattern(&self) -> Arc<str> {
         match split_share(&self.0) {
             None => Arc::clone(&self.0),
@@ -101,8 +106,9 @@ pub(crate) fn pattern_is_wildcard(pattern: &str) -> bool {
     pattern.bytes().any(|byte| matches!(byte, b'+' | b'#'))
 }
 
-/// A leading wildcard does not match topics that start with `$`, which are reserved for the server.
+/// Whether `topic` matches the valid `pattern`.
 fn pattern_matches(pattern: &str, topic: &str) -> bool {
+    // A leading wildcard does not match the `$` topics, which are reserved for the server.
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
         return false;
     }
@@ -146,6 +152,7 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
 }
 
 fn check(filter: &str) -> Result<(), TopicFilterError> {
+    // The rules for all MQTT strings: at most 65,535 bytes, and no U+0000.
     text::check(filter)?;
     let Some(shared) = strip_share_prefix(filter) else {
         return check_pattern(filter);
@@ -189,6 +196,7 @@ fn shift_error_position(error: TopicFilterError, offset: usize) -> TopicFilterEr
     }
 }
 
+// Implements `as_str`, formatting, and validation with `check` whenever rkyv decodes a filter.
 validated_text!(TopicFilter, ArchivedTopicFilter, check);
 
 #[cfg(test)]

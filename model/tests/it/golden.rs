@@ -97,7 +97,8 @@ fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command {
     }
 }
 
-/// Commands for join tokens and certificate authorities, including some that are rejected.
+/// Commands for join tokens and certificate authorities (CAs, identified by serial number). Some
+/// are deliberately invalid, so that the golden files also cover rejections.
 fn security_commands() -> Vec<Command> {
     let (id, other_id) = (TokenId::new(0xfedc_ba98_7654_3210), TokenId::new(2));
     let create = |id, role| Command::CreateToken {
@@ -334,8 +335,8 @@ fn digests_v1() {
 
 #[test]
 fn feed_v1() {
-    // The feed is the stream of state changes that non-Raft nodes poll from a Raft member. The
-    // files `follow` and `steps` hold one poll and one update.
+    // The feed is the stream of state changes that replicants poll from a core. `follow.v1.bin`
+    // holds one poll, and `steps.v1.bin` one update sent in response.
     let poll = FeedRequest::Poll(FeedPoll {
         after: Revision::new(17),
         chain_hash: Digest::new(5),

@@ -1,5 +1,5 @@
-//! Checks that mutants (deliberate bugs for testing the checkers) can be enabled only in debug
-//! builds. Run it without debug assertions to cover the release case.
+//! Checks that mutants (deliberate bugs, injected to verify that the tests detect them) can be
+//! enabled only in debug builds. Run this test without debug assertions to cover the release case.
 
 use quorate_model::mutant::{ActiveMutant, Mutant};
 

@@ -16,6 +16,7 @@ pub(super) const CONNECT_FIRST_BYTE: u8 = 0x10;
 /// The Will QoS and Will Retain bits of the connect flags.
 const WILL_QOS_RETAIN_MASK: u8 = 0b0011_1000;
 
+/// The properties that a CONNECT may carry besides user properties, which are always allowed.
 const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::SESSION_EXPIRY,
     id::RECEIVE_MAXIMUM,
@@ -83,6 +84,7 @@ pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
         connect.password = Some(reader.binary()?);
     }
     reader.expect_end()?;
+    // Authentication Data without an Authentication Method is a protocol error.
     match (connect.auth_method, connect.auth_data) {
         (None, Some(_)) => Err(DecodeError::NoAuthMethod),
         _ => Ok(connect),
@@ -221,6 +223,7 @@ fn encode_flags(connect: &Connect<'_>) -> u8 {
 
 fn write_connect_properties(connect: &Connect<'_>, out: &mut Vec<u8>) {
     let alias_maximum = connect.topic_alias_maximum;
+    // Topic Alias Maximum and the two request flags are omitted if they have their default values.
     let properties = [
         connect.session_expiry_s.map(Property::SessionExpiry),
         connect.receive_maximum.map(Property::ReceiveMaximum),

@@ -1,4 +1,5 @@
-//! Decodes a frame into a packet: checks the fixed header flags and dispatches on the packet type.
+//! Decodes a frame (the bytes of one complete MQTT packet): checks the fixed header flags and
+//! dispatches on the packet type.
 
 use super::acknowledgement::{PUBACK_PUBREC_CODES, PUBREL_PUBCOMP_CODES};
 use super::error::{DecodeError, Malformed};

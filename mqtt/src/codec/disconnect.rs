@@ -50,6 +50,7 @@ const ALLOWED_CODES: &[ReasonCode] = &[
 pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Disconnect<'a>, DecodeError> {
     let mut reader = Reader::new(body);
     let mut disconnect = Disconnect::new(ReasonCode::Success);
+    // An MQTT 3 DISCONNECT has no body. In MQTT 5, an empty body means a normal disconnection.
     if !version.is_v5() || reader.is_empty() {
         reader.expect_end()?;
         return Ok(disconnect);
@@ -64,6 +65,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Disconnect<
             Property::SessionExpiry(seconds) => disconnect.session_expiry_s = Some(seconds),
             Property::ReasonString(text) => disconnect.diagnostics.reason_string = Some(text),
             Property::ServerReference(text) => disconnect.server_reference = Some(text),
+            // Only User Properties remain, which are always allowed and are collected below.
             _ => {}
         }
     }
@@ -78,6 +80,7 @@ pub(super) fn encode(version: Version, disconnect: &Disconnect<'_>, out: &mut Ve
     let has_properties = disconnect.session_expiry_s.is_some()
         || disconnect.server_reference.is_some()
         || disconnect.diagnostics != Diagnostics::default();
+    // MQTT 5 allows omitting empty properties, and then also a reason code of `Success`.
     let omit_body = disconnect.reason == ReasonCode::Success && !has_properties;
     write_length_prefixed(out, |out| {
         if !version.is_v5() || omit_body {

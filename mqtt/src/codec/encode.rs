@@ -8,7 +8,8 @@ use super::{acknowledgement, auth, connack, connect, disconnect, publish, suback
 use crate::packet::{Diagnostics, Packet};
 use crate::version::Version;
 
-/// The packet exceeds the receiver's size limit even without its optional diagnostics.
+/// The packet exceeds the receiver's size limit even without its optional diagnostics (reason
+/// string and user properties).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("packet of {bytes} bytes exceeds the receiver's limit of {limit} bytes")]
 pub struct TooLarge {
@@ -21,7 +22,7 @@ pub struct TooLarge {
 /// # Panics
 /// If the packet or one of its fields exceeds the maximum length that MQTT can encode.
 pub fn encode(version: Version, packet: &Packet<'_>, out: &mut Vec<u8>) {
-    // The hex literals are first bytes of the fixed header: packet type and flags.
+    // The hex literals are the first byte of each fixed header: packet type and flags.
     match packet {
         Packet::Connect(connect) => connect::encode(connect, out),
         Packet::ConnAck(connack) => connack::encode(version, connack, out),

@@ -55,7 +55,8 @@ impl Frame<'_> {
 pub enum Split<'a> {
     /// The first frame, and its size including the fixed header.
     Complete { frame: Frame<'a>, bytes: usize },
-    /// More input is needed. `total` is the size of the frame, once its fixed header is complete.
+    /// More input is needed. `total` is the frame's size, or `None` if even the fixed header is
+    /// incomplete.
     Partial { total: Option<usize> },
 }
 

@@ -170,6 +170,7 @@ fn read_value<'a>(reader: &mut Reader<'a>, id: u8) -> Result<Property<'a>, Decod
         id::RECEIVE_MAXIMUM => Property::ReceiveMaximum(reader.non_zero_u16()?.ok_or(zero_error)?),
         id::TOPIC_ALIAS_MAXIMUM => Property::TopicAliasMaximum(reader.u16()?),
         id::TOPIC_ALIAS => Property::TopicAlias(read_topic_alias(reader)?),
+        // Only 0 and 1 are valid. A server that supports QoS 2 omits the property.
         id::MAXIMUM_QOS => Property::MaximumQoS(match read_bool(reader, id)? {
             false => QoS::AtMostOnce,
             true => QoS::AtLeastOnce,
@@ -197,6 +198,7 @@ fn read_bool(reader: &mut Reader<'_>, id: u8) -> Result<bool, DecodeError> {
     }
 }
 
+/// Returns `None` for the invalid identifier 0.
 fn read_subscription_id(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, Malformed> {
     let id = reader.variable_integer()?;
     Ok(u32::try_from(id).ok().and_then(NonZeroU32::new))
@@ -279,7 +281,8 @@ impl Property<'_> {
     }
 }
 
-/// A view of the user properties in an encoded property block, in wire order.
+/// A view of the user properties in an encoded property block, in wire order. The block may hold
+/// other properties too, which are skipped.
 #[derive(Clone, Copy, Default)]
 pub struct UserProperties<'a> {
     block: &'a [u8],

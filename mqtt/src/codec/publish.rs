@@ -43,7 +43,7 @@ pub struct PublishHead<'a> {
     pub topic_alias: Option<NonZeroU16>,
     pub expiry_s: Option<u32>,
     pub subscription_ids: &'a [NonZeroU32],
-    /// The remaining properties, already encoded by [`write_properties`].
+    /// All other properties, already encoded by [`write_properties`].
     pub properties: &'a [u8],
     pub payload_bytes: usize,
 }
@@ -101,6 +101,8 @@ fn read_properties<'a>(
             other => set_message_property(message_properties, other)?,
         }
     }
+    // User properties and subscription identifiers can repeat, so they are taken from the block as
+    // a whole rather than in the loop.
     message_properties.user_properties = properties.user_properties();
     publish.subscription_ids = SubscriptionIds::from_properties(&properties);
     Ok(())

@@ -85,6 +85,7 @@ impl<'a> Reader<'a> {
         PacketId::new(self.u16()?).ok_or(Malformed::PacketIdZero)
     }
 
+    /// Reads a two-byte integer. Returns `Ok(None)` if it is zero.
     pub(super) fn non_zero_u16(&mut self) -> Result<Option<NonZeroU16>, Malformed> {
         self.u16().map(NonZeroU16::new)
     }

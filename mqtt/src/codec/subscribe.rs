@@ -67,6 +67,7 @@ fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
             false => Malformed::QoS.into(),
         });
     }
+    // Retain Handling is the only field that can still be invalid.
     match SubscriptionOptions::from_byte(byte) {
         Some(_) => Ok(()),
         None => Err(DecodeError::RetainHandling),

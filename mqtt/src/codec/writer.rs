@@ -63,6 +63,7 @@ fn set_length(out: &mut Vec<u8>, prefix_index: usize) {
     let end = out.len();
     out.resize(end + extra_bytes, 0);
     out.copy_within(start..end, start + extra_bytes);
+    // Encode the length in place: seven bits per byte, with the top bit set on all but the last.
     let mut remaining = length;
     for (index, byte) in out[prefix_index..=prefix_index + extra_bytes]
         .iter_mut()

@@ -2,7 +2,8 @@
 //! even if the broker finishes processing them out of order.
 //!
 //! Each QoS 1 or 2 PUBLISH reserves a slot in the [`AckWindow`]. The ack for the oldest slot is
-//! sent at once, so in-order acks need no allocation. Other acks wait in a [`ReorderBuffer`].
+//! sent as soon as it is ready, so in-order acks need no allocation. Other acks wait in a
+//! [`ReorderBuffer`].
 
 use std::collections::VecDeque;
 
@@ -62,7 +63,8 @@ impl AckWindow {
     }
 }
 
-/// Acks that wait for an earlier one. Index 0 is the window's second slot.
+/// Acks that wait for an earlier one; `None` marks a slot whose ack is not ready. The ack for the
+/// oldest slot never waits, so index 0 is the window's second slot.
 #[derive(Debug, Default)]
 pub(super) struct ReorderBuffer(VecDeque<Option<Ack>>);
 

@@ -92,13 +92,15 @@ impl Session {
             self.is_attached(),
             "session is detached: no connection to be closed"
         );
+        // Acks that have not been sent yet are dropped with the connection.
         self.unacked_qos1 = 0;
         self.acks = AckWindow::default();
+        // `inbound` and `outbound` track the messages from and to the client. They are allocated on
+        // demand, and freed when empty. `disconnect` resets what belongs to one connection, such as
+        // topic aliases.
         if let Some(inbound) = &mut self.inbound {
             inbound.disconnect();
         }
-        // `inbound` and `outbound` track the messages from and to the client. They are allocated on
-        // demand, so free them when empty.
         self.inbound.take_if(|inbound| inbound.is_empty());
         if let Some(outbound) = &mut self.outbound {
             outbound.disconnect();
@@ -109,9 +111,10 @@ impl Session {
         self.enter_detached(now)
     }
 
-    /// Starts the expiry and will timers, and gives up the messages that need not wait here: those
-    /// that other members of a shared subscription can take (`redispatch`), and those that can be
-    /// read again from the cluster's store of messages for persistent sessions (`deferred`).
+    /// Starts the expiry and will timers, and hands two kinds of outbound message back to the
+    /// caller: those that other members of a shared subscription can take (`redispatch`), and those
+    /// that can be read again from the cluster's store of messages for persistent sessions
+    /// (`deferred`).
     fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();
@@ -139,7 +142,8 @@ impl Session {
     /// Ends the session. Its will becomes due immediately, regardless of the will delay.
     pub(super) fn end(&mut self, now: MonotonicTime) -> Output<'static> {
         let outbound = self.outbound.as_mut();
-        // `true`: the session has ended, so in-flight QoS 1 messages are given up too.
+        // `true`: the session has ended, so its in-flight QoS 1 messages from shared subscriptions
+        // go to other members too.
         let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(true));
         Output::Ended {
             will: self.take_will(now),
@@ -157,6 +161,7 @@ impl Session {
         self.end(now)
     }
 
+    /// Removes the will, if any, and returns it as a message to publish.
     pub(super) fn take_will(&mut self, now: MonotonicTime) -> Option<Arc<Message>> {
         self.timers.stop(Timer::WillDelay);
         let will = self.will.take()?;

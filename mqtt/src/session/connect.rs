@@ -23,6 +23,7 @@ pub struct ConnectParams {
     pub clean_start: bool,
     pub session_expiry_s: u32,
     pub will: Option<Box<Will>>,
+    /// The MQTT 5 Authentication Method, if the client asked for enhanced authentication.
     pub auth_method: Option<Box<str>>,
     overrides: ConnAckOverrides,
 }
@@ -82,6 +83,7 @@ impl ConnectParams {
         let mut overrides = ConnAckOverrides::default();
         let client_id = match ClientId::new(connect.client_id) {
             Ok(client_id) => client_id,
+            // The codec has already validated the string, so an error means that the ID is empty.
             Err(_) if may_assign_client_id(connect) => {
                 overrides.assigned_client_id = true;
                 generate_id()
@@ -92,7 +94,8 @@ impl ConnectParams {
             let limit = limits.max_client_id_bytes;
             return Err(ConnectRefusal::ClientIdTooLong { limit });
         }
-        // The cluster stores the state of shared subscriptions under IDs of the form `$share/...`.
+        // The cluster stores the state of each shared subscription (a *group*) under a client ID
+        // of the form `$share/NAME/FILTER`, so clients may not use such IDs.
         if client_id.to_group().is_some() {
             return Err(ConnectRefusal::GroupClientId);
         }
@@ -189,8 +192,8 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let version = connect.version;
     let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
-    // The timeout is `percent` per cent of the keep-alive interval: times 1000 for milliseconds,
-    // divided by 100.
+    // The idle timeout, which is a percentage of the keep-alive interval (150 in the standard).
+    // The factor 10 is 1000 ms per second divided by 100.
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     NegotiatedLimits {
         version,
@@ -211,6 +214,7 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     }
 }
 
+/// Validates the will as decoded from the CONNECT (`LastWill`) and returns an owned copy (`Will`).
 fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, ConnectRefusal> {
     if will.qos > limits.max_qos {
         return Err(ConnectRefusal::WillQoS);

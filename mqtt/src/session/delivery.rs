@@ -15,8 +15,8 @@ use super::subscription_ids::SubscriptionIdList;
 use crate::message::{Message, MessageRef};
 use crate::time::MonotonicTime;
 
-/// Identifies a shared subscription group. When a member leaves, its undelivered messages go to the
-/// other members.
+/// Identifies a shared subscription group. A message carries it so that, if the chosen member
+/// leaves before delivery, the message can go to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GroupNumber(pub NonZeroU64);
 
@@ -34,7 +34,8 @@ pub struct Delivery<'a> {
     /// there.
     pub log_position: Option<LogPosition>,
     /// Set for a message that a shared subscription group read from the message log. The lease is a
-    /// guard: if it is dropped without an ack, the message is redelivered.
+    /// guard: if it is dropped before `ack` is called on it, the message is redelivered to the
+    /// group.
     pub lease: Option<&'a Arc<DeliveryLease>>,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,

@@ -6,12 +6,15 @@
 //!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
 //!
-//! Results can arrive in any order, but acks must follow the order of the publishes, so each
-//! publish reserves a *slot* in that order. The session's `inbound` and `outbound` hold the state
-//! of messages from and to the client, and are allocated on first use.
+//! Results can arrive in any order, but acks must follow the order of the publishes, so each QoS 1
+//! or 2 publish reserves a *slot* in that order, which the session tracks in `acks`. The session's
+//! `inbound` and `outbound` hold the state of messages from and to the client, and are allocated on
+//! first use.
 //!
-//! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster.
-//! For example, a PUBREL is sent only after a *checkpoint*, which commits the session's progress.
+//! A *persistent* session is stored in the cluster and can resume on another node, so its QoS 2
+//! handshakes wait for the cluster. A PUBREL waits for a *checkpoint*, which commits the session's
+//! progress. A PUBCOMP waits until the *message log* has released the packet ID. That log is the
+//! replicated store of messages for persistent sessions, and deduplicates QoS 2 publishes by ID.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -60,8 +63,8 @@ const PUBLISH_ERROR_CODES: &[ReasonCode] = &[
     ReasonCode::PayloadFormatInvalid,
 ];
 
-/// Reason string for disconnecting a client whose SUBACK or UNSUBACK cannot be sent. It would
-/// otherwise wait indefinitely.
+/// Reason string for disconnecting a client whose SUBACK or UNSUBACK is too large to send. The
+/// client would otherwise wait for the ack indefinitely.
 const TOO_MANY_FILTERS_REASON: &str = "too many filters: ack would exceed the Maximum Packet Size";
 
 impl Session {
@@ -87,7 +90,8 @@ impl Session {
             }
             Packet::PubRec(ack) => {
                 match self.on_pubrec(&ack, outbox) {
-                    // No send quota is freed before the checkpoint commits, so do not flush.
+                    // The PUBREL waits for a checkpoint. No send quota is freed until then, so
+                    // `flush` could not send any more queued messages.
                     true => Output::CheckpointNeeded,
                     false => self.flush(context, outbox),
                 }
@@ -157,6 +161,7 @@ impl Session {
                 self.inbound().set_alias(alias, publish.topic);
             }
         }
+        // A QoS 0 publish has no packet ID and needs no ack.
         let Some(packet_id) = publish.packet_id else {
             return self.emit_publish(publish, aliased_topic, None, false, outbox);
         };
@@ -169,6 +174,7 @@ impl Session {
             );
         }
         let mut token = self.ack_token(packet_id, publish.qos);
+        // A QoS 2 packet ID that still awaits its PUBREL makes this PUBLISH a retransmission.
         if publish.qos == QoS::ExactlyOnce
             && let Some(inbound) = &mut self.inbound
             && let Some(state) = inbound.check_retransmission(packet_id, &mut self.acks)
@@ -176,12 +182,15 @@ impl Session {
             match state {
                 // The broker's result for the original will produce the ack.
                 Qos2State::Pending => {}
+                // The broker has already accepted the original, so only the PUBREC is needed.
                 Qos2State::Accepted => {
                     let slot = self.acks.reserve();
                     self.send_ack_in_order(token, slot, ReasonCode::Success, outbox);
                 }
-                // Subscribers already have the message, here or (if `Restored`) through another
-                // node. Pass it on as already delivered, so that it is only stored.
+                // Subscribers already have the message, but it may not have been stored: either
+                // storing failed, or another node delivered it before the session was `Restored`
+                // here from a checkpoint. Pass it on as already delivered, so that it is only
+                // stored.
                 Qos2State::DeliveredNotStored | Qos2State::Restored => {
                     return self.emit_publish(publish, aliased_topic, Some(token), true, outbox);
                 }
@@ -204,6 +213,8 @@ impl Session {
             return Output::Nothing;
         }
         match publish.qos {
+            // For QoS 2 the session keeps the slot, because a retransmission after a reconnect gets
+            // a new slot but shares the original's result. For QoS 1 the token carries the slot.
             QoS::ExactlyOnce => self.inbound().insert(packet_id, slot),
             QoS::AtMostOnce | QoS::AtLeastOnce => token.slot = Some(slot),
         }
@@ -211,7 +222,8 @@ impl Session {
     }
 
     /// Creates the token that the broker hands back with its result, to identify the packet to
-    /// acknowledge.
+    /// acknowledge. `connection_seq` increases on every reconnect, and so reveals a result that
+    /// belongs to an earlier connection.
     const fn ack_token(&self, packet_id: PacketId, qos: QoS) -> AckToken {
         AckToken {
             packet_id,
@@ -222,8 +234,8 @@ impl Session {
     }
 
     /// Passes a PUBLISH to the broker, which does not deliver it again if `already_delivered` is
-    /// set. `token` is `None` for QoS 0, where an invalid payload closes the connection instead,
-    /// because there is no ack to carry the error.
+    /// set. `token` is `None` for QoS 0. At that QoS there is no ack to carry an error, so an
+    /// invalid payload closes the connection.
     fn emit_publish<'a>(
         &mut self,
         publish: Publish<'a>,
@@ -249,6 +261,7 @@ impl Session {
     fn exceeds_receive_maximum(&self) -> bool {
         let maximum = self.negotiated.receive_maximum.unwrap_or(NonZeroU16::MAX);
         let inbound = self.inbound.as_ref();
+        // The QoS 2 messages of this connection that still await their PUBREL.
         let unreleased = inbound.map_or(0, |inbound| inbound.quota_used());
         usize::from(self.unacked_qos1) + unreleased >= usize::from(maximum.get())
     }
@@ -265,7 +278,8 @@ impl Session {
                 let inbound = self.inbound.as_mut();
                 inbound.and_then(|inbound| inbound.record_result(token.packet_id, result.is_ok()))
             }
-            // After a reconnect the client retransmits, which yields a new token.
+            // Ignore a result for an earlier connection: the client retransmits the PUBLISH, and
+            // the retransmission gets a result of its own.
             QoS::AtMostOnce | QoS::AtLeastOnce => token
                 .slot
                 .filter(|_| token.connection_seq == self.connection_seq),
@@ -315,7 +329,8 @@ impl Session {
         Output::Nothing
     }
 
-    /// Sends the ack and those that waited for it, or buffers it behind an earlier publish.
+    /// Sends the ack for `slot`, followed by any buffered acks that were waiting for it. If an
+    /// earlier publish is still unacknowledged, buffers the ack instead.
     fn send_ack_in_order(
         &mut self,
         token: AckToken,
@@ -350,6 +365,9 @@ impl Session {
         if ack.reason.is_error()
             && let Some(inbound) = &mut self.inbound
         {
+            // After an error PUBREC, the client may reuse the packet ID for a new message, so
+            // forget the ID. The broker drains `sent_rejections` to make the message log forget it
+            // too.
             inbound.on_rejection_sent(ack.packet_id);
             if self.is_persistent {
                 inbound.sent_rejections.insert(ack.packet_id);
@@ -358,7 +376,9 @@ impl Session {
         outbox.send(&Packet::PubRec(acknowledgement));
     }
 
-    /// Handles a PUBREC. Returns `true` if the PUBREL must wait until a checkpoint has recorded it.
+    /// Handles a PUBREC. Returns `true` if the PUBREL must wait for a checkpoint, which is the case
+    /// for a message from the message log. Without the checkpoint, a node that resumes the session
+    /// could resend the PUBLISH after the PUBREL, and the client would take it for a new message.
     fn on_pubrec(&mut self, ack: &Acknowledgement<'_>, outbox: &mut impl Outbox) -> bool {
         let id = ack.packet_id;
         let next_checkpoint = self.checkpoint_seq + 1;
@@ -403,8 +423,8 @@ impl Session {
         let reason = match release {
             ReleaseOutcome::Released => ReasonCode::Success,
             ReleaseOutcome::UnknownId => ReasonCode::PacketIdentifierNotFound,
-            // Accepting this would free a Receive Maximum slot while the message is still being
-            // processed.
+            // Accepting this PUBREL would free Receive Maximum quota while the message is still
+            // being processed.
             ReleaseOutcome::TooEarly => {
                 let reason_string = "PUBREL received before PUBREC was sent";
                 return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
@@ -412,8 +432,8 @@ impl Session {
         };
         let token = self.ack_token(id, QoS::ExactlyOnce);
         match self.is_persistent {
-            // The cluster must release the packet ID before the PUBCOMP is sent. This applies even
-            // to an unknown ID: the PUBLISH may have gone to another node.
+            // The message log must release the packet ID before the PUBCOMP lets the client reuse
+            // it. This applies even to an unknown ID: the PUBLISH may have gone to another node.
             true => Output::Release(token, reason),
             false => self.send_pubcomp(token, reason, outbox),
         }
@@ -515,8 +535,9 @@ impl Session {
         self.enter_closing(disconnect.reason)
     }
 
-    /// Discards the will if `disconnect` is going to, for a DISCONNECT that has been received but
-    /// is queued behind other packets.
+    /// Previews a DISCONNECT that has been received but is still queued behind other packets. If it
+    /// would discard the will, discards the will now, so that a reconnect in the meantime does not
+    /// publish it.
     pub fn preview_disconnect(&mut self, disconnect: &Disconnect<'_>, limits: &Limits) {
         if self.phase == Phase::Attached
             && disconnect.reason == ReasonCode::Success
@@ -549,6 +570,8 @@ impl Session {
         Ok(seconds)
     }
 
+    /// Passes a re-authentication step to the broker. The AUTH must use the authentication method
+    /// of the client's CONNECT.
     fn on_auth<'a>(&mut self, auth: Auth<'a>, outbox: &mut impl Outbox) -> Output<'a> {
         let is_valid_reason = matches!(
             auth.reason,

@@ -1,6 +1,10 @@
 //! Session state for messages from the client: topic aliases, acks that are ready out of order, and
 //! the QoS 2 packet IDs that await PUBREL, which are used to detect retransmissions.
 //!
+//! The session passes each PUBLISH to the broker, which later reports a *publish result*: accepted
+//! or rejected. Results can arrive in any order, but acks must be sent in the order of the
+//! publishes, so each publish reserves a *slot* in that order from the `AckWindow`.
+//!
 //! ```text
 //! QoS 2 PUBLISH --> Pending --accepted--> Accepted --PUBREL--> removed
 //!                    |   ^ |                                      ^
@@ -27,7 +31,8 @@ pub(super) struct Inbound {
     quota_used: usize,
     /// Acks that are ready but must wait for those of earlier publishes.
     pub(super) early_acks: ReorderBuffer,
-    /// IDs for which an error PUBREC was sent. Drained by [`super::Session::take_sent_rejections`].
+    /// IDs for which a persistent session has sent an error PUBREC. The broker drains them with
+    /// [`super::Session::take_sent_rejections`], so that the cluster also frees them for reuse.
     pub(super) sent_rejections: BTreeSet<PacketId>,
 }
 
@@ -45,13 +50,12 @@ struct Qos2Entry {
 /// Processing state of an inbound QoS 2 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Qos2State {
-    /// The broker has not yet reported the publish result: whether it accepted or rejected the
-    /// message.
+    /// The broker has not yet reported the publish result.
     Pending,
     /// The broker accepted the message; only the PUBREL is outstanding.
     Accepted,
-    /// Current subscribers received the message, but storing it failed. The client has not been
-    /// told and will retransmit it.
+    /// Current subscribers received the message, but storing it as a retained message failed. Until
+    /// the client has been sent an error PUBREC, it may retransmit the message.
     DeliveredNotStored,
     /// Restored from a checkpoint (the session's state as stored in the cluster): another node
     /// delivered the message, and the client may or may not have received the PUBREC.
@@ -85,8 +89,9 @@ impl Inbound {
     /// Returns the previous state if `id` is in use, which makes the PUBLISH a retransmission, or
     /// `None` for a new message.
     ///
-    /// `DeliveredNotStored` and `Restored` entries become `Pending` again, and a `Pending` entry
-    /// reserves an ack slot if it has none.
+    /// `DeliveredNotStored` and `Restored` entries become `Pending` again, because the caller
+    /// passes the message to the broker once more, to be stored but not delivered. A `Pending`
+    /// entry reserves an ack slot if it has none.
     pub(super) fn check_retransmission(
         &mut self,
         id: PacketId,
@@ -130,15 +135,17 @@ impl Inbound {
         slot
     }
 
-    /// Prevents a retransmission from being delivered again. Returns the slot as `record_result`
-    /// does.
+    /// Records that the message was delivered but not stored, so that a retransmission is not
+    /// delivered again. Returns the slot as `record_result` does.
     pub(super) fn mark_delivered_not_stored(&mut self, id: PacketId) -> Option<AckSlot> {
         let entry = self.unreleased.get_mut(&id)?;
         entry.state = Qos2State::DeliveredNotStored;
         entry.slot.take()
     }
 
-    /// An error PUBREC was sent, so the client may reuse the ID for a new message.
+    /// Called once an error PUBREC has been sent, after which the client may reuse the ID for a new
+    /// message. Only a `DeliveredNotStored` entry is still present then; `record_result` has
+    /// already removed a rejected one.
     pub(super) fn on_rejection_sent(&mut self, id: PacketId) {
         let entry = self.unreleased.get(&id);
         if entry.is_some_and(|entry| entry.state == Qos2State::DeliveredNotStored) {

@@ -16,6 +16,9 @@
 //! entries: [ sent on this connection | awaiting retransmission ]
 //!                                    ^ sent_count
 //! ```
+//!
+//! The *send quota* limits the unacknowledged PUBLISH packets on a connection; it does not exceed
+//! the client's Receive Maximum.
 
 use std::collections::VecDeque;
 
@@ -79,8 +82,9 @@ impl Inflight {
         self.sent_count == self.entries.len()
     }
 
-    /// Allocates a packet ID that is not in flight. One always exists, because new messages are
-    /// sent only below the send quota, which does not exceed the number of IDs.
+    /// Allocates a packet ID that is not in flight, from the *sequential* (lower) half of the ID
+    /// space. One always exists, because new messages are sent only below the send quota, which
+    /// does not exceed the number of such IDs.
     pub(super) fn allocate_id(&mut self) -> PacketId {
         assert!(self.entries.len() < usize::from(PacketId::SEQUENTIAL_COUNT));
         while self.free_id_count == 0 {
@@ -172,7 +176,8 @@ impl Inflight {
     }
 
     /// Advances the entries that were waiting for checkpoint `seq` or an earlier one. Returns the
-    /// IDs that need a PUBREL now; entries that await retransmission get theirs in turn.
+    /// IDs that need a PUBREL now. An entry that still awaits retransmission is left out, because
+    /// its PUBREL is sent when it is retransmitted.
     pub(super) fn on_checkpoint_committed(&mut self, seq: u32) -> Vec<PacketId> {
         let mut releasable = Vec::new();
         for (index, entry) in self.entries.iter_mut().enumerate() {
@@ -226,8 +231,9 @@ impl Inflight {
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
-    /// Marks all shared subscription messages as delivered by acking their leases. A lease that is
-    /// dropped without an ack causes redelivery to another subscriber of the group.
+    /// Marks all shared subscription messages as delivered by acking their leases. A *lease* is a
+    /// guard held with such a message: if it is dropped without an ack, the message is redelivered
+    /// to another subscriber of the group.
     pub(super) fn ack_all_leases(&self) {
         self.entries
             .iter()

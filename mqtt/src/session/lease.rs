@@ -18,7 +18,7 @@ pub struct AckLedger(Mutex<LeaseOutcomes>);
 /// Log offsets of the messages whose leases have been dropped.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LeaseOutcomes {
-    /// Delivered to a member, or undeliverable.
+    /// Delivered to a member, or undeliverable: expired or too large, for example.
     pub acked: Vec<Offset>,
     /// Not acked, and due for redelivery.
     pub returned: Vec<Offset>,
@@ -30,7 +30,8 @@ pub struct DeliveryLease {
     offset: Offset,
     is_redelivery: bool,
     is_acked: AtomicBool,
-    /// A member rejected the message only because its queue was full, so a retry may succeed.
+    /// A member rejected the message only because its queue was full, so a retry may succeed. The
+    /// broker then does not give up on the message, even if it is too large for another member.
     hit_full_queue: AtomicBool,
     ledger: Arc<AckLedger>,
 }

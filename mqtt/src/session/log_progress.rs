@@ -4,8 +4,9 @@
 //!
 //! A *checkpoint* holds the session's cursor (position) in each shard. It is committed to the
 //! cluster so that the session can resume on another node. That node resends unacknowledged
-//! messages under the same packet IDs, which are derived from their offsets. For a QoS 2 message
-//! that the checkpoint lists as received, it sends only the PUBREL.
+//! messages under the same packet IDs, which are derived from their offsets and repeat
+//! periodically. For a QoS 2 message that the checkpoint lists as received, it sends only the
+//! PUBREL. *Received* always means that the client has answered the message with PUBREC.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,10 +30,11 @@ pub(super) struct LogProgress {
     outstanding: BTreeSet<LogPosition>,
     /// QoS 2 messages for which the client has sent PUBREC. Kept until the cursor moves past them.
     received: BTreeSet<LogPosition>,
-    /// Messages that the cluster may currently list as received: those in the last committed
-    /// checkpoint or in any later one.
+    /// Messages that the cluster may currently list as received: those in the last checkpoint known
+    /// to be committed, or in any later one, whose commit may not have been confirmed yet.
     maybe_committed: BTreeSet<LogPosition>,
-    /// The value of `received` in the latest checkpoint.
+    /// The value of `received` when the latest checkpoint was built, whether or not that checkpoint
+    /// has been committed.
     last_reported: BTreeSet<LogPosition>,
     /// Sequence number of the first checkpoint that contained the current `last_reported`.
     last_reported_seq: u32,
@@ -101,6 +103,8 @@ impl LogProgress {
                 received: received.map(|position| position.offset).collect(),
             });
         }
+        // An unchanged checkpoint is not sent to the cluster, so keep the sequence number of the
+        // first one with this content.
         if self.last_reported != self.received {
             self.last_reported = self.received.clone();
             self.last_reported_seq = seq;

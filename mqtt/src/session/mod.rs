@@ -15,7 +15,8 @@
 //!
 //! A *persistent* session is also stored in the cluster, so that it can resume on another node. It
 //! receives messages from the replicated, sharded *message log* and periodically commits its
-//! progress in a *checkpoint*.
+//! progress in a *checkpoint*. A log message that the session cannot take now is *deferred*: it
+//! stays in the log and is read again later.
 //!
 //! - Interface: `output`, `outbox`, `delivery`.
 //! - Lifecycle: `connect`, `negotiated`, `closing`, `timers`, `will`.
@@ -78,16 +79,17 @@ use crate::time::MonotonicTime;
 #[derive(Debug)]
 pub struct Session {
     client_id: ClientId,
+    /// Identifies the session on this node. Numbers are never reused.
     number: SessionNumber,
     /// Limits of the current connection, or of the last one while detached.
     negotiated: NegotiatedLimits,
     phase: Phase,
-    /// Incremented on every reconnect, to recognise publish results that belong to an earlier
-    /// connection.
+    /// Incremented on every reconnect. The caller reports the result of routing a PUBLISH
+    /// asynchronously, and this number reveals a result that belongs to an earlier connection.
     connection_seq: u32,
     session_expiry_s: u32,
     timers: Timers,
-    /// QoS 1 publishes whose PUBACK has not been sent.
+    /// How many inbound QoS 1 publishes await their PUBACK; counted against the Receive Maximum.
     unacked_qos1: u16,
     /// The inbound publishes whose PUBACK or PUBREC has not been sent, in order of arrival.
     acks: AckWindow,
@@ -95,7 +97,9 @@ pub struct Session {
     is_persistent: bool,
     /// Sequence number of the latest checkpoint.
     checkpoint_seq: u32,
+    /// State for messages from the client, such as topic aliases and unreleased QoS 2 packet IDs.
     inbound: Option<Box<Inbound>>,
+    /// State for messages to the client, such as the queue and the in-flight messages.
     outbound: Option<Box<Outbound>>,
     will: Option<Box<Will>>,
     auth_method: Option<Box<str>>,
@@ -204,15 +208,16 @@ impl Session {
         inbound.map_or_else(Vec::new, |inbound| inbound.awaiting_rel().collect())
     }
 
-    /// Whether any inbound QoS 2 message still awaits its publish result.
+    /// Whether the caller has yet to report the result of routing any inbound QoS 2 message.
     pub fn has_pending_qos2(&self) -> bool {
         let inbound = self.inbound.as_ref();
         inbound.is_some_and(|inbound| inbound.has_pending())
     }
 
-    /// Returns the IDs for which a persistent session has sent an error PUBREC since the last call.
-    /// The PUBREC may be sent long after the publish was rejected, because it waits for earlier
-    /// acks.
+    /// Returns the packet IDs for which a persistent session has sent an error PUBREC since the
+    /// last call. The client may now reuse them, so the caller must release them in the message
+    /// log, which deduplicates by packet ID. The PUBREC may be sent long after the publish was
+    /// rejected, because it waits for earlier acks.
     pub fn take_sent_rejections(&mut self) -> Vec<PacketId> {
         match &mut self.inbound {
             Some(inbound) => std::mem::take(&mut inbound.sent_rejections)
@@ -253,6 +258,7 @@ impl Session {
         &self.negotiated
     }
 
+    /// Whether the session has a connection, including one that is closing.
     pub fn is_attached(&self) -> bool {
         self.phase != Phase::Detached
     }
@@ -315,11 +321,12 @@ impl Session {
                 self.on_delivered_not_stored(token, reason, outbox)
             }
             Input::CheckpointCommitted(seq) => self.on_checkpoint_committed(context, seq, outbox),
-            // The cluster has freed the packet ID of a PUBREL. Always report success, even for an
-            // unknown ID: another node may have handled the PUBREL and failed before sending the
-            // PUBCOMP.
+            // The client sent a PUBREL, and the cluster has now freed its packet ID. The PUBCOMP
+            // reports success even for an unknown ID: another node may have handled the PUBREL and
+            // failed before sending the PUBCOMP.
             Input::ReleaseCommitted(token) => self.send_pubcomp(token, ReasonCode::Success, outbox),
             Input::Writable => self.flush(context, outbox),
+            // The client is alive, although no complete packet has been read from it.
             Input::Activity => {
                 if self.phase == Phase::Attached {
                     self.record_activity(context.now);

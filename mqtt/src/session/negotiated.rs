@@ -35,8 +35,8 @@ pub struct NegotiatedLimits {
 }
 
 impl NegotiatedLimits {
-    /// Whether the packet fits the client's Maximum Packet Size, if necessary without its
-    /// diagnostics.
+    /// Whether the packet fits the client's Maximum Packet Size, if necessary after dropping its
+    /// User Properties and Reason String.
     pub fn fits_packet(&self, packet: &Packet<'_>) -> bool {
         let limit = self.max_packet_bytes;
         if limit == PROTOCOL_MAX_PACKET_BYTES {

@@ -17,7 +17,8 @@
 //! *lease*, a guard that causes redelivery to the group when it is dropped without being acked.
 //!
 //! A queued message is *reliable* if it has QoS 1 or 2 or is a log message; only unreliable ones
-//! are evicted to make room.
+//! are evicted to make room. The queue keeps each of the two classes in order, but one class may
+//! overtake the other.
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
@@ -40,11 +41,14 @@ use crate::time::MonotonicTime;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
+    /// QoS 1 and 2 messages that await an ack. After a reconnect they count as *unsent* until they
+    /// are retransmitted, and `is_fully_sent` is false until all of them have been.
     inflight: Inflight,
     queue: Queue,
     /// The topic aliases assigned on the current connection.
     aliases: OutboundAliases,
-    /// Which log messages are still queued or in flight, and which the client has received.
+    /// Which log messages are *outstanding* (queued or in flight), and which QoS 2 ones are
+    /// *received* (the client has sent PUBREC). Checkpoints are built from this.
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
@@ -96,6 +100,8 @@ impl Outbound {
         }
         let can_send_now = match delivery.qos {
             QoS::AtMostOnce => {
+                // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
+                // messages or pending retransmissions.
                 let is_next_in_order = match delivery.log_position {
                     Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_sent(),
                     None => !self.queue.has_unreliable(),
@@ -178,8 +184,10 @@ impl Outbound {
         }
     }
 
-    /// Whether a message can get its packet ID now. A log message has a fixed ID and must wait
-    /// while another message uses it.
+    /// Whether a message can get its packet ID now. A log message has a fixed ID, derived from its
+    /// position so that any node would resend it under the same ID. It must wait while another
+    /// message with that ID is in flight, or may still be listed as received in a committed
+    /// checkpoint: after a failover, the PUBREL for that message would release this one.
     fn is_packet_id_available(&self, log_position: Option<LogPosition>) -> bool {
         log_position.is_none_or(|position| {
             self.inflight.awaiting(position.packet_id).is_none()
@@ -196,7 +204,7 @@ impl Outbound {
     }
 
     /// Removes log messages from the queue when the client goes offline, since they can be read
-    /// again. Returns the first removed position in each shard.
+    /// again. Returns the first removed position in each shard, where reading must resume.
     pub(super) fn defer_queued(&mut self) -> Vec<LogPosition> {
         self.has_deferred = false;
         let deferred = self
@@ -233,8 +241,12 @@ impl Outbound {
         self.inflight.on_checkpoint_committed(seq)
     }
 
-    /// Handles the first successful PUBREC for a log message, whose PUBREL must wait until
-    /// `next_checkpoint` has committed. Returns `false` and does nothing for any other PUBREC.
+    /// Handles the first successful PUBREC for a log message and returns `true`. Returns `false`
+    /// and does nothing for any other PUBREC, which the caller passes to `on_pubrec`.
+    ///
+    /// The PUBREL must wait until checkpoint number `next_checkpoint` has recorded the PUBREC.
+    /// Otherwise a node that resumes the session could resend the PUBLISH after the client has
+    /// released the packet ID, and the client would take it for a new message.
     pub(super) fn hold_pubrel_for_checkpoint(
         &mut self,
         id: PacketId,
@@ -336,6 +348,7 @@ impl Outbound {
         );
         match sent {
             Ok(()) => self.inflight.mark_sent(),
+            // The message exceeds the Maximum Packet Size of the new connection.
             Err(_) => {
                 self.inflight.drop_unsent();
                 self.mark_done(&outbound);
@@ -382,6 +395,8 @@ impl Outbound {
     /// Handles a PUBREC. Returns the reason code of the PUBREL to send, if any.
     pub(super) fn on_pubrec(&mut self, id: PacketId, reason: ReasonCode) -> Option<ReasonCode> {
         match self.inflight.awaiting(id) {
+            // The client refused the message, which ends the exchange. A log message still counts
+            // as received, so that it is not delivered again.
             Some(Awaiting::PubRec) if reason.is_error() => {
                 if let Some(position) = self.inflight.log_position(id) {
                     self.log_progress.mark_received(position);
@@ -395,6 +410,7 @@ impl Outbound {
                 self.inflight.mark_received(id);
                 Some(ReasonCode::Success)
             }
+            // A repeated PUBREC gets the PUBREL again.
             Some(Awaiting::PubComp) => Some(ReasonCode::Success),
             // Ignore a PUBREC for a QoS 1 message.
             Some(Awaiting::PubAck) => None,
@@ -419,9 +435,10 @@ impl Outbound {
 
     /// Removes the shared subscription messages that can go to other group members.
     ///
-    /// Queued messages always can, and in-flight QoS 2 messages never. In-flight QoS 1 messages can
-    /// if the session has ended or they hold a delivery lease. Leased messages are not returned,
-    /// because dropping the lease causes redelivery.
+    /// Queued messages can always be redispatched. In-flight QoS 2 messages never can, because this
+    /// client may already have them. In-flight QoS 1 messages can if the session has ended or they
+    /// hold a lease. Leased messages are removed but not returned, because dropping the lease
+    /// causes redelivery.
     pub(super) fn take_for_redispatch(&mut self, session_ended: bool) -> Vec<Redispatch> {
         let can_redispatch = |entry: &Entry| {
             let can_reassign = session_ended || entry.outbound.lease.is_some();
@@ -429,6 +446,8 @@ impl Outbound {
         };
         let mut removed = self.inflight.take_unless(|entry| !can_redispatch(entry));
         if session_ended {
+            // Only QoS 2 messages remain in flight. Ack their leases, so that dropping the session
+            // does not redeliver them to another member.
             self.inflight.ack_all_leases();
         }
         removed.extend(self.queue.take_unless(|outbound| outbound.group.is_none()));

@@ -7,7 +7,7 @@ use crate::packet::Packet;
 /// The send buffer of one client connection.
 ///
 /// Sending never fails or blocks. For backpressure, the session checks `has_room` before sending a
-/// message and queues the message itself if there is none.
+/// message, and keeps the message in its own queue while the buffer is full.
 pub trait Outbox {
     /// Whether the buffer can accept more messages now.
     fn has_room(&self) -> bool;

@@ -44,8 +44,8 @@ pub enum Input<'a> {
     /// Restarts the keep-alive timer without a complete packet: part of one has arrived, or the
     /// client is consuming data while reads from it are paused.
     Activity,
-    /// Fires an expired timer, if any. Due at
-    /// [`Session::next_timeout`](super::Session::next_timeout), and harmless at other times.
+    /// Fires an expired timer, if any. The caller must send this at
+    /// [`Session::next_timeout`](super::Session::next_timeout); it is harmless at other times.
     Tick,
     /// The broker wants to close the connection.
     Disconnect(DisconnectReason<'a>),
@@ -64,11 +64,13 @@ pub enum Output<'a> {
         outcome: DeliveryOutcome,
         dropped: usize,
     },
-    /// The client sent PUBREC for a message from the replicated message log. Commit a checkpoint of
-    /// the session's progress; the PUBREL waits for it.
+    /// The client sent PUBREC for a message from the message log. Commit a checkpoint, then respond
+    /// with [`Input::CheckpointCommitted`]. The PUBREL waits for that, so that a node that resumes
+    /// the session does not send the PUBLISH again.
     CheckpointNeeded,
-    /// A persistent session received a PUBREL. Release the packet ID in the cluster, then respond
-    /// with [`Input::ReleaseCommitted`]. The reason code is the one for the PUBCOMP.
+    /// A persistent session received a PUBREL. The cluster remembers the packet ID to detect
+    /// retransmissions through other nodes: release it there, then respond with
+    /// [`Input::ReleaseCommitted`]. The reason code is the one for the PUBCOMP.
     Release(AckToken, ReasonCode),
     /// The queue has room again: redeliver the messages that were deferred to the message log.
     ResumeDelivery,
@@ -88,8 +90,8 @@ pub enum Output<'a> {
         /// must be read again.
         deferred: Vec<LogPosition>,
     },
-    /// The session has ended. Publish the will, redispatch its shared subscription messages and
-    /// drop it.
+    /// The session has ended. Publish the will, deliver the messages in `redispatch` to other
+    /// members of their shared subscriptions, and drop the session.
     Ended {
         will: Option<Arc<Message>>,
         redispatch: Vec<Redispatch>,

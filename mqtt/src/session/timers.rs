@@ -44,8 +44,8 @@ impl Timers {
         self.0.into_iter().min().unwrap_or(MonotonicTime::NEVER)
     }
 
-    /// Stops and returns one expired timer. If both are due, `WillDelay` fires before
-    /// `SessionExpiry`.
+    /// Stops and returns one expired timer. `WillDelay` fires before `SessionExpiry` if both are
+    /// due.
     pub(super) fn take_expired(&mut self, now: MonotonicTime) -> Option<Timer> {
         let is_expired = |timer: &Timer| self.is_due(*timer, now);
         let timer = Self::FIRING_ORDER.into_iter().find(is_expired)?;

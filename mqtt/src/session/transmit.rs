@@ -20,17 +20,20 @@ pub(super) struct SendContext<'a, O> {
 }
 
 impl<O: Outbox> SendContext<'_, O> {
-    /// Whether the message can be sent now without recording anything: QoS 0, no topic aliases and
-    /// room in the outbox.
+    /// Whether the message can be sent now without updating the session's state: it has QoS 0, the
+    /// connection uses no topic aliases, and the outbox has room.
     pub(super) fn can_send_statelessly(&self, delivery: &Delivery<'_>) -> bool {
         delivery.qos == QoS::AtMostOnce
             && self.negotiated.max_outbound_aliases == 0
             && self.outbox.has_room()
     }
 
-    /// Writes one PUBLISH to the outbox, or returns why it was dropped. A retransmission
-    /// (`duplicate`) is sent even if the message has expired. A redelivery, which may have been
-    /// sent before, possibly by another node, also gets the DUP flag.
+    /// Writes one PUBLISH to the outbox, or returns why it was dropped.
+    ///
+    /// Two kinds of repeat get the DUP flag. `duplicate` means that this session is retransmitting
+    /// one of its in-flight messages, which is sent even if it has expired.
+    /// `delivery.is_redelivery` means that the message may have been sent before, possibly by
+    /// another node.
     #[inline]
     pub(super) fn transmit(
         &mut self,
@@ -96,6 +99,7 @@ fn apply_alias(
     }
     if !negotiated.fits(head) {
         if !is_known {
+            // The client will not learn the new alias, so it must not be used later.
             aliases.undo_assign(original.topic);
         }
         *head = original;

@@ -13,13 +13,17 @@ use crate::time::MonotonicTime;
 
 #[derive(Debug)]
 pub struct Will {
-    /// Has no expiry time yet, because `expiry_s` starts counting when the will is published.
+    /// The message has no expiry time yet, because `expiry_s` starts counting when the will is
+    /// published.
     message: Message,
+    /// The Message Expiry Interval.
     expiry_s: Option<u32>,
+    /// The Will Delay Interval.
     pub(super) delay_s: u32,
 }
 
 impl Will {
+    /// Copies the will out of a CONNECT packet.
     pub fn new(will: &LastWill<'_>) -> Self {
         let mut properties = Vec::new();
         write_properties(&will.properties, &mut properties);
@@ -83,7 +87,7 @@ impl Will {
         )
     }
 
-    /// Builds the message to publish at `now`.
+    /// Builds the message to publish at `now`. `publisher` is the hash of the client's ID.
     pub(super) fn to_message(&self, now: MonotonicTime, publisher: ClientHash) -> Message {
         let expires = self.expiry_s.map(|seconds| now.plus_seconds(seconds));
         let meta = MessageMeta {

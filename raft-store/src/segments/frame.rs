@@ -11,9 +11,10 @@
 //! write    tree and remove flag (1) | key length (1) | value length (4) | key | value
 //! ```
 //!
-//! Widths are in bytes and integers are little-endian. Frame checksums are seeded with the
-//! segment's random salt. This distinguishes a real frame from a stale one in a recycled file, and
-//! from a payload crafted to look like a frame.
+//! Widths are in bytes and integers are little-endian. The file of an obsolete segment may be
+//! *recycled* for a new one. Frame checksums are seeded with the segment's random salt, which
+//! distinguishes a real frame from a stale one in such a file, and from a payload crafted to look
+//! like a frame.
 
 use rkyv::util::AlignedVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -71,7 +72,7 @@ pub(crate) struct FrameHeader {
     body_checksum: u64,
 }
 
-/// One write decoded from a frame. `offset` locates the value relative to the start of the frame.
+/// One write decoded from a frame. `offset` and `length` locate the value within the frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum DecodedWrite {
     Put {
@@ -120,6 +121,7 @@ impl SegmentHeader {
         if read_u64(header, SEGMENT_HEADER_BYTES - 8) != Some(xxh3_64_with_seed(checksummed, 0)) {
             return Err(HeaderError::Corrupt);
         }
+        // The salt is random, so any value is plausible.
         let field = |offset| match read_u64(header, offset) {
             Some(number) if number <= MAX_PLAUSIBLE_NUMBER || offset == SALT_OFFSET => Ok(number),
             _ => Err(HeaderError::Corrupt),

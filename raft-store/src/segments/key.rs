@@ -1,4 +1,5 @@
-//! A compact, allocation-free key type for the segment engine's in-memory index.
+//! A compact, allocation-free key type for the in-memory index of the segment engine, a key-value
+//! store built on append-only files.
 
 /// A key of up to 15 bytes, packed into an integer that sorts like the original bytes. The key is
 /// padded with zeroes, and the last byte holds its length.
@@ -14,6 +15,8 @@ impl Key {
     }
 
     /// Converts bytes of any length into a range bound that sorts correctly among valid keys.
+    /// Longer input is truncated, but its length byte still sorts it after the key with the same 15
+    /// bytes.
     pub(crate) fn range_bound(bytes: &[u8]) -> Self {
         let mut key = [0; MAX_KEY_BYTES + 1];
         let length = bytes.len().min(MAX_KEY_BYTES);

@@ -74,8 +74,9 @@ impl SegmentEngine {
         })
     }
 
-    /// Allows [`Self::open_shards`] to create engines in `directory`, once. Called only for a
-    /// brand-new node, so that lost data is never mistaken for a first start.
+    /// Creates the staging directory, which allows [`Self::open_shards`] to create engines in
+    /// `directory` once. Called only for a brand-new node, so that lost data is never mistaken for
+    /// a first start.
     pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
         disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
     }
@@ -88,11 +89,13 @@ impl SegmentEngine {
         let names = || (0..count).map(|shard| shard.to_string());
         let staging = directory.with_extension(STAGING_EXTENSION);
         if directory.exists() {
-            // A killed process may not have synced the rename below.
+            // This only syncs the parent directory, in case a killed process did not sync the
+            // rename below.
             disk::create_dir_durably(directory)?;
         } else if staging.exists() {
             for name in names() {
                 let path = staging.join(name);
+                // Discard what an interrupted attempt left behind, then create an empty engine.
                 disk::remove_directory(&path)?;
                 Self::open(&path)?;
             }
@@ -152,6 +155,7 @@ impl Engine for SegmentEngine {
     }
 
     fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        // A key that is too long for this engine cannot have been stored.
         let Some(key) = Key::new(key) else {
             return Ok(None);
         };

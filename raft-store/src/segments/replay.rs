@@ -31,6 +31,7 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         Watermark::create(directory)?;
     }
     let watermark = Watermark::open(directory)?;
+    // Spare segments are files kept ready to become the next segment.
     let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
@@ -86,7 +87,8 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
     // The first block holds the segment header, and each frame starts on a block boundary.
     let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path().display(), detail);
-    // The checksums of a frame depend on its segment's `salt`.
+    // The checksums of a frame depend on its segment's random `salt`, so a stale frame in a
+    // recycled file does not pass them.
     while let Some(frame) = bytes
         .get(offset..)
         .and_then(|rest| FrameHeader::decode(rest, header.salt))
@@ -114,8 +116,8 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
         offset += round_up_to_block(frame.length);
         next_frame += 1;
     }
-    // Only the last frame can be torn, because each is durable before the next is written. A valid
-    // frame beyond the block at which replay stopped (skipped here) therefore means corruption.
+    // Only the last frame can be torn, because each is durable before the next is written. Skip the
+    // block at which replay stopped: a valid frame header in any later block means corruption.
     let rest = bytes.get(offset..).unwrap_or_default().chunks(BLOCK_BYTES);
     let later_frame = rest
         .skip(1)

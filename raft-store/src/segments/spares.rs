@@ -25,6 +25,7 @@ pub(crate) struct SpareSegments {
     options: SegmentOptions,
     /// Size in bytes of the next file to create.
     next_size: usize,
+    /// An obsolete segment file that is kept as the spare. Never set together with `preallocation`.
     recycled: Option<PathBuf>,
     /// The thread that is zero-filling a new file, if any.
     preallocation: Option<JoinHandle<Result<PathBuf, StoreError>>>,
@@ -56,8 +57,8 @@ impl SpareSegments {
         })
     }
 
-    /// Makes the next file twice as large as an existing segment of `bytes`, up to the maximum
-    /// size.
+    /// Raises the size of the next file to twice `bytes`, the size of an existing segment, but not
+    /// beyond the maximum segment size.
     pub(crate) fn grow_from(&mut self, bytes: usize) {
         let doubled = bytes.saturating_mul(2);
         let limit = self.options.max_segment_bytes as usize;
@@ -123,6 +124,7 @@ impl SpareSegments {
         Ok(())
     }
 
+    /// Takes the spare file, if there is one. Blocks if the file is still being zero-filled.
     fn take_spare(&mut self) -> Option<PathBuf> {
         let Some(preallocation) = self.preallocation.take() else {
             return self.recycled.take();

@@ -1,6 +1,6 @@
 //! Mutable state of the segment engine, the log-structured key-value store that holds a Raft
-//! replica's data. It buffers writes in a frame (an atomic group of writes), appends frames to the
-//! newest segment file, and reclaims old segments.
+//! replica's data. It buffers writes in the *pending frame* (a frame is an atomic group of writes),
+//! appends frames to the newest segment file, and reclaims old segments.
 //!
 //! Keys belong to one of three *trees* (keyspaces): `Log` for Raft entries, `Meta` and `Snapshot`.
 //! A value is *live* until it is overwritten or removed. Segments are reclaimed strictly oldest
@@ -32,16 +32,17 @@ pub(crate) struct State {
     segments: VecDeque<Segment>,
     /// Maps each live key to the location of its value.
     index: Index,
-    /// Writes that have not reached the disk yet.
+    /// The pending frame: writes that have not reached the disk yet.
     frame: Frame,
-    /// The number that the pending frame will be given.
+    /// The number that the pending frame will be given. Frames are numbered from 0 across all
+    /// segments, so this is also the number of frames written so far.
     next_frame: u64,
     /// The offset in the newest segment at which the pending frame will be written.
     write_offset: usize,
     /// Supplies the file for the next segment, either recycled or preallocated.
     spares: SpareSegments,
-    /// A separate file that records which frames were acknowledged, so that recovery can detect
-    /// their loss.
+    /// A separate file that records which frames were acknowledged and which segment is the oldest
+    /// still needed, so that recovery can detect the loss of either.
     watermark: Watermark,
 }
 
@@ -263,14 +264,15 @@ impl State {
         Ok(())
     }
 
-    /// Reclaims segments in order of age. A segment's removal records are needed for as long as an
-    /// older segment may hold the removed values.
+    /// Reclaims segments, oldest first. The order matters: if a segment that records a removal went
+    /// before an older one that holds the value, recovery would bring the value back.
     fn reclaim_oldest_segments(&mut self) -> Result<(), StoreError> {
         while let Some(oldest) = self.segments.front()
             && self.segments.len() > 1
             && oldest.is_reclaimable()
         {
             let (number, file) = (oldest.header.number, Arc::clone(&oldest.file));
+            // Move the remaining live values to the newest segment.
             for tree in [Tree::Meta, Tree::Snapshot] {
                 for (key, location) in self.index.in_segment(tree, number) {
                     let value = file.read(location.offset as usize, location.length as usize)?;
@@ -279,8 +281,10 @@ impl State {
                 }
             }
             self.flush()?;
+            // Record that the segment is no longer needed, or recovery would report it as lost.
             self.watermark
                 .release_segments_through(number, self.next_frame)?;
+            // `recycle` reuses the file only if no other reference to it remains.
             drop(file);
             let Some(reclaimed) = self.segments.pop_front() else {
                 break;

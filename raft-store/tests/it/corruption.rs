@@ -63,12 +63,12 @@ fn healthy_engine() -> &'static MemoryEngine {
         runtime().block_on(async {
             let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
             let log = &mut store.log;
-            // All entries are in term 1, the first argument of `log_id` and `entry` too.
+            // All entries are in term 1. `log_id` and `entry` take a term and an index.
             let entries = common::vote_and_append(log, 1, 0..12).await;
             let applied = entries.into_iter().take(8);
             store.state_machine.apply(applied).await.unwrap();
-            // `machine` is the application state, a hash of the entries applied. Filler enlarges
-            // its snapshot.
+            // `machine` is the application state, a hash of the entries applied. The padding
+            // enlarges its snapshot.
             store.machine.write().unwrap().snapshot_padding_bytes = 300_000;
             let mut builder = store.state_machine.get_snapshot_builder().await;
             builder.build_snapshot().await.unwrap();
@@ -96,8 +96,8 @@ fn records(engine: &MemoryEngine) -> Vec<Record> {
     records
 }
 
-/// Applies `change` to a healthy store and returns the error reported when opening it or reading
-/// its log. If there is none, asserts that the store is intact.
+/// Applies `change` to a healthy store and returns the error reported when opening the store or
+/// reading its log. If neither fails, asserts that the store is intact and returns `None`.
 fn error_after_change(change: Write) -> Option<StoreError> {
     // `after_crash` returns a copy with all writes so far.
     let engine = Arc::new(healthy_engine().after_crash());

@@ -83,6 +83,7 @@ fn io_error_at_startup_is_reported() {
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, None).wait();
         let parent = shim.data_dir();
         assert_disk_error(&acknowledged, &["fsync"], &parent, "Input/output error");
+        // `log_end` is one past the last acknowledged entry, so nothing was acknowledged.
         assert_eq!(acknowledged.log_end, 0);
     }
 }
@@ -126,6 +127,7 @@ fn slow_sync_delays_acknowledgements() {
             start.elapsed()
         );
         assert!(acknowledged.done, "{acknowledged:?}");
+        // The child awaits each append before starting the next, so each needs its own sync.
         let syncs = u32::try_from(acknowledged.append_count).unwrap();
         let min_elapsed = Duration::from_millis(100) * syncs;
         assert!(

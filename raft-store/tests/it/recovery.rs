@@ -170,8 +170,8 @@ async fn crash_leftovers_are_removed() {
     );
 }
 
-/// Builds the log of a deposed leader, which is shorter than the committed log but has a later
-/// term. Returns that store after installing a snapshot of the committed log.
+/// Builds the store of a deposed leader, whose log is shorter than the committed log but has a
+/// later term. Returns the store after installing a snapshot of the committed log in it.
 ///
 /// This can happen as in figure 8 of the Raft paper: the leader of term 5 replicates none of its
 /// entries, and the leader of term 6 then commits those of term 4.
@@ -227,7 +227,8 @@ async fn log_gaps_are_rejected() {
         remove_log_key(&broken, key);
         assert!(matches!(open_error(broken), StoreError::Corrupt { .. }));
     }
-    // A partial entry is valid only directly after the last complete one, with nothing after it.
+    // A partial entry, one without its part 0, is tolerated only directly after the last complete
+    // entry (19), and with nothing after it. Each pair is an entry index and a part number.
     for extra_parts in [
         vec![(20, 1), (21, 0)],
         vec![(20, 1), (21, 1)],
@@ -347,7 +348,8 @@ async fn newer_formats_are_rejected_without_changes() {
         let newer = engine.after_crash();
         let encoded = frame::encode_raw(Format::new(*magic, 2), b"future data");
         put(&newer, Tree::Meta, key, encoded);
-        // A rejected store must not even have its leftover entries removed.
+        // A leftover of purged entry 1, which a successful open would delete. A failed one must
+        // not.
         put(&newer, Tree::Log, log_key(1, 0), vec![1]);
         let error = open_error(newer);
         assert!(
@@ -415,14 +417,15 @@ async fn stored_commit_never_decreases_or_exceeds_log() {
 async fn log_ending_before_commit_is_rejected() {
     let engine = populated_engine().await.after_crash();
     let tree = Tree::Log;
-    // All keys from entry 15 on: `[0xff; 16]` sorts after every log key, and there are fewer keys
-    // than the limit of 100.
+    // Remove the committed entry 15 and all later ones. `[0xff; 16]` sorts after every log key, and
+    // there are fewer keys than the limit of 100.
     let beyond_14 = engine
         .keys(tree, &log_key(15, 0), &[0xff; 16], 100)
         .unwrap();
     let removals = beyond_14.into_iter().map(|key| Write::Remove { tree, key });
     engine.write(removals.collect()).unwrap();
     let error = open_error(engine).to_string();
+    // Log IDs are printed as term-index.
     assert!(
         error.contains("2-15 was committed, but the last one is 2-14"),
         "{error}"
@@ -432,6 +435,7 @@ async fn log_ending_before_commit_is_rejected() {
 #[tokio::test]
 async fn log_conflicting_with_commit_is_rejected() {
     let engine = populated_engine().await.after_crash();
+    // Replace the committed entry 15, of term 2, with one of term 1 taken from a second store.
     let other = Arc::new(MemoryEngine::new());
     let mut store = open_store(Arc::clone(&other) as Arc<dyn Engine>).unwrap();
     common::vote_and_append(&mut store.log, 1, 0..16).await;
@@ -445,6 +449,7 @@ async fn log_conflicting_with_commit_is_rejected() {
 #[tokio::test]
 async fn vote_older_than_log_is_rejected() {
     let engine = populated_engine().await;
+    // The log ends in term 2. Replace the vote with one for term 1, taken from a second store.
     let older = Arc::new(MemoryEngine::new());
     let mut store = open_store(Arc::clone(&older) as Arc<dyn Engine>).unwrap();
     store.log.save_vote(&Vote::new(1, 7)).await.unwrap();

@@ -154,6 +154,7 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
     assert!(file_count <= 10, "{file_count} files");
     drop(engine);
     let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    // The 50 log entries and the `Meta` value, which has survived the reclamation of its segment.
     assert_eq!(contents(&engine).len(), 51);
 }
 
@@ -226,6 +227,7 @@ fn torn_unacknowledged_frame_is_dropped() {
     engine.write(vec![put(Tree::Log, 40, 1_000)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
+    // Simulate a crash during that write: restore the old watermark, then damage the last frame.
     std::fs::write(&watermark, before).unwrap();
     let newest = segment_paths(directory.path()).pop().unwrap();
     let bytes = std::fs::read(&newest).unwrap();

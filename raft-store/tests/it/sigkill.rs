@@ -36,7 +36,8 @@ fn sigkill_on_existing_database_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = Random(23);
     for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
-        // Write enough entries to trigger a snapshot, however few the timed rounds add.
+        // Write enough entries to trigger a snapshot, since the rounds below may be killed too
+        // early to reach one.
         let mut acknowledged = WriterProcess::start(&path, Some(200), &[]).wait();
         // `done` means that the child wrote all its entries without an error.
         assert!(acknowledged.done, "{acknowledged:?}");
@@ -54,6 +55,8 @@ fn sigkill_while_opening_loses_nothing() {
     for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
         for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
+            // Kill one child at about the time it creates the store, let a second write to it, then
+            // kill a third at about the time it reopens the store.
             kill_after(WriterProcess::start(&path, None, &[]), random.below(40));
             let written = WriterProcess::start(&path, Some(20), &[]).wait();
             assert!(written.done, "round {round}: {written:?}");

@@ -98,12 +98,14 @@ fn damaged_conf_file_is_reported_as_corruption() {
     open_sled(directory.path()).unwrap();
 }
 
-/// Opening a database with the wrong segment size would destroy it.
+/// sled divides `db` into fixed-size segments. Opening a database with another segment size than it
+/// was created with would destroy it.
 #[test]
 fn different_segment_size_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let other_config = sled::Config::new().path(directory.path());
     drop(other_config.segment_size(8 << 20).open().unwrap());
+    // sled's background threads can hold the file lock for a moment after the drop.
     wait_until_unlocked(&directory.path().join("db"));
     // Add the `watermark` file of an empty database, so that only the segment size is wrong.
     let empty = tempfile::tempdir().unwrap();

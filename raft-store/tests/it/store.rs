@@ -2,9 +2,10 @@
 //! error handling.
 //!
 //! The store implements openraft's log and state machine traits on a key-value `Engine`, whose
-//! keyspaces are called trees. `store.machine` is the replicated test state, a hash chain of the
-//! applied entries. `MemoryEngine` can return what would survive a process crash (all writes) or a
-//! power loss (only synced writes). `entry` and `log_id` take a term and an index.
+//! keyspaces are called trees. `store.state_machine` is the openraft interface to `store.machine`,
+//! the replicated test state: a hash chain of the applied entries. `MemoryEngine` can return what
+//! would survive a process crash (all writes) or a power loss (only synced writes). `entry` and
+//! `log_id` take a term and an index.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -100,7 +101,8 @@ async fn nothing_is_acknowledged_before_the_sync() {
 async fn replication_reads_are_bounded() {
     const MAX_READ_BYTES: usize = 4 << 20;
     const ENTRY_BYTES: usize = 300_000;
-    // Cache sizes for which reads come from the engine, from both, and from the cache.
+    // With these cache sizes, reads come from the engine only, from the engine and the cache, and
+    // from the cache only.
     for cache_bytes in [0, 3 * MAX_READ_BYTES, 64 << 20] {
         let config = StoreConfig {
             cache_bytes,
@@ -270,7 +272,8 @@ async fn purge_waits_for_covering_snapshot() {
     leader.close();
 }
 
-/// On a full disk, no further write can arrive to trigger the sync that frees space.
+/// Space is freed only by a sync, and on a full disk no further write may arrive to trigger one.
+/// The store must therefore sync on its own after a purge.
 #[tokio::test]
 async fn purge_frees_disk_space_without_further_writes() {
     let directory = tempfile::tempdir().unwrap();
@@ -462,7 +465,8 @@ async fn undecodable_entry_fails_the_store() {
     store.close();
 }
 
-/// A state machine can capture an older state, so that the log entries after it are retained.
+/// A state machine may snapshot an older state than its current one, so that the later log entries
+/// are not purged. They must be replayable after a restart.
 #[tokio::test]
 async fn snapshot_may_end_before_newest_entry() {
     let engine = Arc::new(MemoryEngine::new());

@@ -55,7 +55,8 @@ pub struct Applicant<'a> {
     pub candidate: &'a Candidate,
     /// The private key that matches the candidate's public key.
     pub key: &'a SecretKey,
-    /// This node's current ID, if any. Used to detect an address that leads back to this node.
+    /// The ID under which this node currently runs, if any, which may differ from the ID in
+    /// `candidate`. Used to detect an address that leads back to this node.
     pub own_id: Option<NodeId>,
     /// The cluster of the cores contacted earlier, if any. A core of another cluster is rejected.
     pub expected_cluster: Option<ClusterId>,
@@ -161,7 +162,7 @@ pub struct AdmissionClient<'a> {
 }
 
 impl<'a> AdmissionClient<'a> {
-    /// Connects to `target` and checks that it is a core. No proof is sent yet.
+    /// Connects to `target` and checks that it is a core. This node does not authenticate yet.
     pub async fn connect(
         applicant: Applicant<'a>,
         target: CoreTarget,
@@ -173,8 +174,8 @@ impl<'a> AdmissionClient<'a> {
         if target.addresses.iter().any(is_ours) {
             return Err(AdmissionError::SelfConnection { core });
         }
-        // A token names the cluster's CA. Without one, any CA is accepted for now, and
-        // `check_cookie` authenticates the core later.
+        // A token holds the fingerprint of the cluster's certificate authority (CA). Without a
+        // token, any CA is accepted for now, and `check_cookie` authenticates the core later.
         let trust = applicant
             .token
             .map_or(Trust::AnyCa, |token| Trust::PinnedCa(token.ca_fingerprint));
@@ -204,7 +205,8 @@ impl<'a> AdmissionClient<'a> {
                 let core = core.clone();
                 result.map_err(|reason| AdmissionError::UntrustedCertificate { core, reason })?;
             }
-            // Only certificates from an external CA identify a node by name.
+            // Only certificates from an external CA identify a node by name; those from the
+            // cluster's own CA identify it by cluster and node ID.
             None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
                 return Err(AdmissionError::ExternalCertificateRequired { core });
             }
@@ -285,7 +287,8 @@ impl<'a> AdmissionClient<'a> {
         }
     }
 
-    /// Builds and validates the grant, before the node gives up its current identity for it.
+    /// Builds the grant from the core's response. Validates it first, because the caller will
+    /// replace the node's current identity with it.
     fn build_grant(&self, admitted: Admitted) -> Result<AdmissionGrant, AdmissionError> {
         let is_core = self.applicant.candidate.roles.is_core();
         if is_core && admitted.election_slot.is_none() {
@@ -310,6 +313,8 @@ impl<'a> AdmissionClient<'a> {
         Ok(grant)
     }
 
+    /// Checks that the grant is for the core's own cluster, and that the issued certificate names
+    /// this node and is signed by one of the CAs that came with it.
     fn validate_grant(&self, grant: &AdmissionGrant) -> Result<(), String> {
         if let Subject::Node { cluster, .. } = self.connection.server_identity().subject
             && cluster != grant.cluster
@@ -391,7 +396,8 @@ fn der_chain(credentials: &Credentials) -> Vec<Vec<u8>> {
 }
 
 impl AdmissionError {
-    /// Whether the same request may succeed later without operator action.
+    /// Whether a core refused only because the cluster is unavailable for now, so that the same
+    /// request may succeed later. Connection errors do not count as transient.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Refused { refusal, .. } if refusal.is_transient())
     }

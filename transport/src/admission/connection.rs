@@ -72,8 +72,8 @@ pub enum JoinConnectionError {
 }
 
 impl JoinConnection {
-    /// Connects to one node at any of `addresses` and verifies its certificate according to
-    /// `trust`. Sends nothing secret.
+    /// Connects to one node at any of `addresses`. `trust` says whether the server's certificate
+    /// must chain to the CA that a join token pins, or may come from any CA. Sends nothing secret.
     pub async fn connect(
         environment: &Environment,
         config: &TransportConfig,
@@ -141,7 +141,9 @@ impl JoinConnection {
         &self.server_identity
     }
 
-    /// Verifies the server's certificate against the CAs that `credentials` trusts.
+    /// Verifies the server's certificate against the CAs that `credentials` trusts. This is for a
+    /// joining node that already has a certificate from an external CA, which `connect` does not
+    /// check against.
     pub fn verify_server(
         &self,
         credentials: &Credentials,
@@ -193,7 +195,8 @@ impl Drop for JoinConnection {
 /// `MAX_CONNECTION_LIFETIME` elapses.
 ///
 /// `slot` is the connection's place among the limited number of join connections, and is freed on
-/// return. `TrackedHandler` records the connection's requests in it.
+/// return. `TrackedHandler` limits the connection's requests, and marks the slot as busy during
+/// each one so that the connection is not evicted to make room for another.
 pub(crate) async fn serve(
     quic: quinn::Connection,
     slot: AdmissionSlot,
@@ -223,6 +226,7 @@ pub(crate) async fn serve(
     quic.close(0_u32.into(), b"the join connection has expired");
 }
 
+/// Derives the session binding from the TLS session's keys. Both ends get the same value.
 fn export_binding(quic: &quinn::Connection) -> Result<SessionBinding, String> {
     let mut bytes = [0; 32];
     quic.export_keying_material(&mut bytes, BINDING_LABEL, b"")

@@ -20,7 +20,9 @@ pub struct CookieKey(hmac::Key);
 /// The side of the connection that creates a proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prover {
+    /// The node that asks to join the cluster.
     Joiner,
+    /// The cluster member that it contacts.
     Member,
 }
 

@@ -1,6 +1,7 @@
 //! Bootstrap probes: how a core (a node that runs Raft) without a cluster asks other cores for
 //! their state. A probe can also request a *promise*: a durable commitment to support only one
-//! core, the *founder*, in creating the cluster. Contains the messages and the client side.
+//! core, the *founder*, in creating the cluster. This module defines the messages, sends probes and
+//! authenticates incoming ones.
 //!
 //! Both sides authenticate with the cookie, the secret that all nodes share.
 
@@ -34,6 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A probe. It is sent before the receiver is authenticated, so it contains nothing confidential.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProbeRequest {
+    /// The versions of the node-to-node protocol that the sender supports.
     pub protocols: ProtocolRange,
     pub cluster_name: ClusterName,
     /// Proves that the sender knows the cookie.
@@ -54,7 +56,7 @@ pub enum ProbeReply {
     Refused(ProbeRefusal),
 }
 
-/// Why a core refused a probe.
+/// Why a core refused a probe. In the messages, "it" is that core and "this node" is the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum ProbeRefusal {
     #[error("it belongs to cluster {name}, which differs from this node's cluster.name")]
@@ -89,10 +91,12 @@ pub struct Prober<'a> {
     pub external_credentials: Option<&'a Credentials>,
     pub cluster_name: &'a ClusterName,
     pub expected_cores: Option<u16>,
+    /// The time against which certificates are checked for validity.
     pub now: Timestamp,
 }
 
-/// Why a probe did not find a core of this cluster, formed or still forming.
+/// Why a probe did not find a core of this cluster, formed or still forming. In the messages, "it"
+/// is the probed node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     #[error("{0}")]
@@ -169,8 +173,9 @@ impl Prober<'_> {
         let request = ProbeRequest {
             protocols: self.transport.protocols,
             cluster_name: self.cluster_name.clone(),
-            // The sender proves as `Joiner` and the responder as `Member`, even if neither is in a
-            // cluster yet. `binding` ties the proof to this TLS session.
+            // Each proof names the side that made it: `Joiner` for the sender and `Member` for the
+            // responder, even if neither is in a cluster yet. `binding` ties the proof to this TLS
+            // session.
             cookie_proof: self.cookie.prove(Prover::Joiner, connection.binding()),
             expected_cores: self.expected_cores,
             requested_promise,
@@ -207,8 +212,9 @@ impl ProbeRequest {
         frame::decode(REQUEST_FORMAT, bytes)
     }
 
-    /// Checks the sender's protocol versions, cluster name and cookie proof. Returns this node's
-    /// cookie proof for the reply. Both proofs are valid only for the TLS session `session`.
+    /// Checks the sender's protocol versions, cluster name and cookie proof against the receiver's
+    /// own settings, passed as arguments. Returns the receiver's cookie proof for the reply. Both
+    /// proofs are valid only for the TLS session `session`.
     pub fn authenticate(
         &self,
         protocols: ProtocolRange,

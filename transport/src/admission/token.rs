@@ -1,8 +1,9 @@
 //! Join tokens: credentials that an operator creates on a cluster and passes to a joining node.
 //!
-//! A token pins the cluster's CA and carries an Ed25519 private key. The cluster stores only the
-//! public key, and the joining node signs its TLS session with the private key. Nothing that the
-//! cluster stores or the node sends can therefore be reused by an attacker.
+//! A token carries the fingerprint of the cluster's CA, by which the joining node recognises the
+//! cluster, and an Ed25519 private key. The cluster stores only the public key. The joining node
+//! *proves* that it has the token by signing a value unique to its TLS session, so an attacker can
+//! reuse neither what the cluster stores nor what the node sends.
 
 use std::fmt;
 use std::str::FromStr;

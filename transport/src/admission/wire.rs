@@ -30,11 +30,14 @@ pub enum AdmissionRequest {
 /// Identifies and authenticates a joining node.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinApplication {
+    /// The versions of the inter-node protocol that the node supports.
     pub protocols: ProtocolRange,
+    /// The member record that the node asks for: its ID, name, roles, addresses and public key.
     pub candidate: Candidate,
     /// Proves that the candidate holds its private key. Without it, a node could apply in the name
     /// of an existing member.
     pub key_proof: Vec<u8>,
+    /// Proves that the candidate is allowed to join.
     pub proof: Proof,
     /// The candidate's certificate chain, leaf first, if the operator's own CA issued it. Otherwise
     /// empty, and the cluster issues a certificate on admission.
@@ -74,8 +77,8 @@ pub struct Admitted {
     /// if the admitted node is not a core.
     pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
-    /// The trusted CAs as `(serial, certificate)`. The first one issued `certificate`. The serial
-    /// numbers the successive CAs of a cluster.
+    /// The trusted CAs as `(serial, certificate)`, where the serial increases with each new CA of
+    /// the cluster. The first in the list issued the member's `certificate`.
     pub authorities: Vec<(u32, Vec<u8>)>,
     pub peers: Vec<PeerHint>,
 }
@@ -101,8 +104,8 @@ pub enum AdmissionRefusal {
     UntrustedCertificate { reason: String },
     #[error(transparent)]
     Protocol(#[from] NoCommonProtocol),
-    /// The responder has no cluster yet. Sent only to joining cores, whose retries would keep the
-    /// cluster from forming. Other nodes may keep retrying until it has formed.
+    /// The responder has no cluster yet. Sent only to a joining core, to make it give up: while it
+    /// is joining, it cannot help to form the cluster. Other nodes get `Unavailable` and may retry.
     #[error("it is not in a cluster yet and is waiting for one to form")]
     NotInCluster,
 }
@@ -113,9 +116,9 @@ impl AdmissionRefusal {
         matches!(self, Self::Unavailable { .. })
     }
 
-    /// Whether the refusal may not reflect the intended cluster's decision. The responder may be
-    /// outside that cluster, may not understand the request, or may differ in version or
-    /// configuration from the core that was asked earlier.
+    /// Whether the refusal leaves open whether the intended cluster would admit the node, or has
+    /// already done so. The responder may be outside that cluster, may not understand the request,
+    /// or may differ in version or configuration from a core that was asked earlier.
     pub fn is_inconclusive(&self) -> bool {
         matches!(
             self,
@@ -134,7 +137,8 @@ pub struct PeerHint {
     pub node: NodeId,
     pub name: NodeName,
     pub addresses: Vec<String>,
-    /// The core's restart counter when the addresses were recorded; the higher one is more recent.
+    /// The core's restart counter when the addresses were recorded. Of two hints for the same core,
+    /// the one with the higher value is more recent.
     pub incarnation: Incarnation,
 }
 

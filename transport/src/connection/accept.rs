@@ -52,8 +52,8 @@ pub(crate) async fn accept_loop(inner: Arc<TransportInner>, endpoint: Endpoint) 
     while let Some(incoming) = endpoint.accept().await {
         let handshakes = &inner.pending_peers.handshakes;
         if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
-            // Under load, make the sender validate its address with a QUIC Retry. An error means
-            // that it has already done so.
+            // Under load, make the sender validate its address with a QUIC Retry. `retry` fails
+            // only if the sender has already answered one.
             let _ = incoming.retry();
             continue;
         }
@@ -118,8 +118,9 @@ impl TransportInner {
             if !handshake::uses_peer_protocol(&quic) {
                 return Ok(Accepted::Unauthenticated(quic));
             }
-            // `hello` identifies this node and its incarnation, which increases when it restarts or
-            // rejoins. If that changes during the handshake, the peer would keep the outdated one.
+            // `hello` identifies this node and its incarnation, a counter that increases when the
+            // node restarts or rejoins. The handshake fails if the incarnation changes meanwhile,
+            // because the peer would keep the outdated one.
             let hello = self.hello();
             let peer = handshake::respond(&quic, &hello, &self.directory).await?;
             self.check_incarnation_unchanged(&hello)?;
@@ -158,7 +159,8 @@ impl TransportInner {
             let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);
         };
-        // Without a request handler, nothing can be served and the connection is dropped.
+        // The request handler is gone only after shutdown has begun. The connection is then
+        // dropped.
         if let Some(handler) = self.lock_handler().clone() {
             let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
             self.tasks

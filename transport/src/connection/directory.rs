@@ -38,8 +38,8 @@ pub struct PeerEntry {
 }
 
 impl DirectoryState {
-    /// Evicts one non-member if their limit is reached. A certificate from an external CA contains
-    /// no node ID, so its holder could otherwise exhaust memory with made-up IDs.
+    /// Evicts one non-member if there are `MAX_NON_MEMBERS` of them. A certificate from an external
+    /// CA contains no node ID, so its holder could otherwise exhaust memory with made-up IDs.
     fn evict_non_member_if_full(&mut self) {
         let mut non_members = self.peers.iter().filter(|(_, entry)| !entry.is_member);
         let first = non_members.next().map(|(node, _)| *node);
@@ -96,7 +96,8 @@ impl PeerDirectory {
             && !entry.addresses.contains(&address)
         {
             tracing::info!(name = %entry.name, %address, "found a new address for a member");
-            // If the list is full, replace the last address: an earlier discovery may be stale too.
+            // If the list is full, replace the last address, which may itself be an outdated result
+            // of an earlier discovery.
             entry.addresses.truncate(MAX_ADDRESSES - 1);
             entry.addresses.push(address);
         }

@@ -1,9 +1,10 @@
 //! The handshake that follows TLS on a connection between nodes.
 //!
 //! On the first stream, each side sends a `Hello` that states its cluster, ID, name, roles and
-//! incarnation (a counter that increases when the node restarts or rejoins). Each checks the
-//! other's `Hello` against the other's certificate and against the `PeerDirectory`, this node's
-//! record of the known nodes, which refuses removed nodes and superseded incarnations.
+//! incarnation (a counter that increases when the node restarts or rejoins). Each side checks the
+//! `Hello` that it receives against the sender's certificate, then registers it in the
+//! `PeerDirectory`. That is this node's record of the known nodes, and it refuses removed nodes and
+//! superseded incarnations.
 
 use quinn::{ConnectionError, TransportErrorCode};
 use quorate_model::ids::NodeId;

@@ -61,13 +61,14 @@ pub struct Hello {
     pub version: String,
 }
 
+/// The accepting node's answer to the dialling node's `Hello`.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub(crate) enum HelloResponse {
     Welcome(Hello),
     Refused(Refusal),
 }
 
-/// Why one node refuses a connection with another.
+/// Why one node refuses a connection with another. In the messages, "it" is the refused node.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error(transparent)]

@@ -68,6 +68,7 @@ pub(crate) struct Connection {
     tasks: TaskGroup,
     max_message_bytes: usize,
     max_one_way_frame_bytes: usize,
+    /// The channel that small requests share, for each service.
     channels: Mutex<BTreeMap<Service, Arc<RpcChannel>>>,
     last_activity: Mutex<Activity>,
 }
@@ -147,7 +148,8 @@ impl Connection {
                 .map_err(|error| error.to_string())?;
             channel.call(request).await
         } else {
-            // A large request gets its own channel. Dropping it with the call ends the stream.
+            // A large request gets its own channel, so that it does not hold up the small ones. The
+            // channel is dropped when the call ends, which closes its stream.
             let channel = self
                 .open_channel(service)
                 .await

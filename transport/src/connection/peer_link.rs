@@ -1,8 +1,8 @@
 //! The link to one remote node: its open connections, and the task that dials a new one with
 //! backoff.
 //!
-//! Either side may dial, and every connection carries calls in both directions. A node that
-//! restarts at a new address is therefore reachable by each peer that it has dialled.
+//! Either side may dial, and every QUIC connection carries calls (RPCs) in both directions. A node
+//! that restarts at a new address is therefore reachable by each peer that it has dialled.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -42,12 +42,14 @@ pub(crate) struct PeerLink {
 struct State {
     /// Oldest first.
     connections: Vec<Arc<Connection>>,
+    /// Whether the dial task, `dial_loop`, is running. It may be waiting to retry.
     is_dialing: bool,
     backoff: Backoff,
     /// When the dial task gives up, unless another call needs a connection first.
     dial_until: Option<Instant>,
+    /// Why the latest dial failed. Cleared when a connection is added or a new dial task starts.
     last_failure: Option<DialFailure>,
-    /// Start of the current run of persistent failures, whatever their reasons.
+    /// Since when every dial has been refused (see `DialFailure`), not always for the same reason.
     refusing_since: Option<Instant>,
     /// The failure reasons already logged as warnings since the last successful connection.
     warned_reasons: BTreeSet<String>,
@@ -71,8 +73,9 @@ impl PeerLink {
         }
     }
 
-    /// Sends a request on the newest connection. If that goes silent, dials a replacement and fails
-    /// the call once the replacement is open.
+    /// Sends a request on the newest connection. If that connection goes silent, the peer may have
+    /// restarted: dials a replacement, and fails the call once the replacement is open instead of
+    /// waiting for the timeout.
     pub(crate) async fn call(
         self: &Arc<Self>,
         transport: &Arc<TransportInner>,
@@ -94,8 +97,9 @@ impl PeerLink {
                 Err(_) if next_check == deadline => break,
                 Err(_) => {}
             }
-            // A live peer acknowledges the request's packets promptly. After that it may send only
-            // keep-alives.
+            // A live peer acknowledges the request's packets promptly, so some datagram should have
+            // arrived by now. While working on the request it may send only keep-alives, so later
+            // silence counts only once a keep-alive is overdue.
             let is_silent = connection.datagrams_received() == datagrams_before
                 || connection
                     .is_silent_for(timing.keep_alive_interval + timing.redial_after_silence);
@@ -119,6 +123,7 @@ impl PeerLink {
             .is_some_and(|newest| !Arc::ptr_eq(&newest, connection))
     }
 
+    /// Opens a unidirectional stream to `service`, for frames that get no response.
     pub(crate) async fn open_one_way(
         self: &Arc<Self>,
         transport: &Arc<TransportInner>,
@@ -186,7 +191,7 @@ impl PeerLink {
     }
 
     /// Starts the dial task or extends its lifetime. Returns the last failure if the task was
-    /// already running. With `force`, a new task dials even if a connection is open.
+    /// already running. With `force`, a new task dials once even if a connection is open.
     fn ensure_dialing(
         self: &Arc<Self>,
         transport: &Arc<TransportInner>,
@@ -221,6 +226,7 @@ impl PeerLink {
                 Err(failure) => failure,
             };
             force = false;
+            // Do not retry if a connection is open; the peer may have dialled in the meantime.
             if self.newest_connection().is_some() {
                 break;
             }
@@ -252,7 +258,8 @@ impl PeerLink {
     }
 
     /// Stores and logs a failure. An unreachable peer is logged at debug level. A refusal is a
-    /// warning only if it persists, because a node that is still joining also refuses.
+    /// warning only once refusals have lasted for `REFUSAL_WARN_DELAY`, because a node that is
+    /// still joining refuses briefly too.
     fn record_failure(&self, state: &mut State, failure: &DialFailure) {
         let now = Instant::now();
         let since = state.refusing_since.filter(|_| failure.is_persistent);

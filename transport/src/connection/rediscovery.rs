@@ -1,5 +1,6 @@
-//! Finds members whose addresses have changed. If all nodes of a cluster move at the same time,
-//! none of them can tell the others its new address.
+//! Finds cluster members whose addresses have changed, by probing candidate addresses. This is
+//! needed when all nodes move at the same time, because none of them can then reach the others to
+//! announce its new address.
 
 use std::io;
 use std::sync::Arc;

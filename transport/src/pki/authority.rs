@@ -21,7 +21,7 @@ use time::{Duration, OffsetDateTime};
 use crate::admission::token::SessionBinding;
 use crate::pki::identity::PeerIdentity;
 
-/// Long enough that operators need not plan for expiry; `rotate-ca` creates a new CA.
+/// Long enough that operators need not plan for expiry; the `rotate-ca` command creates a new CA.
 const CA_LIFETIME: Duration = Duration::days(3650);
 /// Validity period of a node certificate. A node renews it when a third of this remains.
 pub const NODE_LIFETIME: Duration = Duration::days(90);
@@ -34,7 +34,8 @@ const PROOF_CONTEXT: &[u8] = b"quorate admission by key v1";
 /// A certificate authority with its private key.
 pub struct CertificateAuthority {
     cluster: ClusterId,
-    /// Distinguishes the successive CAs of one cluster.
+    /// Numbers the successive CAs of one cluster. This is not the X.509 serial number of the
+    /// certificate, which is random.
     serial: u32,
     certificate: CertificateDer<'static>,
     key: KeyPair,
@@ -243,6 +244,7 @@ fn serial_number() -> Result<SerialNumber, CaError> {
     SystemRandom::new()
         .fill(&mut bytes)
         .map_err(|_| CaError::Random)?;
+    // Clear the sign bit and set the next one, so that DER neither adds nor strips a leading byte.
     bytes[0] = (bytes[0] & 0x3f) | 0x40;
     Ok(SerialNumber::from(bytes.to_vec()))
 }

@@ -44,8 +44,8 @@ pub enum CredentialsError {
 }
 
 impl Credentials {
-    /// `certificates` starts with the node's own certificate, and `trusted` with the CA that issued
-    /// it. Two CAs are trusted during a CA rotation.
+    /// `certificates` must start with the node's own certificate, and `trusted` with the CA that
+    /// issued that certificate. During a CA rotation, `trusted` holds two CAs.
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
@@ -146,7 +146,7 @@ impl Credentials {
     }
 
     /// The chain presented to other nodes. It includes the issuing CA's certificate, because a
-    /// joining node knows only its fingerprint.
+    /// joining node knows at most that CA's fingerprint.
     pub fn chain(&self) -> Vec<CertificateDer<'static>> {
         let issuer = self.trusted.first();
         let chain = self.certificates.iter().chain(issuer);

@@ -29,12 +29,13 @@ use crate::tasks::TaskGroup;
 /// Requests up to this size share a stream. Larger ones get their own, to avoid head-of-line
 /// blocking.
 pub(crate) const MAX_SHARED_REQUEST_BYTES: usize = 16 * 1024;
-/// Capacity of the write queue. Because each call reserves a slot, this also bounds the calls in
-/// flight; further callers wait.
+/// Capacity of the write queue. Because each call holds a slot for its cancel frame, this also
+/// bounds the calls in flight; further callers wait.
 const WRITE_QUEUE_CAPACITY: usize = 1024;
 /// Maximum number of requests served concurrently per stream; further ones stay unread. A
 /// well-behaved caller stays below this limit, so its cancel frames are always read.
 const MAX_CONCURRENT_REQUESTS: usize = WRITE_QUEUE_CAPACITY;
+/// The same limit for a caller that has not authenticated as a node of the cluster.
 const MAX_CONCURRENT_UNAUTHENTICATED_REQUESTS: usize = 1;
 
 /// The calling end of an RPC stream.
@@ -163,6 +164,7 @@ impl InFlightCalls {
         }
     }
 
+    /// Fails all waiting and future calls with `ChannelClosed`.
     fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
         self.lock().clear();
@@ -204,6 +206,7 @@ pub(crate) async fn serve_stream(
     max_frame_bytes: usize,
 ) -> Result<(), FrameError> {
     let (responses, frames) = mpsc::channel(WRITE_QUEUE_CAPACITY);
+    // While `responses` exists, the writer ends only if the stream fails.
     let mut writer = std::pin::pin!(write_frames(&mut send, None, frames));
     let mut handlers = FuturesUnordered::new();
     let mut abort_handles = BTreeMap::<u64, AbortHandle>::new();
@@ -237,6 +240,7 @@ pub(crate) async fn serve_stream(
                 }
             }
             Some(response) = handlers.next() => {
+                // An error means that the call was cancelled, so no response is sent.
                 let Ok(frame) = response else { continue };
                 abort_handles.remove(&frame.id);
                 // Keep polling the writer, which is what frees space in the queue.

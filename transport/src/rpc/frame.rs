@@ -5,7 +5,7 @@
 //! frame:   length u32 | kind u8 | 0 0 0 | id u64 | body
 //! ```
 //!
-//! Integers are little-endian. Bodies are opaque to this layer.
+//! Integers are little-endian, and `length` counts only the body. Bodies are opaque to this layer.
 
 use std::collections::VecDeque;
 
@@ -23,7 +23,7 @@ const MAX_BATCH_BYTES: usize = 64 * 1024;
 /// copying.
 const MAX_COPIED_BODY_BYTES: usize = 4 * 1024;
 
-/// The first bytes of a stream, which select the service.
+/// The first bytes of a stream. They select the service that handles it, such as Raft or admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Preface {
     pub(crate) service: Service,
@@ -32,7 +32,8 @@ pub(crate) struct Preface {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
-    /// The call ID, or the sequence number on a one-way stream.
+    /// The call ID, which pairs a response with its request, or the sequence number on a one-way
+    /// stream.
     pub(crate) id: u64,
     pub(crate) body: Bytes,
 }
@@ -169,6 +170,8 @@ impl FrameReader {
                 self.chunks.pop_front();
                 continue;
             }
+            // Take only the bytes that the partial frame lacks, so that later frames in this chunk
+            // need not be copied.
             let missing = missing_bytes(&self.partial, self.kind, self.max_body_bytes)?;
             let part = chunk.split_to(missing.min(chunk.len()));
             if chunk.is_empty() {
@@ -221,7 +224,7 @@ pub(crate) fn encode_frames<'a>(
     frames: impl Iterator<Item = FrameRef<'a>> + Clone,
     chunks: &mut Vec<Bytes>,
 ) {
-    // Size the buffers exactly: each stays allocated until all its bytes are acknowledged.
+    // Size the buffers exactly: QUIC keeps each one until the peer has acknowledged all of it.
     let mut remaining: usize = frames.clone().map(FrameRef::copied_bytes).sum();
     let mut buffer = BytesMut::new();
     for frame in frames {

@@ -1,5 +1,6 @@
-//! An in-process implementation of [`Link`] for tests and benchmarks. It carries the same bytes as
-//! the real transport and can isolate nodes to simulate partitions.
+//! An in-process implementation of [`Link`], the interface for calls to other nodes, for tests and
+//! benchmarks. It carries the same bytes as the real transport and can isolate nodes to simulate
+//! partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

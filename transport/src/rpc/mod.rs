@@ -4,7 +4,8 @@
 //! - `frame`: the wire format of streams.
 //! - `link`: the `Link` trait through which other crates make calls.
 //! - `memory_link`: an in-process `Link` for tests and benchmarks.
-//! - `server`: accepts a connection's streams and dispatches them to the handler.
+//! - `server`: accepts a connection's streams and passes their requests to the node's request
+//!   handler, an implementation of the `Serve` trait.
 //! - `service`: the available services and which callers may use each.
 
 pub(crate) mod channel;

@@ -28,8 +28,8 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Makes the handler use `transport`, replacing any previous one.
     fn set_transport(&self, transport: &Transport);
 
-    /// Consumes a stream of messages sent by `from`, one run of another node. Completes when the
-    /// stream ends.
+    /// Consumes a stream of messages from another node. `from` is that node's ID and incarnation
+    /// (restart counter). Completes when the stream ends.
     fn receive(
         &self,
         from: Origin,
@@ -51,6 +51,7 @@ pub async fn dispatch_forwarded(
 ) {
     let source = match service {
         Service::Messages => Some((peer.origin(), StreamRoute::Direct)),
+        // Here `peer` is the relaying core, and the stream's first frame names the original sender.
         Service::Relayed => read_origin(&mut stream)
             .await
             .map(|from| (from, StreamRoute::Relayed)),

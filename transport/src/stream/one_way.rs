@@ -80,6 +80,7 @@ impl OneWaySender {
             let bytes = body.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
         }
+        // The stream is put back only after a complete write, so no frame can follow a partial one.
         let mut stream = self.take_stream()?;
         let first_sequence = self.next_sequence;
         self.next_sequence += bodies.len() as u64;

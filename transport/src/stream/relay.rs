@@ -53,6 +53,7 @@ impl Transport {
             Ok(outgoing) => outgoing,
             Err(error) => return tracing::debug!(%error, "cannot reach the relay destination"),
         };
+        // The first frame of the second hop tells the destination which node the stream is from.
         let mut frames = vec![encode_origin(&from)];
         let mut outgoing_closed = std::pin::pin!(outgoing.closed());
         while outgoing.send(&frames).await.is_ok() {

@@ -98,7 +98,7 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
             .transport
             .call(NodeId::new(2), Service::Raft, Bytes::new(), SECOND);
         match call.await {
-            // The close has not arrived yet.
+            // Node 1 has not yet learnt that node 2 closed the connection.
             Err(LinkError::Timeout { .. }) if Instant::now() < deadline => {}
             result => break result,
         }
@@ -130,6 +130,7 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
     }
     node2.transport.shutdown(SECOND).await;
 
+    // Node 2 restarts at a new address, which node 1 learns when node 2 connects to it.
     let moved = NodeBuilder {
         incarnation: 3,
         key: Some(key),
@@ -165,6 +166,7 @@ async fn dial_override_is_used_and_bad_addresses_are_skipped() {
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 
     let node3 = NodeBuilder::new(3, &ca).start();
+    // Without an override, node 3 must skip two unusable addresses to reach node 2.
     let addresses = vec![
         "127.0.0.1:1".to_owned(),
         "no such host:7".to_owned(),
@@ -263,8 +265,8 @@ async fn call_on_a_silent_connection_fails_before_its_timeout() {
     node2.add_peer(&node1);
     node2.call(&node1, Service::Raft, 1).await.unwrap();
     is_stopped.store(true, Ordering::Relaxed);
-    // The request may have been served, so the transport fails the call and leaves retrying to the
-    // caller.
+    // The transport notices the silence and replaces the connection. The request may already have
+    // been served, so the transport fails the call and leaves retrying to the caller.
     let call = node1
         .transport
         .call(node2.id, Service::Raft, Bytes::new(), 300 * SECOND);

@@ -166,7 +166,8 @@ async fn closing_a_join_connection_cancels_its_request() {
         () = started.notified() => {}
         result = connection.call(Bytes::from_static(b"?"), HANG_TIMEOUT) => panic!("{result:?}"),
     }
-    // The first request is still being served, so a second one times out.
+    // The server handles one unauthenticated request per stream at a time and reads nothing
+    // meanwhile. It therefore misses that the first call was abandoned, and a second times out.
     let second_result = connection.call(Bytes::from_static(b"?"), SECOND / 5).await;
     assert!(matches!(
         second_result,

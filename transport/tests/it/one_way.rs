@@ -185,7 +185,8 @@ async fn paused_receiver_applies_backpressure() {
     };
     assert!(sent_before_blocking > 0);
     drop(pause_guard);
-    // The cancelled send left a partial frame on the stream. The earlier frames are intact.
+    // The send that timed out left a partial frame on the stream, so no more can be sent. The
+    // earlier frames are intact.
     let error = stream.send(&[body]).await.unwrap_err();
     assert!(
         error.to_string().contains("the stream is closed"),

@@ -7,6 +7,8 @@
 //! server by the CA fingerprint in its join token.
 //!
 //! `new_ca` creates a test CA for the given cluster ID, and `NodeBuilder::new` takes a node ID.
+//! `a.add_peer(&b)` tells `a` the address of `b`. `a.call_error(&b)` makes a call that must fail
+//! and returns the error message.
 
 use std::sync::Arc;
 
@@ -95,6 +97,7 @@ async fn stale_incarnation_removed_node_and_wrong_address_are_refused() {
     let node1 = NodeBuilder::new(1, &ca).start();
     let node2 = NodeBuilder::new(2, &ca).start();
     node2.add_peer(&node1);
+    // Node 2 runs as incarnation 1, but node 1 already knows of a later one.
     node1
         .directory
         .set_member(node2.id, node_name(2), Vec::new(), Incarnation::new(5));

@@ -3,6 +3,8 @@
 //! The source opens a stream to a core (a Raft member), which opens a second one to the destination
 //! and names the origin: the source's node ID and incarnation (restart counter). Only cores are
 //! trusted to do so, not replicants, the nodes that merely serve MQTT clients.
+//!
+//! The handlers here deal only with streams, in `receive`. Their other trait methods are stubs.
 
 use std::sync::{Arc, OnceLock};
 
@@ -121,6 +123,7 @@ async fn relayed_frames_keep_their_order_and_origin() {
         ..NodeBuilder::new(3, &ca)
     };
     let destination = destination.start();
+    // `add_peer` makes another node known. The source and the destination do not know each other.
     source.add_peer(&core);
     core.add_peer(&source);
     core.add_peer(&destination);
@@ -141,6 +144,7 @@ async fn relayed_frames_keep_their_order_and_origin() {
     // Losing the second hop closes the first, so the sender notices.
     destination.transport.shutdown(SECOND).await;
     assert_closes(&stream).await;
+    // A stream to a node that the core cannot reach opens successfully, and then closes.
     let to_unknown_node = source
         .transport
         .open_relayed(core.id, NodeId::new(9), HANG_TIMEOUT);

@@ -12,9 +12,13 @@
 //!             `- with N promises it forms the cluster; the others see it and join
 //! ```
 //!
-//! A node holds one promise at a time and releases it only after its founder has. With fewer than
-//! 2N nodes, two founders can therefore never both collect N promises, whatever the network does.
-//! The settle time is for larger sets: it lets the nodes discover each other first.
+//! A node holds one promise at a time, and releases it only after the founder has released its own.
+//! With fewer than 2N nodes, two founders can therefore never both collect N promises, whatever the
+//! network does. Larger sets rely on the settle time, which lets the nodes discover each other
+//! before any becomes a founder.
+//!
+//! A probe response carries the node's promise, its own N (`expected_cores`), the `cluster` that it
+//! belongs to, if any, and whether it `is_joining` a cluster that it has found.
 
 use std::collections::BTreeSet;
 
@@ -137,6 +141,7 @@ impl BootstrapState {
         }
     }
 
+    /// Whether this state was created with these arguments. If not, the caller starts a new one.
     pub fn is_configured_for(&self, node: NodeId, expected_cores: Option<u16>) -> bool {
         self.node == node && self.expected_cores == expected_cores
     }
@@ -247,7 +252,8 @@ impl BootstrapState {
             let targets = available.iter().take(missing).map(|peer| peer.node);
             return BootstrapAction::RequestPromises(targets.collect());
         }
-        // Too few cores are available. If founders compete, all but the lowest back off.
+        // Too few cores are available. If founders compete, all but the one with the lowest name
+        // back off by releasing their promise.
         let rivals = others.iter().filter_map(|peer| peer.promise.as_ref());
         let rivals = rivals.filter(|promise| *promise != own);
         match rivals.min_by_key(|promise| (&promise.founder_name, promise.founder)) {
@@ -283,8 +289,8 @@ impl BootstrapState {
             let detail = detail.clone();
             return BootstrapAction::Wait(WaitReason::Unreachable { detail });
         }
-        // Ignore founders without `expected_cores`: they were told to form a cluster alone and do
-        // not retry by themselves.
+        // If another node is already a founder, wait for it. Ignore founders without
+        // `expected_cores`: they were told to form a cluster alone and do not retry by themselves.
         let mut participants = others.iter().filter(|peer| peer.expected_cores.is_some());
         let founder = participants.find_map(|peer| {
             let promise = peer.promise.as_ref()?;
@@ -297,6 +303,8 @@ impl BootstrapState {
             .iter()
             .filter(|peer| is_available(peer) && peer.expected_cores.is_some());
         if 1 + available.clone().count() < usize::from(expected) {
+            // No peer that takes part is a founder (see above), so a peer's promise is reported as
+            // one to a founder that is not responding.
             let promised = others
                 .iter()
                 .find_map(|peer| Some((peer, peer.promise.as_ref()?)));
@@ -352,6 +360,7 @@ fn is_available(response: &ProbeResponse) -> bool {
     response.promise.is_none() && !response.is_joining && response.cluster.is_none()
 }
 
+/// The action to take if any other core already belongs to a cluster. `None` if none does.
 fn join_existing_cluster(others: &[&ProbeResponse]) -> Option<BootstrapAction> {
     let clusters: BTreeSet<ClusterId> = others.iter().filter_map(|peer| peer.cluster).collect();
     let mut clusters = clusters.into_iter();
@@ -372,6 +381,7 @@ fn step_as_supporter(promise: &BootstrapPromise, others: &[&ProbeResponse]) -> B
         Some(response) if response.promise.as_ref() == Some(promise) || response.is_joining => {
             BootstrapAction::Wait(WaitReason::AwaitingFounder { founder })
         }
+        // The founder has released its promise, so this node may do so too.
         Some(_) => BootstrapAction::ReleasePromise,
         // Another node ID under the founder's name means that the founder lost its disk, and its
         // promise with it.

@@ -1,9 +1,9 @@
 //! Ownership rules for MQTT client IDs.
 //!
 //! A node becomes the owner of a client ID with a compare-and-set *claim*. The claim's revision
-//! (the index of its Raft entry) is the owner's *epoch*, which fences commands from previous
-//! owners. An `Origin` is a node and its *incarnation*, which increases whenever the node restarts
-//! or rejoins.
+//! (the index of its Raft entry) is the owner's *epoch*, a fencing token by which commands from
+//! previous owners are recognised and rejected. An `Origin` is a node and its *incarnation*, which
+//! increases whenever the node restarts or rejoins.
 
 use crate::ids::{Epoch, Origin, Revision};
 use crate::session::owner::Owner;
@@ -17,9 +17,10 @@ pub struct ClaimRefusal {
 /// Compare-and-set: succeeds if `expected` is the current owner's epoch, or is `None` and the
 /// client has no owner.
 ///
-/// A claim granted at `revision` cannot be replaced within the same entry, because the new owner
-/// would get the same epoch. An epoch is reused only if the owner's incarnation ends in the entry
-/// that granted it; that owner is then fenced by its incarnation.
+/// `revision` is the index of the Raft entry being applied, which may contain several claims. A
+/// claim cannot replace one from the same entry, because both owners would get the same epoch. Two
+/// owners can still share an epoch if the first one's incarnation ends within that entry, but its
+/// commands are then rejected for their outdated incarnation.
 pub fn check_claim(
     current_owner: Option<&Owner>,
     expected: Option<Epoch>,

@@ -52,9 +52,11 @@ join the node as a replicant, or remove a core first"
 
 /// Checks whether `candidate` may join, and returns the member that it replaces, if any.
 ///
-/// Replicants may lose their disks, so a new replicant replaces one of the same name that has been
-/// down long enough. Joining is idempotent: a member may join again with the same name, roles and
-/// public key, unless it is leaving (`retiring`).
+/// A replicant that loses its disk comes back with a new ID, so a new replicant replaces one of the
+/// same name that has been down long enough. Joining is idempotent: a member may join again with
+/// the same name, roles and public key, unless it is leaving (`retiring`).
+///
+/// `was_removed` says that the candidate's ID belonged to a member that has since been removed.
 pub fn check_join<'a>(
     members: impl Iterator<Item = &'a Member>,
     was_removed: bool,

@@ -2,7 +2,7 @@
 //! member table. The leader executes one step at a time.
 //!
 //! The member table lists every node of the cluster: cores, which should vote, and replicants,
-//! which should not. A member that is leaving is marked `retiring`.
+//! which should not. A member that is leaving is marked `retiring`; all others are *staying*.
 
 use std::collections::BTreeSet;
 
@@ -56,6 +56,9 @@ pub fn next_step<'a>(
     next_removal(&members, raft).or_else(|| next_addition(&members, raft))
 }
 
+/// Returns the first of these steps that is possible: demote a follower that should not vote,
+/// remove a leaving member, remove a learner that is not a core in the member table, demote the
+/// leader if it should not vote.
 fn next_removal(members: &[&Member], raft: &RaftMembership) -> Option<ReconcileStep> {
     let is_core = |node| members.iter().any(|m| m.id == node && m.roles.is_core());
     let stays = |node| members.iter().any(|m| m.id == node && m.is_staying_core());
@@ -89,7 +92,8 @@ fn removable_member(members: &[&Member], raft: &RaftMembership) -> Option<NodeId
     members.iter().find(is_removable).map(|member| member.id)
 }
 
-/// Never demotes the last voter: a group without voters could never change again.
+/// The step that demotes `voter`, or `None` if it is the last one: a group without voters could
+/// never change again.
 fn demotion(voter: NodeId, raft: &RaftMembership) -> Option<ReconcileStep> {
     let mut voters = raft.voters.clone();
     voters.remove(&voter);
@@ -379,7 +383,8 @@ mod tests {
     }
 
     proptest! {
-        /// Assumes that at least one core is not leaving, which `RetireMember` enforces.
+        /// Assumes that at least one core is staying. In production, the `RetireMember` command
+        /// refuses to mark the last staying core as leaving.
         #[test]
         fn voters_converge_to_staying_cores(
             (mut members, mut raft) in initial_state(),

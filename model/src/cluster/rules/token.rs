@@ -28,7 +28,8 @@ create a new one"
     Used { by: NodeId },
 }
 
-/// Checks whether `token` admits `candidate`, which is not currently a member, at time `now`.
+/// Checks whether `token` admits `candidate`, a node that is not currently a member, at time `now`.
+/// `token` is `None` if the cluster has no record of the token that the candidate presented.
 pub fn check_token(
     token: Option<&Token>,
     candidate: &Candidate,
@@ -45,8 +46,9 @@ pub fn check_token(
         return Err(TokenRefusal::Expired { at });
     }
     match token.used_by {
-        // If the candidate itself used the token, it has since been removed; the join check reports
-        // that more helpfully.
+        // A candidate that used the token itself was once a member and has since been removed. It
+        // passes here because the caller's next check rejects removed nodes, with a clearer
+        // message.
         Some(by) if by != candidate.id => Err(TokenRefusal::Used { by }),
         _ => Ok(()),
     }

@@ -11,7 +11,7 @@ use crate::state::command::{Command, Request};
 use crate::state::reply::RequestRejection;
 
 impl ClusterState {
-    /// Returns why `request` must be rejected as a whole, if it must.
+    /// Checks that the sender may make requests. An error rejects all commands in `request`.
     pub(in crate::state) fn admit(&self, request: &Request) -> Result<(), RequestRejection> {
         let node = request.origin.node;
         // The cluster's identity is unset until a `Form` command creates the cluster.

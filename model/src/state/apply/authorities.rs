@@ -40,6 +40,7 @@ impl Execution<'_> {
         if authorities.get(&serial) == Some(&authority) {
             return Ok(Reply::Done);
         }
+        // The limit is two, so a full table means that the previous rotation has not finished.
         if authorities.len() >= MAX_AUTHORITIES {
             return Err(Rejection::RotationInProgress);
         }
@@ -54,7 +55,7 @@ impl Execution<'_> {
     }
 
     /// Removes an old authority, provided that `renewed` lists every member as having a certificate
-    /// from the new one.
+    /// from the new one. Removing an authority that is already gone succeeds.
     pub(in crate::state) fn remove_authority(
         &mut self,
         serial: u32,

@@ -3,7 +3,8 @@
 //!
 //! `Execution` is the context of the command being applied. A handler reads the tables through
 //! `view` and modifies them only with `emit`, which applies a `Change` and records it for the nodes
-//! that replicate the tables from outside Raft.
+//! that replicate the tables from outside Raft. `time` comes from the Raft entry, so it is the same
+//! on every replica.
 
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::limits;
@@ -12,6 +13,7 @@ use crate::state::change::Change;
 use crate::state::reply::{CommandLimit, Reply};
 
 impl Execution<'_> {
+    /// Adds or replaces the ban on `subject`, which is a client ID, a user or an address.
     pub(in crate::state) fn ban(&mut self, subject: &BanSubject, ban: &Ban) -> CommandResult {
         if !subject.is_within_limits() || ban.reason.len() > limits::MAX_BAN_TEXT_BYTES {
             return Err(too_large(CommandLimit::BanText, limits::MAX_BAN_TEXT_BYTES));

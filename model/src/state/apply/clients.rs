@@ -2,11 +2,13 @@
 //!
 //! One node at a time *owns* a client ID. A node *claims* it with a compare-and-swap on the current
 //! owner's *epoch*; the claim's revision (Raft log index) becomes the new epoch. Wills are stored
-//! with the claim, so that another node can publish them if the owner fails.
+//! with the claim, so that another node can publish them if the owner fails. Such a will gets a
+//! *due* time, when its delay ends. It is then *offered* to a live node, which must *take* it out
+//! of the state before publishing it, so that only one node does.
 //!
 //! `Execution` is the context of one request, which is a list of commands from the node `origin`.
-//! Its `core` holds the tables that only Raft members store, and its `notices` collects
-//! notifications for individual nodes.
+//! Its `core` holds the tables that only Raft members store, its `view` those that all nodes hold,
+//! and its `notices` collects notifications for individual nodes.
 
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
@@ -36,7 +38,8 @@ impl Execution<'_> {
         will: Option<&Will>,
     ) -> CommandResult {
         let session = self.core.rows.sessions.get(client);
-        // This ID names the internal session of a shared subscription, which no client may claim.
+        // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
+        // subscription, which no client may claim.
         if client.to_group().is_some() {
             return Err(Rejection::UserMismatch);
         }
@@ -44,7 +47,8 @@ impl Execution<'_> {
         {
             return Err(Rejection::UserMismatch);
         }
-        // `true`, because deleting the session also deletes its subscriptions.
+        // `touches_subscriptions` is `true`, because deleting the session also deletes its
+        // subscriptions.
         self.check_claim(client, expected_epoch, will, true)?;
         self.delete_session(client);
         Ok(self.grant_without_session(client, will))
@@ -63,10 +67,13 @@ impl Execution<'_> {
         }
     }
 
-    /// Checks the epoch, and charges the size of the will and subscriptions that the claim takes
-    /// over to the request's budget, `MAX_HANDOVER_BYTES`. The first charge may exceed the budget,
-    /// so that every claim can eventually succeed. `touches_subscriptions` is set if the claim
-    /// returns, moves or deletes the session's subscriptions.
+    /// Checks that the claim expects the current epoch and stays within the size limits.
+    ///
+    /// The claims of one request may together take over `MAX_HANDOVER_BYTES` of existing wills and
+    /// subscriptions; `claimed_bytes` is the total so far. The first claim that takes over anything
+    /// may exceed this budget, so that every claim can eventually succeed. Subscriptions count only
+    /// if `touches_subscriptions` is set, meaning that the claim returns them in its reply, moves
+    /// them to another node or deletes them.
     pub(in crate::state) fn check_claim(
         &mut self,
         client: &ClientId,
@@ -81,6 +88,7 @@ impl Execution<'_> {
             false => expected_epoch,
         };
         rules::check_claim(current_owner, expected_epoch, self.revision).map_err(claim_lost)?;
+        // The size of the previous connection's will, not of the new `will`.
         let will_bytes = self
             .core
             .will(client)
@@ -100,6 +108,7 @@ impl Execution<'_> {
                 current: current_epoch,
             });
         }
+        // The new will must fit within the limit on the total size of all stored wills.
         if let Some(will) = will
             && self.core.will_bytes() + StoredWill::new(will, self.revision).size(client)
                 > MAX_WILL_BYTES
@@ -138,8 +147,8 @@ impl Execution<'_> {
         (epoch, previous_will.map(|stored| stored.will))
     }
 
-    /// Releases a claim and deletes the client's session and will. An owner that has to publish the
-    /// will takes it first.
+    /// Releases a claim and deletes the client's session and will. If the will is to be published,
+    /// the owner must take it (`take_will`) before releasing the claim.
     pub(in crate::state) fn release(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
         let current_owner = self.core.owner(client);
         rules::check_release(current_owner, self.origin, epoch).map_err(claim_lost)?;
@@ -149,8 +158,9 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Removes a will so that the requesting node can publish or discard it. Until the will has a
-    /// due time, only the client's owner may do so. A will has no due time while that owner is up.
+    /// Removes a will so that the requesting node can publish or discard it. While the client's
+    /// owner is up, the will has no due time and only the owner may take it. Once the will has a
+    /// due time, any node may.
     pub(in crate::state) fn take_will(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
         let stored = self.core.will(client);
         let stored = stored.filter(|stored| stored.epoch == epoch);

@@ -1,7 +1,7 @@
 //! Applies the commands of one node's request, taken from a committed Raft entry, to the cluster
-//! state. Dispatches each to its handler, and holds the handlers for retained messages and routes
-//! (a route says that a node has subscribers for a topic filter). Each handler validates before it
-//! writes, so a rejected command changes nothing.
+//! state. This module dispatches each command to its handler, and contains the handlers for
+//! retained messages and routes (a route says that a node has subscribers for a topic filter). Each
+//! handler validates before it writes, so a rejected command changes nothing.
 
 use crate::cluster::event::{Event, EventKind};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
@@ -31,9 +31,12 @@ pub(in crate::state) struct Execution<'a> {
     pub(in crate::state) origin: Origin,
     /// The Raft log index of the entry being applied.
     pub(in crate::state) revision: Revision,
+    /// The leader's wall clock time, taken from the Raft log so that all replicas use the same
+    /// value.
     pub(in crate::state) time: Timestamp,
-    /// Bytes of wills and subscriptions that this request has returned, moved or deleted so far
-    /// while claiming client IDs for its node.
+    /// The size of the wills and subscriptions that this request's claims of client IDs have
+    /// returned, moved or deleted so far. Once it reaches a limit, further such claims are
+    /// rejected, and the sender retries them in its next request.
     pub(in crate::state) claimed_bytes: usize,
     /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
     pub(in crate::state) sessions_created: &'a mut u64,
@@ -53,6 +56,7 @@ impl Execution<'_> {
             return Reply::Rejected(Rejection::NotAMember { node });
         }
         let result = match command {
+            // Creates the cluster, with `founders` as its first members.
             Command::Form { id, name, founders } => self.form(*id, name, founders),
             Command::AddMember {
                 candidate,
@@ -81,6 +85,7 @@ impl Execution<'_> {
                 lifetime_ms,
             } => self.create_token(*id, *role, key, *lifetime_ms),
             Command::RevokeToken { id } => self.revoke_token(*id),
+            // An authority is a CA that signs node certificates.
             Command::AddAuthority {
                 serial,
                 certificate,
@@ -111,7 +116,9 @@ impl Execution<'_> {
             Command::Unban { subject } => self.unban(subject),
             Command::SetSetting { key, value } => self.set_setting(key, value),
             Command::RemoveSetting { key } => self.remove_setting(key),
+            // Removes a will, so that only the sender may publish or discard it.
             Command::TakeWill { client, epoch } => self.take_will(client, *epoch),
+            // Notifies the node `to` of wills that are due, so that it takes and publishes them.
             Command::OfferWills { to } => self.offer_wills(*to),
             Command::Kick { client } => self.kick(client),
             Command::ClaimSession { client, request } => self.claim_session(client, request),
@@ -127,6 +134,7 @@ impl Execution<'_> {
                 epoch,
                 checkpoint,
             } => self.commit_cursors(client, *epoch, checkpoint),
+            // The client has disconnected, so its persistent session starts to expire.
             Command::LeaveSession {
                 client,
                 epoch,
@@ -179,7 +187,8 @@ impl Execution<'_> {
             })
     }
 
-    /// Whether the injected `NondeterministicApply` bug makes this replica skip the command.
+    /// Whether the injected `NondeterministicApply` bug makes this replica skip the command. The
+    /// result depends on `hash_seed` on purpose, so that the replicas diverge.
     pub(in crate::state) fn mutant_skips_command(&self) -> bool {
         self.mutant.is(Mutant::NondeterministicApply)
             && self.revision.get() % 7 == self.hash_seed % 7

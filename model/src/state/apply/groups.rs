@@ -1,8 +1,8 @@
 //! Tracks, in the replicated cluster state, the shared subscriptions (*groups*) that have a member
-//! with a persistent session. They are served from the *message log*, the sharded, replicated store
-//! of MQTT messages for persistent sessions.
+//! with a persistent session. Such groups are *served from the log*: their messages are written to
+//! and delivered from the *message log*, the sharded, replicated store for persistent sessions.
 //!
-//! Such a group gets a session of its own, keyed by its `$share` filter and owned by no node. The
+//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node. The
 //! session has one *cursor* (read position) per shard, which the shard's leader advances as members
 //! consume messages. A *route* to the pseudo node `NodeId::LOG` makes publishers write matching
 //! messages to the log. Routes are reference-counted: the group and each of its persistent members
@@ -24,15 +24,15 @@ use crate::state::apply::execute::Execution;
 use crate::state::core_tables::CoreTables;
 use crate::topic::filter::TopicFilter;
 
-/// How often a group without persistent members is checked for other members. It stays on the log
-/// while it has any, because messages in flight would otherwise be lost.
+/// How often a group that has lost its persistent members is checked for non-persistent ones. Its
+/// session is kept while any remain, because messages in flight would otherwise be lost.
 const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
 
 /// A group's position in one shard of the message log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupCursor {
-    /// The revision (Raft log index) at which the group was created. It receives only messages
-    /// published later.
+    /// The revision (Raft log index) at which the group was created. The group receives only
+    /// messages published later.
     pub since: Revision,
     /// The group has consumed all messages below this offset.
     pub next: Offset,
@@ -65,7 +65,7 @@ impl Execution<'_> {
     fn join_group(&mut self, client: &ClientId, filter: &TopicFilter) {
         let group = ClientId::for_group(filter);
         if self.core.rows.sessions.contains(&group) {
-            // Cancel the expiry that was set if the last persistent member had left.
+            // If the last persistent member left earlier, the session is due to expire: keep it.
             self.core
                 .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
         } else {
@@ -81,13 +81,15 @@ impl Execution<'_> {
         let cursors = member
             .into_iter()
             .flat_map(|session| session.cursors.iter());
-        // Keep only the member's position: nothing has been sent to the group yet.
+        // Copy only the member's position, `next`. `sent` and `received` track deliveries in
+        // flight, and the group has none yet.
         let cursors = cursors.map(|cursor| Cursor {
             sent: cursor.next,
             received: Vec::new(),
             ..cursor
         });
         let cursors: Vec<Cursor> = cursors.collect();
+        // The counter distinguishes the IDs of sessions created at the same revision.
         *self.sessions_created += 1;
         // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
         // session between nodes, so they only need initial values here.
@@ -119,13 +121,14 @@ impl Execution<'_> {
         };
         self.core
             .set_subscription(group, &topic_filter, subscription);
-        // The first route gets matching messages logged; the second marks the group as served from
-        // the log.
+        // The route for the plain filter makes publishers write matching messages to the log. The
+        // route for the `$share` filter marks the group as served from the log.
         self.add_route_ref(NodeId::LOG, &topic_filter);
         self.add_route_ref(NodeId::LOG, filter);
     }
 
-    /// Drops a member's route reference. If only the group's own remains, its session expires now.
+    /// Drops a member's route reference. If only the group's own reference remains, that was the
+    /// last persistent member, so the group's session becomes due to expire.
     fn leave_group(&mut self, filter: &TopicFilter) {
         self.remove_route_ref(NodeId::LOG, filter);
         if !self.core.sessions.has_extra_refs(NodeId::LOG, filter) {
@@ -135,13 +138,15 @@ impl Execution<'_> {
         }
     }
 
-    /// If `client` is the key of a group's session and the group still has non-persistent members,
-    /// postpones the session's expiry and returns `true`.
+    /// Called before the expired session of `client` is deleted. If it is a group's session and the
+    /// group still has non-persistent members, postpones the expiry and returns `true`.
     pub(in crate::state) fn extend_group_if_active(&mut self, client: &ClientId) -> bool {
         let Some(filter) = client.to_group() else {
             return false;
         };
         let view = &self.view;
+        // `members` lists the cluster's nodes. A node has the route if the group has a subscriber
+        // there.
         let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
         if has_subscribers {
             let expires = self.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);

@@ -4,10 +4,10 @@
 //! Cores are the members that run Raft. A node's incarnation increases whenever it restarts or
 //! rejoins; its routes (subscribed topic filters) and clients last only as long as one incarnation.
 //!
-//! Handlers run in an `Execution`, the context of one request from the node `origin`. Its `view`
-//! holds the tables that all nodes replicate, which change only through `emit`, and its `core`
-//! holds the tables that only cores have. `record_event` adds to the membership history shown to
-//! operators.
+//! Handlers run in an `Execution`, the context of one request from the node `origin`, applied at
+//! Raft index `revision`. Its `view` holds the tables that all nodes replicate, which change only
+//! through `emit`, and its `core` holds the tables that only cores have. `record_event` adds to the
+//! membership history shown to operators.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +24,7 @@ use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 
 impl Execution<'_> {
+    /// Creates the cluster, with `founders` as its first members.
     pub(in crate::state) fn form(
         &mut self,
         id: ClusterId,
@@ -64,8 +65,8 @@ impl Execution<'_> {
         }
         // A removed node leaves a tombstone, so that its ID cannot join again.
         let has_tombstone = self.core.rows.tombstones.contains(&candidate.id);
-        // A new node that is not a core may replace one of the same name that has been down long
-        // enough.
+        // Nodes other than cores may lose their disks and return with a new ID. Such a node
+        // replaces the member of the same name, if that member has been down long enough.
         let replaced = rules::check_join(self.view.members(), has_tombstone, candidate, self.time);
         let replaced = replaced.map_err(Rejection::Join)?;
         let Candidate {
@@ -76,6 +77,7 @@ impl Execution<'_> {
             addresses,
             version,
         } = candidate.clone();
+        // A repeated join only updates the member's addresses and version.
         if let Some(member) = member {
             self.emit(Change::MemberSet(Member {
                 addresses,
@@ -87,6 +89,7 @@ impl Execution<'_> {
         if let Some(replaced_node) = replaced {
             self.remove_member(replaced_node)?;
         }
+        // A join token for a core admits only one node. Other credentials stay usable.
         self.consume_credential(id, credential);
         let is_core = roles.is_core();
         // Each core has a unique slot number, which staggers the cores' election timeouts.
@@ -208,7 +211,8 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Marks `node` as leaving, which cannot be undone. It stays a member until `remove_member`.
+    /// Marks `node` as leaving (`retiring`), which cannot be undone. It stays a member until
+    /// `remove_member`. Fails if it is a core and all other cores are leaving too.
     pub(in crate::state) fn retire_member(
         &mut self,
         node: NodeId,
@@ -252,7 +256,7 @@ impl Execution<'_> {
         // Record the event first: if a node removes itself, its name must still be resolvable.
         self.record_event(EventKind::Removed { node, name });
         self.end_incarnation(node);
-        // Forget its last request, which was kept to deduplicate retries.
+        // Forget the node's last request, which was kept to deduplicate retries.
         self.core.rows.requests.remove(&node);
         self.core.rows.tombstones.insert(node, self.revision);
         self.emit(Change::MemberRemoved { node });
@@ -261,11 +265,13 @@ impl Execution<'_> {
 
     /// Drops the routes and releases the clients of the node's current incarnation.
     fn end_incarnation(&mut self, node: NodeId) {
+        // The clients lose their owner, which starts their will delays and session expiry.
         self.core.orphan_clients_of(node, self.time);
         if self.view.tables.routes_of(node).next().is_some() {
             self.emit(Change::RoutesDropped { node });
         }
-        // Also drop the routes of its persistent sessions that read from the message log.
+        // The node has a separate set of routes for its persistent sessions, which read from the
+        // replicated message log.
         self.drop_reader_routes(node);
     }
 }
@@ -274,6 +280,7 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
     let ids: BTreeSet<_> = founders.iter().map(|member| member.id).collect();
     let names: BTreeSet<_> = founders.iter().map(|member| &member.name).collect();
     let all_distinct = ids.len() == founders.len() && names.len() == founders.len();
+    // `is_real_node` excludes the IDs that are reserved for internal pseudo nodes.
     let is_valid = |member: &Member| {
         member.id.is_real_node() && member.is_up() && !member.retiring && member.is_within_limits()
     };

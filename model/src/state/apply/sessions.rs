@@ -1,20 +1,31 @@
 //! Command handlers and accessors for persistent sessions, which outlive their connection and their
 //! node.
 //!
-//! A node claims a client ID to become its owner. The claim's revision (Raft log index) is the
-//! epoch, and only the owner with the current epoch may update the session. A *handover* lets the
-//! previous owner commit its final checkpoint before the claim succeeds.
+//! A node *claims* a client ID to become its *owner*. The claim's revision (Raft log index) is the
+//! *epoch*, and only the owner with the current epoch may update the session.
 //!
 //! QoS 1 and 2 messages for these sessions are stored in the *message log*, which is separate from
-//! the Raft log and split into shards. A session's *cursors* are its read offsets in the shards. A
-//! subscription served from that log is *logged*, and references two routes (pairs of a topic
-//! filter and a node that needs its messages): one for the pseudo node `NodeId::LOG`, which makes
-//! publishers append to the log, and a *reader* route, which makes the owner receive those
-//! messages. A shared subscription, or *group*, has a session of its own, with its `$share/` filter
-//! as the client ID.
+//! the Raft log and split into shards. A session's *cursors* are its read offsets in the shards.
+//! The owner periodically commits a *checkpoint*: the cursors and the state of unfinished QoS 2
+//! exchanges. When a connected client moves to another node, the claim waits for a *handover*, in
+//! which the previous owner disconnects the client and commits a final checkpoint.
+//!
+//! A *route* pairs a topic filter with a *holder* that needs the matching messages. Each
+//! subscription is of exactly one of three kinds, which need different routes:
+//!
+//! - *Logged* (`is_logged`): not shared, and its QoS is or was above 0. It needs two routes, both
+//!   held by pseudo nodes. That of `NodeId::LOG` makes publishers append to the log, and the
+//!   *reader* route, held by `node.reader()`, makes the owner `node` receive the messages from the
+//!   log. Subscriptions with the same filter share these routes, which are reference-counted.
+//! - *Logged for a group* (`is_logged_for_group`): shared, with QoS above 0. It needs the
+//!   `NodeId::LOG` route but no reader route, because the *group* of subscribers reads the log as a
+//!   whole. The group has a session of its own, with its `$share/` filter as the client ID.
+//! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 //!
 //! In the handlers, `self.origin` is the node that sent the command, `self.view` holds the tables
 //! that all nodes replicate, and `self.core` those that only Raft members hold.
+//! `core.rows.sessions` is the table of sessions, whereas `core.sessions` is an index derived from
+//! the tables: it tracks total size, expiry order and route reference counts.
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
@@ -45,7 +56,8 @@ const MAX_EXPIRED_ROWS: usize = 10_000;
 const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 
 impl Execution<'_> {
-    /// Claims a client ID and resumes, replaces or creates its persistent session.
+    /// Claims a client ID and resumes, replaces or creates its persistent session. If the reply is
+    /// `HandoverPending`, the sender must claim again once the handover has finished or timed out.
     pub(in crate::state) fn claim_session(
         &mut self,
         client: &ClientId,
@@ -58,12 +70,14 @@ impl Execution<'_> {
         let is_other_user = existing
             .as_ref()
             .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
-        // No client may claim a group's session.
+        // Only the user that created a session may claim it, and no client may claim a group's
+        // session.
         if is_other_user || client.to_group().is_some() {
             return Err(Rejection::UserMismatch);
         }
         let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
-        // The claiming node served this session last and still has its state in memory.
+        // `has_local_state` means that the sender still has the session in memory as of the epoch
+        // `request.expected`. That copy is valid only if the epoch has not changed since.
         let origin_has_session = request.has_local_state
             && existing_epoch.is_some()
             && existing_epoch == request.expected;
@@ -72,21 +86,26 @@ impl Execution<'_> {
         let resumed = existing
             .filter(|resumed| !request.clean_start && (origin_has_session || resumed.expiry_s > 0));
         let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
+        // The sender also still owns the client, so no subscriptions or routes have to move.
         let resumes_in_place = resumed.is_some()
             && origin_has_session
             && self.core.reader_node(client) == Some(self.origin.node);
-        // Check the expected epoch. The last argument says whether the claim returns, moves or
-        // deletes the subscriptions, which then count towards the request's size limit.
+        // Fails unless `request.expected` is the current owner's epoch. The last argument says
+        // whether this claim has to process the session's subscriptions; if so, their size is
+        // charged to a budget that bounds the work done for one batch of commands from the sender.
         self.check_claim(
             client,
             request.expected,
             request.will.as_ref(),
             !resumes_in_place,
         )?;
+        // The subscriptions to return to the sender, which needs them unless it has a valid copy.
         let subscriptions = match resumed.is_some() && !origin_has_session {
             true => self.core.subscriptions_of(client).collect(),
             false => Vec::new(),
         };
+        // The sender sets `force_takeover` when it does not want to wait for a handover, usually
+        // because it has already waited.
         if let Some(resumed) = &resumed
             && !request.force_takeover
             && self.request_handover(client, resumed)
@@ -101,23 +120,29 @@ impl Execution<'_> {
             self.delete_session(client);
         }
         if resumed.is_none() && request.expiry_s == 0 && !request.has_local_state {
-            // There is no session to resume, and a new one would not outlive the connection.
+            // There is no session to resume, and a new one would not outlive the connection, so the
+            // sender only becomes the owner. A sender with local state is excluded: it is already
+            // serving the session, which is therefore created again below.
             return Ok(self.grant_without_session(client, request.will.as_ref()));
         }
         for subscription in subscriptions
             .iter()
             .filter(|subscription| !subscription.is_logged())
         {
-            // Subscriptions that bypass the log need a direct route as soon as the client is
-            // connected. If the route limit is reached, the node gets the error when it adds the
-            // route itself.
+            // Give the new owner its own route for each subscription that is not logged, so that
+            // messages reach it as soon as the client is connected. If the route limit is reached,
+            // the owner gets the error later, when it adds the route itself.
             let _ = self.add_route(&subscription.filter);
         }
         let previous_reader = self.core.reader_node(client);
+        // Stores the new connection's will. The returned `will` is that of the previous connection,
+        // which the sender must publish.
         let (epoch, will) = self.transfer_ownership(client, request.will.as_ref());
         let was_connected = resumed
             .as_ref()
             .is_some_and(|resumed| resumed.expires.is_none());
+        // The client is still connected to another node, so the handover was skipped or timed out.
+        // Unlike `request.force_takeover`, this is false if the handover has completed.
         let is_forced_takeover =
             was_connected && previous_reader.is_some_and(|reader| reader != self.origin.node);
         let mut session = resumed.unwrap_or_else(|| {
@@ -129,12 +154,15 @@ impl Execution<'_> {
                 expiry_s: 0,
                 expires: None,
                 cursors: CompactCursors::new(&request.cursors),
+                // No message published after this time has been sent to the client.
                 sent_until: self.time,
+                // Packet IDs of the client's QoS 2 publishes that await its PUBREL.
                 awaiting_rel: Box::default(),
                 pending_handover: None,
             }
         });
         // Without a final checkpoint, any message up to now may already have been sent.
+        // `mark_owner_lost` records that in the cursors and in `sent_until`.
         if is_forced_takeover {
             session.mark_owner_lost(self.time);
         }
@@ -250,8 +278,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Adds or replaces a subscription. It matches messages published after the revision `since`,
-    /// which a replacement keeps unless it changes whether the messages are logged.
+    /// Adds or replaces a subscription. The reply carries `since`, the revision after which
+    /// published messages match the subscription. A replacement keeps the previous `since`, unless
+    /// the subscription changes kind (logged, logged for a group, or neither).
     pub(in crate::state) fn subscribe(
         &mut self,
         client: &ClientId,
@@ -266,6 +295,7 @@ impl Execution<'_> {
         if previous.is_none() && !self.core.sessions.has_capacity_for(size) {
             return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
         }
+        // In both cases a new route may be needed.
         if (is_logged && !was_logged || is_logged_for_group(filter, *params))
             && !self.view.has_capacity_for_route(filter)
         {
@@ -281,6 +311,7 @@ impl Execution<'_> {
             params: *params,
         };
         self.core.set_subscription(client, filter, subscription);
+        // Maintains the group's session and route if the subscription is or was logged for a group.
         self.update_group_membership(client, filter, (previous, Some(subscription)));
         let reader = self.core.reader_node(client).map(NodeId::reader);
         for holder in [NodeId::LOG].into_iter().chain(reader) {
@@ -317,6 +348,7 @@ impl Execution<'_> {
         }
     }
 
+    /// Stores a checkpoint from the session's owner.
     pub(in crate::state) fn commit_cursors(
         &mut self,
         client: &ClientId,
@@ -339,9 +371,9 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Handles a disconnect: starts the session's expiry timer and notifies any node that waits for
-    /// a handover. `expiry_s` is `None` if the owner never accepted the connection, in which case
-    /// it also gives up ownership.
+    /// Handles the client's disconnect: starts the session's expiry timer and notifies any node
+    /// that is waiting for a handover. The sender normally remains the owner. If `expiry_s` is
+    /// `None`, it never accepted the connection, and gives up ownership too.
     pub(in crate::state) fn leave_session(
         &mut self,
         client: &ClientId,
@@ -374,16 +406,18 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
-    /// Moves the cursors of offline sessions forward in `shard`. `drops_messages` is set if this
-    /// skips messages that they subscribed to.
+    /// Moves the cursors of offline sessions in `shard` forward to the given offsets.
+    /// `drops_messages` is set if the skipped range holds messages that these sessions subscribed
+    /// to.
     pub(in crate::state) fn advance_cursors(
         &mut self,
         shard: u8,
         sessions: &[(ClientId, Offset)],
         drops_messages: bool,
     ) -> CommandResult {
-        // A session that loses messages gets a new epoch, which invalidates any copy its owner
-        // holds. No claim shares this epoch, since claims are in other entries.
+        // A session that loses messages gets a new epoch, which invalidates any copy in its owner's
+        // memory. The owner cannot already have this epoch: a claim earlier in this Raft entry
+        // would have marked the session as connected, and `skip_to` ignores connected sessions.
         let epoch = drops_messages.then_some(Epoch::new(self.revision));
         for (client, next) in sessions {
             self.core
@@ -392,6 +426,8 @@ impl Execution<'_> {
         Ok(Reply::Done)
     }
 
+    /// Deletes a bounded number of expired sessions, oldest first, and tells their owners to drop
+    /// them.
     pub(in crate::state) fn expire_sessions(&mut self) -> CommandResult {
         let cutoff = self.time.minus_millis(EXPIRY_GRACE_MS);
         let (mut rows, mut bytes) = (0, 0);
@@ -399,7 +435,8 @@ impl Execution<'_> {
             && bytes < MAX_EXPIRED_BYTES
             && let Some(client) = self.core.sessions.oldest_expired(cutoff).cloned()
         {
-            // A group's session is kept for as long as the group has non-persistent members.
+            // A group's session expires when its last persistent subscriber leaves, but the expiry
+            // is postponed for as long as the group has non-persistent subscribers.
             if self.extend_group_if_active(&client) {
                 rows += 1;
                 continue;
@@ -432,6 +469,7 @@ impl Execution<'_> {
             self.drop_subscription(client, &filter);
         }
         self.core.remove_session(client);
+        // A group's session holds its own reference to the group's route.
         if let Some(group) = client.to_group() {
             self.remove_route_ref(NodeId::LOG, &group);
         }

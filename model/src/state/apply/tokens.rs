@@ -14,6 +14,8 @@ use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 impl Execution<'_> {
     /// Creates a token and removes all expired ones. Repeating an identical command succeeds.
+    ///
+    /// `key` is the token's public key; the cluster does not store the private one.
     pub(in crate::state) fn create_token(
         &mut self,
         id: TokenId,
@@ -82,8 +84,8 @@ impl Execution<'_> {
         rules::check_token(token, candidate, self.time).map_err(Rejection::Token)
     }
 
-    /// Marks a token for cores (Raft members) as used by `node`, so that it admits no other node.
-    /// Other credentials are reusable.
+    /// If `credential` is a token that admits a core, marks it as used by `node`, so that it admits
+    /// no other node. All other credentials are reusable.
     pub(in crate::state) fn consume_credential(
         &mut self,
         node: NodeId,

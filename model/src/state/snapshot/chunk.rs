@@ -95,6 +95,8 @@ pub(crate) enum ChunkKind {
 
 impl ChunkValidator {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        // Only the header's contents are needed. Later chunks are validated in place, without being
+        // deserialised.
         let kind = if self.order.chunks_seen == 0 {
             self.read_header(bytes)
         } else {

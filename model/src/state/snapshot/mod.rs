@@ -1,5 +1,5 @@
-//! Snapshots of the cluster state, or only of its view (the tables that nodes outside Raft
-//! replicate), as a sequence of bounded chunks.
+//! Snapshots of the cluster state, encoded as a sequence of chunks of bounded size. A snapshot
+//! holds either the whole state or only its *view*: the tables that nodes outside Raft replicate.
 //!
 //! - `chunk`: the chunk format and validation of chunk order.
 //! - `writer`: encodes a point-in-time copy of the state.

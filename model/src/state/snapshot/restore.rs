@@ -98,6 +98,7 @@ impl RestoringView {
 /// Accumulates the rows of a snapshot.
 #[derive(Default)]
 struct Restorer {
+    /// Checks that the chunks arrive in the right order, and counts them for error messages.
     order: ChunkOrder,
     /// The revision, chain hash and time of the last applied entry.
     progress: Progress,
@@ -272,7 +273,7 @@ mod tests {
                 };
                 state.core.set_owner(&ClientId::new("c").unwrap(), owner);
             },
-            // A route from another incarnation (run) of the node than its current one.
+            // A route added by an incarnation (run) of the node other than its current one.
             |state| {
                 let origin = Origin {
                     node: NodeId::new(1),
@@ -288,8 +289,8 @@ mod tests {
             |state| set_member(state, 2, Roles::Core, Some(0)),
             |state| set_member(state, 2, Roles::Both, None),
             |state| set_member(state, 2, Roles::Replicant, Some(1)),
-            // Join tokens: used by an unknown node, one for non-cores (which is reusable) marked as
-            // used, and too many.
+            // Join tokens: one used by an unknown node, a reusable one (for non-cores) that is
+            // marked as used, and too many.
             |state| set_token(state, 1, token(TokenRole::Core, Some(9))),
             |state| set_token(state, 1, token(TokenRole::Replicant, Some(1))),
             |state| {

@@ -44,6 +44,7 @@ enum Scope {
 enum Stage {
     Header,
     Members(Option<NodeId>),
+    /// Which nodes have subscribers for which topic filters.
     Routes(Option<RouteKey>),
     Retained(Option<TopicName>),
     Bans(Option<BanSubject>),
@@ -65,7 +66,7 @@ enum CoreStage {
     Tokens(Option<TokenId>),
     /// Certificate authorities (CAs), by serial.
     Authorities(Option<u32>),
-    /// The history of membership and credential changes, by revision and position in that entry.
+    /// The history of membership and credential changes, by revision and position within it.
     Events(Option<(Revision, u32)>),
     Wills(Option<ClientId>),
     Sessions(Option<ClientId>),

@@ -55,6 +55,7 @@ fn group_exists_while_it_has_members() {
     let epoch = add_subscriber(&mut cluster, "a", QoS::AtLeastOnce);
     let created_at = cluster.state.revision().get();
     assert_eq!(group_position(&cluster), Some((created_at, 5)));
+    // A message on the topic now goes both to the group and to the message log.
     let route_targets = targets(cluster.state.view(), "t");
     assert!(
         route_targets[0].contains("Group") && route_targets[1] == "Log",
@@ -70,8 +71,9 @@ fn group_exists_while_it_has_members() {
     };
     cluster.execute(2, 1, advance_cursors);
     assert_eq!(group_position(&cluster), Some((created_at, 9)));
-    // A group is not listed as an offline session, so the quota on unconsumed messages does not
-    // apply to it. `(0, 9)` is the lag threshold and the number of sessions to scan.
+    // `scan_offline` finds the offline sessions that lag behind the log, to enforce the quota on
+    // their unconsumed messages. It must not list a group, however far that lags. `(0, 9)` is the
+    // lag threshold and the number of sessions to scan.
     let whole_log = Offset::default()..Offset::new(99);
     let (sessions, log_ranges) = (cluster.state.sessions_snapshot(), [whole_log]);
     let (offline, _) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 9));
@@ -86,6 +88,7 @@ fn group_exists_while_it_has_members() {
         cluster.execute(2, 1, Command::ExpireSessions);
         assert_eq!(group_position(&cluster), Some((created_at, 9)));
     }
+    // Once that member has left too, the group expires.
     let filter = filter(SHARED_FILTER);
     cluster.execute(2, 1, Command::RemoveRoute { filter });
     cluster.time += 100_000;
@@ -126,8 +129,8 @@ fn group_id_cannot_be_claimed_or_kicked() {
     assert_eq!(cluster.execute(1, 1, kick), rejected);
 }
 
-/// To save memory, a node that serves no clients omits the message log from the topic lookups in
-/// its view (routing tables). The only target left is node 1, which reads the log for the session.
+/// To save memory, a node that serves no clients omits the message log (`Log`) from the results of
+/// its route lookups. The only target left is node 1, which reads the log for the session.
 #[test]
 fn view_can_omit_message_log_targets() {
     let mut cluster = TestCluster::formed();

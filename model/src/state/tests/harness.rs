@@ -1,7 +1,8 @@
 //! Test fixture for the cluster state machine: a formed cluster, and builders for common commands.
 //!
-//! A node's incarnation increases whenever it restarts; the founders start at 1. A revision is the
-//! index of a Raft entry, and a route records that a node has subscribers for a topic filter.
+//! A node's *incarnation* increases whenever it restarts; the *founders*, which formed the cluster,
+//! start at 1. A *revision* is the index of a Raft entry, and a *route* records that a node has
+//! subscribers for a topic filter.
 
 use crate::cluster::ClusterName;
 use crate::cluster::candidate::{Candidate, JoinCredential};
@@ -44,7 +45,8 @@ impl TestCluster {
         cluster
     }
 
-    /// Forces the lazily built route index to exist, so that every change updates it incrementally.
+    /// Matches an arbitrary topic to force the lazily built route index into existence, so that
+    /// every later change updates the index incrementally.
     fn init_route_index(&self) {
         let topic = TopicName::new("t").unwrap();
         self.state.view().for_each_target(&topic, |_| {});
@@ -61,6 +63,7 @@ impl TestCluster {
         applied
     }
 
+    /// Builds a request with the next sequence number, without applying it.
     pub(super) fn request(
         &mut self,
         node: u64,

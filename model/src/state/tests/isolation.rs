@@ -2,12 +2,13 @@
 //! client cannot stall the state machine for all others.
 //!
 //! A claim makes a node the owner of a client under a new epoch (fencing token), which is the
-//! claim's revision (Raft index). Claims that would move or delete too many subscription bytes in
-//! one request are rejected and must be retried.
+//! claim's revision (Raft index). Each request has a *budget* for the subscription bytes that its
+//! claims may move or delete. Its first claim may exceed the budget, but further ones are then
+//! rejected and must be retried.
 //!
-//! Each subscription of a persistent session has two routes. One, `Log`, has matching messages
-//! stored in the replicated message log. The other, the reader route, names the owning node, which
-//! reads them from there.
+//! Each subscription of a persistent session has two routes (entries in the routing table). The
+//! `Log` route causes matching messages to be stored in the replicated message log. The *reader
+//! route* names the owning node, which reads the messages from that log.
 //!
 //! `execute` and `submit` take the sender's node ID and incarnation (restart counter) first.
 //! Sessions here expire 60 s after a disconnect.
@@ -23,7 +24,8 @@ use crate::state::change::Change;
 use crate::state::command::Command;
 
 const CLIENTS: [&str; 4] = ["a", "b", "c", "d"];
-/// Filters per session. At 60 kB each, a session exceeds half of the largest per-entry budget.
+/// At 60 kB per filter, one session exceeds a request's budget for claims (1 MiB), and two exceed
+/// the limit of one `ExpireSessions` command (4 MiB).
 const FILTERS_PER_SESSION: usize = 40;
 
 fn topic(client: &str, index: usize) -> String {
@@ -69,8 +71,8 @@ fn resume(client: &str, epoch: Option<u64>) -> Command {
     )
 }
 
-/// Also covers a node re-registering its offline sessions, which sends the same commands: a claim,
-/// a checkpoint (the session's position in the message log) and a leave.
+/// Also covers the re-registration of a node's offline sessions, which uses the same commands: a
+/// claim, a checkpoint (the session's position in the message log) and `LeaveSession`.
 #[test]
 fn checkpoint_disconnect_and_reconnect_change_no_routes() {
     let (mut cluster, epoch) = cluster_with_large_sessions();
@@ -98,7 +100,8 @@ fn reader_routes_move_and_end_with_ownership() {
         targets(cluster.state.view(), &topic("a", 0)),
         ["Log", &reader_target(2)]
     );
-    // Leaving without an expiry interval also gives up ownership.
+    // With an expiry interval, as for "a" above, `leave_session` only records a disconnect. Without
+    // one, the node also gives up ownership.
     cluster.execute(1, 1, leave_session("b", epoch, None));
     assert_eq!(targets(cluster.state.view(), &topic("b", 0)), ["Log"]);
 }

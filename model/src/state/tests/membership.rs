@@ -38,6 +38,7 @@ fn remove(id: u64) -> Command {
     Command::RemoveMember { node }
 }
 
+/// The command with which node `id` asks to leave the cluster.
 fn retire(id: u64) -> Command {
     let node = NodeId::new(id);
 
@@ -142,6 +143,7 @@ fn core_count_is_limited() {
 
 #[test]
 fn founders_need_valid_slots_and_must_not_be_leaving() {
+    // A core needs a unique slot below `MAX_CORES`, and a replicant must have none.
     let founder = |id: u64, roles, election_slot| Member {
         roles,
         election_slot,
@@ -205,6 +207,7 @@ fn retiring_core_keeps_its_record_until_removed() {
     assert_eq!(applied.changes, [Change::MemberSet(expected)]);
     assert_ne!(cluster.state.view().digest(), digest);
 
+    // Retiring the node a second time succeeds and changes nothing.
     let retry = cluster.request(1, 1, vec![retire(2)]);
     let applied = cluster.apply(vec![retry]);
     assert_eq!(applied.outcomes[0].as_ref().unwrap().replies, [Reply::Done]);
@@ -213,7 +216,7 @@ fn retiring_core_keeps_its_record_until_removed() {
     let node = NodeId::new(2);
     let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::Retiring { node }));
     assert_eq!(cluster.execute(1, 1, join(core(2))), rejected);
-    // The mark survives going down, a restart and a snapshot.
+    // The `retiring` flag survives going down, a restart and a snapshot.
     for incarnation in [1, 2] {
         cluster
             .submit(2, incarnation, vec![member_up(incarnation)])
@@ -302,6 +305,7 @@ fn event_log_records_only_actual_changes() {
 
 #[test]
 fn unchanged_voter_set_records_no_event() {
+    // Entry 0 holds Raft's initial voters. No events are recorded before the cluster is formed.
     let mut state = ClusterState::new(7);
     state.apply_voters(Revision::new(0), voters(&[1]));
     assert_eq!(state.revision(), Revision::new(0));
@@ -386,8 +390,8 @@ fn events_of_one_entry_keep_their_order() {
     assert_eq!(cluster.snapshot_round_trip().events().count(), 4);
 }
 
-/// The leader that expired the lease may have lost leadership before its decision became an entry,
-/// and a new leader may have renewed the lease.
+/// An old decision that a lease has expired is unsafe to apply: the leader that made it may have
+/// lost leadership before it became an entry, and a new leader may have renewed the lease.
 #[test]
 fn stale_lease_expiry_is_rejected() {
     let mut cluster = TestCluster::formed();
@@ -396,7 +400,7 @@ fn stale_lease_expiry_is_rejected() {
         member.is_some_and(Member::is_up)
     };
     let decided_at = cluster.time;
-    // Just over `MAX_EXPIRY_DECISION_AGE`.
+    // A decision may be at most 500 ms old (`MAX_EXPIRY_DECISION_AGE`).
     cluster.time += 501;
     let reply = cluster.execute(1, 1, expire_lease(2, decided_at));
     assert_eq!(reply, Reply::Rejected(Rejection::StaleLeaseExpiry));

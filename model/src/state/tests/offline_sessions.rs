@@ -4,8 +4,10 @@
 //! session's cursor is the offset of the next message that it needs from a shard, and its lag is
 //! the distance from there to the shard's end.
 //!
-//! `execute` takes the sender's node ID and incarnation (restart counter) before the command. An
-//! epoch is the fencing token under which a node owns a session.
+//! `execute` takes the sender's node ID and incarnation (restart counter) before the command. A
+//! node *claims* a session to become its owner, and the revision (Raft index) of the claim is the
+//! *epoch* that its later commands must carry. `session_request` takes the current owner's epoch,
+//! if any, and the session expiry interval in seconds.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
     let mut cluster = TestCluster::formed();
     let mut epochs = BTreeMap::new();
     // Creates a session with its cursor in shard 0 at offset 9, and takes it offline unless it is
-    // called "online". `received` lists the offsets of QoS 2 deliveries in progress.
+    // called "online". `received` lists the offsets of QoS 2 deliveries in progress. An offline
+    // session without such deliveries is *idle*.
     let mut create_session = |name: &'static str, received: &[u64]| {
         let epoch =
             expect_grant(cluster.execute(1, 1, claim_session(name, session_request(None, 60))))
@@ -69,16 +72,18 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         filters: lagging[0].filters.clone(),
     };
     assert_eq!(lagging, [expected]);
+    // `filters` lists the subscriptions served from the log, each with the revision at which it was
+    // made. The QoS 0 subscription `u` is not among them.
     assert_eq!(lagging[0].filters[0].0, filter("t/+"));
     let is_not_at_nine = |_: &_, (_, next)| next != Offset::new(9);
     assert_eq!(
         sessions.lagging_offline(0, end, (100, 9), is_not_at_nine),
         []
     );
-    // `scan_offline` covers all shards, here two, and lists the sessions whose lag is strictly
-    // above the threshold. It also returns the client ID at which to resume the scan.
-    // The pair passed to it is (lag threshold, most sessions to scan). `need` is what a session
-    // still needs from the log: its next offset in each shard, and its filters.
+    // `scan_offline` lists the sessions whose lag is strictly above a threshold, and returns the
+    // client ID at which to resume the scan. It takes the first client ID, the offset range of each
+    // shard (here two) and (lag threshold, most sessions to scan). `need` is what a session still
+    // needs from the log: its next offset in each shard, and its filters.
     let log_ranges = [end, Offset::new(7)].map(|end| Offset::default()..end);
     let list_offline = |lag_threshold| {
         let (offline, resume_at) =
@@ -100,6 +105,7 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         [(client("offline"), expected_offsets, filter("t/+"))]
     );
     assert_eq!(list_offline(100), []);
+    // Sessions are scanned in client ID order, so a limit of two stops before "online".
     let (_, resume_at) = sessions.scan_offline(&ClientId::min_value(), &log_ranges, (0, 2));
     assert_eq!(resume_at, Some(client("online")));
     let names = ["offline", "online", "inflight", "nobody"].map(client);
@@ -120,9 +126,9 @@ fn only_idle_offline_sessions_are_listed_and_advanced() {
         ["offline", "online", "inflight"].map(next_offset),
         [109, 9, 9]
     );
-    // Dropping messages changed the epoch, so the previous owner's local state is stale and it
-    // receives the subscriptions again. `reconnect` claims a session, and returns whether the
-    // node's own copy is still valid and how many subscriptions the cluster sends it.
+    // Dropping messages changed the epoch of "offline", so its owner's in-memory copy is stale and
+    // the owner receives the subscriptions again. `reconnect` claims a session, and returns whether
+    // the node's own copy is still valid and how many subscriptions the cluster sends it.
     let mut reconnect = |name: &str| {
         let request = SessionRequest {
             has_local_state: true,

@@ -3,7 +3,8 @@
 //! A token admits either one core (a Raft member) or any number of replicants (nodes that serve
 //! clients). `TestCluster::formed` starts with the cores 1 and 2, and with its clock, `time`, at
 //! 1,000 ms. `execute` applies one command and `submit` several. Both take the sender's node ID and
-//! incarnation (restart counter) first.
+//! incarnation (restart counter) first. `event_log` lists the recorded events, each prefixed with
+//! the name of the node that requested it.
 
 use super::harness::{TestCluster, member_up};
 use crate::cluster::authority::SecretKey;
@@ -256,6 +257,7 @@ fn token_lifetime_and_count_are_limited() {
         (max_lifetime + 1, bad_lifetime.clone()),
         (u64::MAX, bad_lifetime),
     ] {
+        // The lifetime doubles as a unique token ID.
         let reply = cluster.execute(1, 1, create_with(lifetime_ms, lifetime_ms));
         assert_eq!(reply, expected, "{lifetime_ms}");
     }
@@ -273,6 +275,7 @@ fn token_lifetime_and_count_are_limited() {
     );
     // A rejected command removes nothing, but an expired token makes room for a new one.
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
+    // The token with the minimum lifetime (one second) expires now.
     cluster.time = 2_000;
     assert_eq!(
         cluster.execute(1, 1, create_with(5_000_000, LIFETIME_MS)),

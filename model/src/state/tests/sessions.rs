@@ -1,15 +1,22 @@
 //! Tests of persistent sessions in the cluster state machine: takeover by another node, expiry and
 //! subscriptions. Also defines the session command builders that sibling test modules use.
 //!
-//! A node claims a client ID to become its owner under a new epoch (fencing token). In a handover,
-//! the previous owner commits its final state first. Messages for QoS 1 and 2 subscriptions are
-//! stored in the message log, which is separate from the Raft log and split into shards. A session
-//! has one cursor per shard, and a checkpoint commits those cursors. Routes say where messages on a
-//! topic must go: to a node, to a shared subscription group, or into the message log (`"Log"`).
+//! A node *claims* a client ID to become its owner, and receives a *grant* with the session's
+//! state. The revision (Raft log index) of the claim is the owner's *epoch*, a fencing token. In a
+//! *handover*, the claim waits for the previous owner to commit its final state.
 //!
-//! `execute` takes the sender's node ID and incarnation (restart counter) before the command.
-//! `TestCluster::formed` has nodes 1 and 2, and its `time` is in milliseconds. An epoch is the
-//! revision (Raft log index) of the claim.
+//! QoS 1 and 2 subscriptions are *logged*: their messages are stored in the message log, which is
+//! separate from the Raft log and split into shards. A session has one *cursor* (read position) per
+//! shard, and a *checkpoint* commits those cursors. *Routes* say where messages on a topic must go:
+//! to a node, to a shared subscription group, or into the message log. A logged subscription has
+//! two: one into the log (`"Log"`), and a *reader* route to the session's owner.
+//!
+//! `execute` applies one command and returns its reply. `request` and `apply` do the same in two
+//! steps, and also return the *notices*: instructions addressed to individual nodes. `execute`,
+//! `request` and `member_down` take a node ID and that node's incarnation (restart counter), and
+//! `member_up` takes the sender's new incarnation. `TestCluster::formed` has nodes 1 and 2, its
+//! `time` is in milliseconds, and `owner_of` returns a node ID and an epoch. `snapshot_round_trip`
+//! asserts that the state can be restored from a snapshot.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +34,8 @@ use crate::session::{
 use crate::state::notice::Notice;
 use crate::state::view::ClusterView;
 
-/// A request that resumes or creates a session without waiting for a handover. `expected` is the
-/// current owner's epoch.
+/// A request that resumes or creates a session without waiting for a handover. `expected` must be
+/// the current owner's epoch, or `None` if the client ID has no owner.
 pub(super) fn session_request(expected: Option<u64>, expiry_s: u32) -> SessionRequest {
     SessionRequest {
         expected: expected.map(|revision| Epoch::new(Revision::new(revision))),
@@ -67,6 +74,7 @@ pub(super) fn subscribe(name: &str, epoch: u64, text: &str, qos: QoS) -> Command
             epoch: Epoch::new(Revision::new(epoch)),
             subscription: Subscription {
                 filter: filter(text),
+                // Ignored: the state machine assigns the revision.
                 since: Revision::default(),
                 params: SubscriptionParams {
                     qos,
@@ -94,7 +102,8 @@ pub(super) fn commit_cursors(name: &str, epoch: u64, cursors: Vec<Cursor>) -> Co
     }
 }
 
-/// Reports that the client has disconnected, so that its session starts to expire.
+/// Reports that the client has disconnected, so that its session starts to expire. An `expiry_s` of
+/// `None` means that the owner never accepted the connection, and also gives up the client ID.
 pub(super) fn leave_session(name: &str, epoch: u64, expiry_s: Option<u32>) -> Command {
     Command::LeaveSession {
         client: client(name),
@@ -163,15 +172,18 @@ fn session_resumes_on_another_node() {
     );
     cursors[0] = cursor(0, 9, &[10, 12]);
 
+    // Node 1 goes down and loses its reader route. Node 2 then resumes the session.
     cluster.time += 7;
     cluster.execute(2, 1, member_down(1, 1));
     assert_eq!(targets(cluster.state.view(), "t/1"), ["Log"]);
     let second = expect_grant(cluster.execute(2, 1, claim_session("a", session_request(None, 60))));
     assert_eq!(second.session, first.session);
     assert_eq!(second.previous_epoch, Some(first.epoch));
-    // No message published after `sent_until` has been sent to the client.
+    // `sent_until` is the latest publication time of a message that the client may have been sent.
+    // Here it is the time at which node 1 was lost.
     assert_eq!(second.sent_until, Timestamp::new(cluster.time));
-    // The first node went down without a handover, so any message may have been sent.
+    // Node 1 went down without a handover, so it may have sent messages beyond its last checkpoint.
+    // A `sent` offset of `u64::MAX` records that the real one is unknown.
     let with_unknown_sent = |original: Cursor| Cursor {
         sent: Offset::new(u64::MAX),
         ..original
@@ -185,7 +197,8 @@ fn session_resumes_on_another_node() {
         }
     );
     assert_eq!(second.subscriptions.len(), 3);
-    // The claim immediately adds direct routes for the subscriptions that are not logged.
+    // The claim immediately adds routes to node 2 for the QoS 0 subscriptions, which bypass the
+    // log. Of those, only the shared one matches this topic.
     let targets_now = targets(cluster.state.view(), "t/1");
     let group_target = r#"Group { filter: "$share/g/t/1", members: [NodeId(0000000000000002)] }"#;
     assert_eq!(targets_now, [group_target, "Log", &reader_target(2)]);
@@ -217,6 +230,7 @@ fn takeover_waits_for_handover_by_the_owner() {
         force_takeover: false,
         ..session_request(Some(epoch), 60)
     };
+    // Node 2's claim has to wait, and node 1 is asked to hand over.
     let request = cluster.request(2, 1, vec![claim_session("a", unforced_request())]);
     let applied = cluster.apply(vec![request]);
     let replies = &applied.outcomes[0].as_ref().unwrap().replies;
@@ -226,11 +240,13 @@ fn takeover_waits_for_handover_by_the_owner() {
         epoch: first.epoch,
     };
     assert_eq!(applied.notices, [(NodeId::new(1), handover_requested)]);
+    // Node 1 is still the owner, and can change the session.
     cluster.execute(1, 1, subscribe("a", epoch, "t", QoS::AtLeastOnce));
     assert_eq!(
         targets(cluster.state.view(), "t"),
         ["Log", &reader_target(1)]
     );
+    // Node 1 completes the handover by reporting the disconnect, and node 2 is notified.
     let command = leave_session("a", epoch, Some(60));
     let request = cluster.request(1, 1, vec![command]);
     let handover_done = Notice::HandoverComplete {
@@ -240,7 +256,7 @@ fn takeover_waits_for_handover_by_the_owner() {
         cluster.apply(vec![request]).notices,
         [(NodeId::new(2), handover_done)]
     );
-    // The route stays until another node claims the session.
+    // Node 1 keeps its reader route until another node claims the session.
     assert_eq!(
         targets(cluster.state.view(), "t"),
         ["Log", &reader_target(1)]
@@ -248,7 +264,7 @@ fn takeover_waits_for_handover_by_the_owner() {
     cluster.snapshot_round_trip();
     let second = expect_grant(cluster.execute(2, 1, claim_session("a", unforced_request())));
     assert_eq!(second.checkpoint.cursors, [cursor(0, 5, &[])]);
-    // A forced takeover does not wait for the owner.
+    // A forced takeover does not wait for the owner, so it is unknown how far the owner had sent.
     let forced_request = session_request(Some(second.epoch.revision().get()), 60);
     let third = expect_grant(cluster.execute(1, 1, claim_session("a", forced_request)));
     let unknown_sent = Offset::new(u64::MAX);
@@ -297,7 +313,8 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     let epoch = claim_and_subscribe(&mut cluster, session_request(Some(owner_epoch), 60));
     cluster.execute(1, 1, leave_session("a", epoch, Some(5)));
     cluster.time += 6_000;
-    // The owner gets a grace period in which to end the expired session itself.
+    // The session has expired, but `ExpireSessions` spares it for a grace period of 10 seconds, in
+    // which the owner can end the session itself.
     cluster.execute(2, 1, Command::ExpireSessions);
     assert_eq!(cluster.state.session_count(), 1);
     cluster.time += 10_000;
@@ -309,11 +326,12 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     let request = cluster.request(2, 1, vec![Command::ExpireSessions]);
     let applied = cluster.apply(vec![request]);
     assert_eq!(cluster.state.session_count(), 0);
+    // The owner is told to drop the client.
     assert!(matches!(applied.notices[..], [(_, Notice::Kicked { .. })]));
     assert_eq!(cluster.owner_of("a"), None);
 
-    // An expired session cannot be resumed, even if it has not been deleted yet. A session with
-    // expiry 0 ends with its connection.
+    // A claim with expiry 0 still resumes the existing session. That session then ends with its
+    // connection, so node 2's claim gets a new, empty one.
     let epoch = claim_and_subscribe(&mut cluster, session_request(None, 60));
     let grant =
         expect_grant(cluster.execute(1, 1, claim_session("a", session_request(Some(epoch), 0))));
@@ -335,7 +353,8 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     assert!(matches!(claimed, Reply::Claimed { .. }));
     assert_eq!(cluster.state.session_count(), 1);
 
-    // The session also expires after its owner has gone down.
+    // A session also starts to expire when its owner goes down. Once expired, it cannot be resumed,
+    // even if it has not been deleted yet.
     let owner_epoch = cluster.owner_of("a").unwrap().1;
     let epoch = claim_and_subscribe(&mut cluster, session_request(Some(owner_epoch), 60));
     cluster.execute(2, 1, member_down(1, 1));
@@ -447,7 +466,8 @@ proptest! {
         let mut incarnations = [1, 1, 1];
         // The QoS of each subscription, by client index and then filter index.
         let mut expected = BTreeMap::<usize, BTreeMap<usize, QoS>>::new();
-        // A shared subscription group has a session of its own, which no step here ends.
+        // A logged shared subscription gives its group a session of its own, which no step here
+        // ends.
         let mut has_group = false;
         for step in steps {
             let owner = |cluster: &TestCluster, client_index: usize| cluster.owner_of(CLIENTS[client_index]);
@@ -489,7 +509,7 @@ proptest! {
                 }
                 Step::Leave { client } => {
                     let Some((node, epoch)) = owner(&cluster, client) else { continue };
-                    // The epoch's parity is just a cheap way to cover both cases.
+                    // The epoch's parity is just a cheap way to cover both `Some` and `None`.
                     let expiry_s = epoch.is_multiple_of(2).then_some(60);
                     let command = leave_session(CLIENTS[client], epoch, expiry_s);
                     cluster.execute(node, incarnations[node as usize], command);
@@ -514,6 +534,7 @@ proptest! {
             let is_logged = logged.peek().is_some();
             // `FILTERS[3]` is the shared subscription.
             has_group |= logged.any(|(filter, _)| *filter == 3);
+            // `is_log_used` reports whether any route leads into the message log.
             prop_assert_eq!(cluster.state.view().is_log_used(), is_logged || has_group);
             prop_assert_eq!(cluster.state.session_count(), expected.len() + usize::from(has_group));
         }

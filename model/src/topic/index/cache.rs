@@ -14,12 +14,13 @@ const MAX_RESULTS: usize = 64;
 ///
 /// `R` is whatever the reader derives from the matching values: clones of them or, preferably, a
 /// merged set. Each entry records the index's version and is recomputed when that changes. The
-/// index therefore knows nothing about its caches, and many threads can read it, each with its own.
+/// index therefore knows nothing about its caches, and many threads can read it, each with a cache
+/// of its own.
 ///
 /// Each topic maps to one slot and evicts its previous occupant. Memory is bounded at 256 topic
 /// bytes and 64 results per slot.
 pub struct MatchCache<R> {
-    /// The identity of the index that the cached results came from.
+    /// Identifies the index that the cached results came from. Compared by pointer.
     index_identity: Option<Arc<()>>,
     slots: Box<[Slot<R>]>,
     /// Holds the most recent result that could not be cached.
@@ -58,6 +59,7 @@ impl<R> MatchCache<R> {
         compute: impl FnOnce(&mut Vec<R>),
     ) -> &[R] {
         self.attach(index);
+        // An empty topic cannot be cached, because it marks a vacant slot.
         if topic.is_empty() || topic.len() > MAX_TOPIC_BYTES {
             self.uncached.clear();
             compute(&mut self.uncached);

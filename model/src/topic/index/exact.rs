@@ -12,7 +12,8 @@ use super::shrink::shrink_if_sparse;
 use crate::topic::filter::{check_pattern, pattern_is_wildcard};
 
 /// A hash table that is split into shards like [`ShardedTable`](super::sharded::ShardedTable), so
-/// that a resize rehashes only a fraction of the entries. Each shard has a change counter.
+/// that a resize rehashes only a fraction of the entries. Each shard has a change counter, its
+/// *generation*, by which callers that cache the matches of a topic detect that they are stale.
 pub(super) struct ExactTable<V> {
     hashing: Hashing,
     shards: Box<[Shard<V>]>,
@@ -106,6 +107,7 @@ impl<V> ExactTable<V> {
         self.shards.iter().map(|shard| shard.entries.len()).sum()
     }
 
+    /// Panics unless every entry is a valid pattern without wildcards that a lookup can find.
     pub(super) fn validate(&self) {
         for (index, shard) in self.shards.iter().enumerate() {
             for entry in &shard.entries {

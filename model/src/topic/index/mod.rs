@@ -46,7 +46,8 @@ pub struct FilterIndex<V> {
     hashing: Hashing,
     exact: ExactTable<V>,
     wildcards: WildcardTrie<V>,
-    /// Incremented on every change to `wildcards`. `exact` has its own counters.
+    /// Incremented on every change to `wildcards`, which makes all cached matches stale. `exact`
+    /// has its own counters, selected by hash, so that a change there affects fewer topics.
     wildcard_generation: u64,
     /// Compared by address, so that a cache can tell this index from any other.
     identity: Arc<()>,

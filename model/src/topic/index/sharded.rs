@@ -6,8 +6,8 @@ use hashbrown::HashTable;
 use super::shrink::shrink_if_sparse;
 
 /// Resizing one shard is quick, whereas resizing a single table of a million entries would block
-/// for tens of milliseconds. The count is a power of two so that the `%` in `shard_index` is a bit
-/// mask, which leaves out the highest bits of the hash.
+/// for tens of milliseconds. The count is a power of two so that the `%` in `shard_index` keeps
+/// exactly six bits of the hash.
 pub(super) const SHARD_COUNT: usize = 64;
 
 pub(super) struct ShardedTable<T> {

@@ -2,9 +2,9 @@
 //! including property tests against a naive implementation.
 //!
 //! The index is keyed by pattern: a topic filter without any `$share/GROUP/` prefix. It keeps
-//! patterns with wildcards in a trie, `wildcards`, whose `counts()` are its numbers of nodes,
-//! literal edges, distinct edge labels and values. The argument of `FilterIndex::new` is an
-//! arbitrary hash seed, and `validate` asserts the index's internal invariants.
+//! patterns with wildcards in a trie, `wildcards`. `counts()` returns the trie's numbers of nodes,
+//! literal (not `+`) edges, distinct edge labels and values. The argument of `FilterIndex::new` is
+//! an arbitrary hash seed, and `validate` asserts the index's internal invariants.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -163,6 +163,7 @@ fn handles_maximum_depth_and_wide_branching() {
         index.insert(&(levels.collect::<String>() + "#"), 256 + bits);
     }
     assert_eq!(matches(&index, "x/x/x/x/x/x/x/x"), Vec::from_iter(0..288));
+    // Only the patterns with `+` at the third level match: half of each kind.
     assert_eq!(matches(&index, "x/x/y/x/x/x/x/x").len(), 128 + 16);
     index.validate();
 }
@@ -243,6 +244,7 @@ fn changing_one_exact_filter_keeps_most_cache_entries() {
         misses
     };
     assert_eq!(count_misses(&index, &mut cache), 1_000);
+    // With the index unchanged, a topic misses only if another topic has taken its cache slot.
     let collisions = count_misses(&index, &mut cache);
     assert!(
         collisions < 50,
@@ -350,6 +352,7 @@ proptest! {
     fn agrees_with_naive_index(
         hashing in prop_oneof![
             any::<u64>().prop_map(Hashing::new),
+            // A hash function with only four values, to force collisions.
             any::<u64>().prop_map(Hashing::colliding),
         ],
         operations in prop::collection::vec(operation(), 0..60),

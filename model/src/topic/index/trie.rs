@@ -6,9 +6,10 @@
 //!                              1 (multi_level_value: a/#)
 //! ```
 //!
-//! All literal edges are in one hash table keyed by (parent, segment), where a segment is an
-//! interned level string; a small table per node would cost several times as much. The `+` child
-//! and the `#` value are stored in the node, since every visit reads them.
+//! A *literal edge* leads to the child for a level that is not a wildcard. All literal edges are in
+//! one hash table keyed by (parent, segment), where a *segment* is the ID of an interned level
+//! string; a small table per node would cost several times as much. The `+` child and the `#` value
+//! are stored in the node, since every visit reads them.
 //!
 //! No operation recurses, because a filter can have 32,768 levels.
 
@@ -26,6 +27,7 @@ const ROOT: u32 = 0;
 const NONE: u32 = u32::MAX;
 
 pub(super) struct WildcardTrie<V> {
+    /// The seeded hash functions for edges and segments.
     hashing: Hashing,
     nodes: Slab<Node>,
     /// The literal edges, in a hash table whose shards resize independently to keep pauses short.
@@ -159,6 +161,7 @@ impl<V> WildcardTrie<V> {
             next.clear();
             self.match_next_level(&current, level, &mut next, &mut on_match);
         }
+        // All levels of the topic have matched, so report the filters that end at these nodes.
         for node in next.iter() {
             let node = self.nodes.get(node);
             self.visit_value(node.value, &mut on_match);
@@ -185,6 +188,8 @@ impl<V> WildcardTrie<V> {
         }
     }
 
+    /// Adds to `next` the children of the nodes in `current` that match `level`, and reports the
+    /// `#` filters at the nodes in `current`.
     fn match_next_level(
         &self,
         current: &Frontier,
@@ -192,7 +197,7 @@ impl<V> WildcardTrie<V> {
         next: &mut Frontier,
         on_match: &mut impl FnMut(&V),
     ) {
-        // Looked up lazily, at most once per level.
+        // The segment of `level` is looked up only if a node needs it, and at most once.
         let mut segment = None;
         for handle in current.iter() {
             let node = self.nodes.get(handle);
@@ -222,6 +227,7 @@ impl<V> WildcardTrie<V> {
         }
     }
 
+    /// The value handle stored in `slot`, or `NONE`.
     fn handle(&self, slot: ValueSlot) -> u32 {
         match slot {
             ValueSlot::Exact(node) => self.nodes.get(node).value,
@@ -236,6 +242,7 @@ impl<V> WildcardTrie<V> {
         }
     }
 
+    /// Follows the literal edge for `segment` from `parent`.
     fn child(&self, parent: u32, segment: u32) -> Option<u32> {
         let hash = self.hashing.edge(parent, segment);
         let edge = self.edges.find(hash, |edge| {

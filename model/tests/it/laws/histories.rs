@@ -36,7 +36,8 @@ use quorate_model::topic::name::TopicName;
 #[derive(Clone, Debug)]
 pub(crate) struct History {
     pub(crate) requests: Vec<Request>,
-    /// Raft voter changes, keyed by the position of the history's entry that they precede.
+    /// Changes of the Raft voters. The set with key `n` is applied just before the `n`th batch,
+    /// counting from 0.
     pub(crate) voters: BTreeMap<usize, BTreeSet<NodeId>>,
 }
 
@@ -63,6 +64,7 @@ impl History {
             .map(|(index, batch)| {
                 self.apply_voter_change(index, state);
                 let revision = state.revision().next();
+                // The last argument stands in for the encoded entry, which is only hashed.
                 format!("{:?}", state.apply(revision, &batch, b"entry"))
             })
             .collect()
@@ -221,6 +223,8 @@ fn form_request() -> Request {
     }
 }
 
+/// A request from one of the nodes 1 to 4, of which 4 is not a founder. Its sequence number, by
+/// which the state machine detects retries, is random and so may be repeated or out of order.
 fn request() -> impl Strategy<Value = Request> {
     let commands = prop_oneof![
         5 => prop::collection::vec(command(), 1..6),
@@ -246,6 +250,7 @@ fn request() -> impl Strategy<Value = Request> {
         })
 }
 
+/// The command with which a node announces that it is up in this incarnation.
 fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -268,6 +273,7 @@ fn command() -> impl Strategy<Value = Command> {
         6 => (client(), prop::option::weighted(0.3, epoch()), will()).prop_map(
             |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
+        // Removes a will, so that the sender alone may publish it.
         2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
@@ -281,6 +287,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (client(), epoch(), filter()).prop_map(
             |(client, epoch, filter)| Command::Unsubscribe { client, epoch, filter }
         ),
+        // The client disconnects, and its session starts to expire.
         1 => (client(), epoch()).prop_map(|(client, epoch)| Command::LeaveSession {
             client,
             epoch,
@@ -311,6 +318,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => subject().prop_map(|subject| Command::Unban { subject }),
         1 => (node(), any_incarnation())
             .prop_map(|(node, incarnation)| Command::MemberDown { node, incarnation }),
+        // Marks a node as leaving, the step before its removal.
         1 => (1..=6_u64, 1..=6_u64).prop_map(|(id, requester)| Command::RetireMember {
             node: NodeId::new(id),
             requested_by: NodeId::new(requester),
@@ -398,6 +406,8 @@ fn subject() -> impl Strategy<Value = BanSubject> {
     ]
 }
 
+/// A request to own a client's persistent session. It fails unless `expected` is the epoch of the
+/// current owner, or `None` if there is no owner.
 fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
     SessionRequest {
         expected,
@@ -405,6 +415,7 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
         expiry_s: 5,
         user: None,
         will,
+        // A new session's initial read offsets in the stored messages.
         cursors: Vec::new(),
         // The claiming node does not have the session in memory.
         has_local_state: false,
@@ -416,12 +427,14 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
 fn subscription(filter: TopicFilter) -> Subscription {
     Subscription {
         filter,
+        // Only messages published after this revision match.
         since: Revision::default(),
         params: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
-            // Only set for a subscription that was downgraded to QoS 0.
+            // Set only if a subscription was downgraded to QoS 0 and may still have stored
+            // messages.
             was_logged: false,
             // No MQTT subscription identifier.
             id: 0,

@@ -12,7 +12,8 @@
 //!
 //! `History::run` applies a history to a state and calls its closure after each entry.
 //! `History::results` also applies it, and returns each entry's outcomes and changes as `Debug`
-//! text. The number passed to `new` and `restore` seeds the hashers of the in-memory maps, and
+//! text. `History::batch` puts a history's requests into a single batch. The number passed to the
+//! `new` and `restore` functions of a state or view seeds the hashers of its in-memory maps, and
 //! `validate` asserts internal invariants.
 
 mod histories;
@@ -155,6 +156,7 @@ proptest! {
         let offset = position.index(chunks[chunk].len());
         chunks[chunk][offset] ^= flip;
         prop_assert!(ClusterState::restore(1, &chunks).is_err());
+        // Undo the corruption, and leave out a whole chunk instead.
         chunks[chunk][offset] ^= flip;
         chunks.remove(chunk);
         prop_assert!(ClusterState::restore(1, &chunks).is_err());
@@ -165,8 +167,9 @@ proptest! {
     #[test]
     fn garbage_with_valid_checksum_is_handled_safely(body in prop::collection::vec(any::<u8>(), 0..400)) {
         use quorate_model::protocol::frame::{self, Format};
-        // The frame tags of a batch, a compressed frame, a request, an outcome and a snapshot
-        // chunk. `Format::new` takes a tag and a format version.
+        // A frame is a body behind a header with a checksum, a four-byte tag and a format version
+        // (here 1). These are the tags of a batch, a compressed frame, a request, an outcome and a
+        // snapshot chunk.
         for kind in [*b"QBAT", *b"QLZ4", *b"QREQ", *b"QOUT", *b"QSNP"] {
             let framed = frame::encode_raw(Format::new(kind, 1), &body);
             prop_assert_eq!(wire::check_batch(&framed), wire::decode_batch(&framed).map(drop));

@@ -66,6 +66,7 @@ fn only_allowed_reason_codes_decode() {
             let reason = ReasonCode::from_byte(code).unwrap();
             let ack = to_packet(Acknowledgement::new(id(1), reason));
             match reason {
+                // The encoder omits a Success code, so this form does not round-trip.
                 ReasonCode::Success => assert_decodes_to(V5, &notation, &ack),
                 _ => assert_round_trip(V5, &notation, &ack),
             }

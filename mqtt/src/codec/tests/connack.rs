@@ -86,6 +86,7 @@ fn session_present_requires_success_and_v3_1_1_or_later() {
     assert_eq!(encode_to_vec(V3_1, &present), [0x20, 2, 0, 0]);
     assert_rejected(V3_1, "20 02 01 00", Malformed::ReservedBits);
 
+    // A refusal must not have the flag set: decoding rejects it, and encoding clears it.
     assert_rejected(V3_1_1, "20 02 01 05", Malformed::ReservedBits);
     assert_rejected(V5, "20 03 01 87 00", Malformed::ReservedBits);
     let refusal = Packet::ConnAck(ConnAck {
@@ -94,6 +95,7 @@ fn session_present_requires_success_and_v3_1_1_or_later() {
     });
     assert_eq!(encode_to_vec(V3_1_1, &refusal), [0x20, 2, 0, 5]);
     assert_eq!(encode_to_vec(V5, &refusal), [0x20, 3, 0, 0x87, 0]);
+    // The other bits of the flags byte are reserved.
     assert_rejected(V3_1_1, "20 02 02 00", Malformed::ReservedBits);
     assert_rejected(V5, "20 03 80 00 00", Malformed::ReservedBits);
 }

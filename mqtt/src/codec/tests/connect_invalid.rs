@@ -11,6 +11,9 @@
 //! The properties used are `03` Content Type, `08` Response Topic, `11` Session Expiry Interval,
 //! `15` Authentication Method, `16` Authentication Data, `18` Will Delay Interval and `26` User
 //! Property.
+//!
+//! The version passed to `assert_rejected` and `decode_one` does not affect the result: a CONNECT
+//! is decoded according to its own protocol name and level.
 
 use super::{assert_rejected, decode_one, parse_hex};
 use crate::codec::frame::Frame;
@@ -115,6 +118,7 @@ fn strings_must_be_utf8_without_nul() {
             let body = template.replace('$', text);
             assert_rejected(V5, &format!("10 ([MQTT] 05 c6 0000 {body})"), error);
         }
+        // A byte order mark is an ordinary character, and shows that the template itself is valid.
         let with_bom = template.replace('$', "[\u{feff}]");
         let notation = format!("10 ([MQTT] 05 c6 0000 {with_bom})");
         assert!(decode_one(V5, &parse_hex(&notation)).is_ok(), "{notation}");
@@ -166,6 +170,7 @@ fn rejects_truncation_at_every_byte() {
     ];
     for notation in valid_packets {
         let bytes = parse_hex(notation);
+        // Skip the fixed header.
         let body = &bytes[2..];
         assert!(decode_one(V5, &bytes).is_ok());
         for end in 0..body.len() {

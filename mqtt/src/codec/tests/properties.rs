@@ -246,6 +246,7 @@ fn out_of_range_property_values_are_rejected() {
             .unwrap()
             .2
     };
+    // The properties whose value must be 0 or 1.
     let boolean_ids = [0x01, 0x17, 0x19, 0x24, 0x25, 0x28, 0x29, 0x2a];
     let invalid_booleans = boolean_ids
         .iter()

@@ -230,8 +230,8 @@ fn rejects_truncated_body_and_invalid_property_length() {
             assert_rejected(version, &format!("30 ({body})"), Malformed::Truncated);
         }
     }
-    // The property length is missing, beyond the end, unfinished, non-minimal, then five bytes
-    // long.
+    // In turn, the property length is missing, points beyond the end of the packet, is cut short,
+    // is not minimally encoded, and is five bytes long.
     assert_rejected(V5, "30 ([a])", Malformed::Truncated);
     assert_rejected(V5, "30 ([a] 01)", Malformed::Truncated);
     assert_rejected(V5, "30 ([a] 80)", Malformed::Truncated);

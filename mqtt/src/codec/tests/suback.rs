@@ -47,6 +47,7 @@ fn v3_has_only_granted_qos_and_failure_codes() {
             let notation = format!("90 04 000a 00 {code:02x}");
             assert_rejected(version, &notation, DecodeError::ReasonCode { code });
         }
+        // MQTT 5 error codes are encoded as 0x80, the only failure code of MQTT 3.
         let downgraded = encode_to_vec(version, &suback(&[0x87, 1, 0x9e]));
         assert_eq!(downgraded, parse_hex("90 05 000a 80 01 80"));
         assert_eq!(

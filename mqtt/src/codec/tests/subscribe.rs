@@ -3,6 +3,9 @@
 //! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
 //! MQTT string, and `(...)` is prefixed with its length as a variable byte integer. Property `0b`
 //! is the Subscription Identifier, and `26` is a User Property.
+//!
+//! The body is the packet ID, the properties (MQTT 5 only) and the topic filters. In a SUBSCRIBE,
+//! each filter is followed by its options byte.
 
 use std::num::NonZeroU32;
 

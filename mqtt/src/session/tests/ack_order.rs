@@ -4,7 +4,7 @@
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `publish("a", 1, 2)` sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace
 //! `inbound a q1 #2` means that it was passed to the broker. `accept_publish` and `reject_publish`
-//! give the broker's result for a packet ID.
+//! give the broker's result for a packet ID. `v3()` and `v5()` choose the client's MQTT version.
 
 use std::num::NonZeroU16;
 
@@ -71,7 +71,8 @@ fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
     let mut client = v5().open();
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
-    // Subscribers received the message, but storing it failed. The error PUBREC waits behind ID 1.
+    // Subscribers received the message, but storing it failed. The error PUBREC waits behind the
+    // PUBACK for ID 1, so the client never sees it and resends the message after reconnecting.
     assert_eq!(client.report_not_stored(2), "");
     client.close();
     client.reconnect();

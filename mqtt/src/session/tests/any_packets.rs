@@ -40,8 +40,8 @@ enum Step {
     PublishResult {
         index: usize,
         reason: ReasonCode,
-        /// For an error: the message reached connected subscribers but could not be stored for
-        /// persistent sessions.
+        /// Applies only if `reason` is an error: the message reached the current subscribers but
+        /// could not be stored.
         is_not_stored: bool,
     },
     /// Sets how many more messages the outbox accepts.
@@ -139,6 +139,7 @@ fn connect_options() -> impl Strategy<Value = ConnectOptions> {
 struct CheckingOutbox {
     version: Version,
     max_bytes: usize,
+    /// How many more PUBLISH packets the outbox accepts.
     capacity: usize,
     is_open: bool,
 }

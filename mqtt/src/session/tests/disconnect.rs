@@ -1,9 +1,12 @@
 //! Tests of disconnects initiated by the broker: the DISCONNECT packet that the client receives,
-//! and which packets may carry a reason string.
+//! and which packets may carry a reason string. The last test checks a new session's accessors.
 //!
 //! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0. Each `Client` call drives the
 //! session and returns a text trace of its reaction, empty if there is none.
 //! `outbox.with_reason_string` lists the packets sent with a reason string.
+//!
+//! In `server_disconnect` the broker ends the connection, in `disconnect` the client sends
+//! DISCONNECT, and `close` tells the session that the network connection has closed.
 
 use super::harness::{Client, v3, v5};
 use crate::message::SessionNumber;

@@ -169,7 +169,7 @@ impl ClientBuilder {
     }
 
     pub(super) fn open(self) -> Client {
-        // The start time and the session number, which identifies it on its node, are arbitrary.
+        // The start time and the session number (the session's ID within its node) are arbitrary.
         let now = MonotonicTime::from_millis(1_000_000);
         let session = Session::open(self.connect_params(), SessionNumber(7), now);
         session.validate();
@@ -188,6 +188,7 @@ impl Client {
         self.session.as_ref().expect("the session has ended")
     }
 
+    /// Feeds `input` to the session, checks the session's invariants and returns the trace.
     pub(super) fn handle(&mut self, input: Input<'_>) -> String {
         let session = self.session.as_mut().expect("the session has ended");
         let context = Context {
@@ -199,6 +200,7 @@ impl Client {
         self.finish_trace(&output)
     }
 
+    /// Gives the session a packet from the client.
     pub(super) fn send(&mut self, packet: Packet<'_>) -> String {
         self.handle(Input::Packet(packet))
     }
@@ -259,6 +261,7 @@ impl Client {
         self.complete_publish(id, Err(reason))
     }
 
+    /// Reports the broker's `result` for the client's PUBLISH `id`.
     pub(super) fn complete_publish(
         &mut self,
         id: u16,
@@ -286,6 +289,7 @@ impl Client {
         self.ack_tokens.remove(index)
     }
 
+    /// Gives the session a message to send to the client.
     pub(super) fn deliver(&mut self, message: &TestMessage) -> String {
         let meta = MessageMeta {
             qos: message.qos,

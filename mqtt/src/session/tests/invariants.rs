@@ -4,6 +4,10 @@
 //! session's outbox (the connection's send buffer), and checks every packet for ordering, packet ID
 //! use and flow control. Finally a well-behaved client reconnects and must receive every
 //! outstanding QoS 1 and 2 message.
+//!
+//! The session is the server side of one MQTT client. It passes the client's publishes to the
+//! broker, which later reports a result for each. The `Fixture` plays both the client and the
+//! broker, and tells the oracle what they do through its `on_*` methods.
 
 use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 
@@ -50,8 +54,11 @@ enum Step {
     /// Sets how many more messages the outbox accepts.
     SetCapacity(usize),
     WaitMs(u64),
+    /// The broker asks the session to close the connection.
     ServerDisconnect,
+    /// The connection closes, whether or not the session asked for that.
     Close,
+    /// The client connects, taking over from its current connection if it has one.
     Connect(ConnectOptions),
     /// The client sends the next acknowledgement for every in-flight message.
     AckAll,
@@ -94,12 +101,14 @@ const SMALL_MAX_PACKET_BYTES: usize = 100;
 
 /// The session under test and its simulated environment.
 struct Fixture {
+    /// `None` before the first connect and after the session has ended.
     session: Option<Session>,
     limits: Limits,
     now: MonotonicTime,
     oracle: Oracle,
     /// Tokens of inbound publishes that await a result from the broker.
     ack_tokens: Vec<AckToken>,
+    /// Sessions created so far; gives each a unique number.
     session_count: u64,
     /// Messages generated so far. Each payload starts with this count, as a sequence number.
     message_count: u32,
@@ -404,6 +413,8 @@ impl Fixture {
                 payload_len: payload.len(),
                 was_too_large: payload.len() > self.oracle.max_packet_bytes,
             };
+            // The message must reach the client, unless the session reports below that it dropped
+            // it.
             self.oracle.expected.insert(self.message_count, expected);
         }
         let context = Context {
@@ -435,6 +446,7 @@ impl Fixture {
     }
 
     fn close(&mut self) {
+        // A session is *attached* while it has a connection.
         if self.session.as_ref().is_some_and(Session::is_attached) {
             self.handle(Input::Closed);
             self.oracle.is_open = false;
@@ -442,6 +454,7 @@ impl Fixture {
     }
 
     fn connect(&mut self, options: ConnectOptions) {
+        // Close the previous connection, if any, as the broker does in a takeover.
         let taken_over = DisconnectReason::new(ReasonCode::SessionTakenOver);
         self.handle(Input::Disconnect(taken_over));
         self.close();

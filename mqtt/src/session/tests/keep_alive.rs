@@ -5,7 +5,7 @@
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. The `wait_*` calls advance a simulated clock. `publish` takes a topic, a QoS and a
 //! packet ID (0 for none), `test_message` a topic and a QoS, and `puback` and `accept_publish` a
-//! packet ID.
+//! packet ID. `disconnect` sends the client's DISCONNECT, whereas `close` drops the connection.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet::Packet;
@@ -60,6 +60,7 @@ fn sending_puback_does_not_reset_timer() {
     let mut client = client_with_10s_keep_alive();
     client.publish("a", 1, 1);
     client.wait_s(14);
+    // The broker finishes processing the PUBLISH only now.
     assert_eq!(client.accept_publish(1), "PUBACK #1");
     assert_eq!(client.wait_s(1), TIMEOUT_TRACE);
 }

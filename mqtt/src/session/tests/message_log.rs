@@ -102,6 +102,7 @@ fn packet_id_is_derived_from_offset() {
         client.deliver_from_log(8, 1),
         format!("PUBLISH t q1 #{second_id}")
     );
+    // A message that is not from the log gets its packet ID from a separate, sequential range.
     assert_eq!(client.deliver(&test_message("u", 1)), "PUBLISH u q1 #1");
     // The cursor stops at the first unacknowledged message.
     client.puback(second_id);
@@ -124,6 +125,8 @@ fn sent_offset_covers_messages_acked_out_of_order() {
     assert_eq!(cursors[0].sent, Offset::new(9));
 }
 
+/// After PUBREL, the client would take a resent PUBLISH for a new message. The PUBREC must
+/// therefore be committed first, so that a node that resumes the session does not resend it.
 #[test]
 fn pubrel_waits_for_checkpoint_of_pubrec() {
     let mut client = persistent_client(v5());
@@ -235,7 +238,8 @@ fn full_queue_defers_messages_to_the_log() {
         trace,
         format!("PUBLISH t q1 #{}; resume delivery", packet_id_for(2))
     );
-    // On disconnecting, the session gives its queued message back to the log.
+    // On disconnecting, the session drops its queued message (offset 3), to be read from the log
+    // again.
     assert_eq!(client.close(), "detached, defers from 3");
     assert_eq!(client.deliver_from_log(4, 1), "deferred");
     assert_eq!(client.checkpoint(3).1, (2, vec![]));
@@ -293,6 +297,8 @@ fn redelivered_qos2_message_does_not_expire() {
     assert_eq!(client.deliver_from_log(4, 1), "deferred");
 }
 
+/// The cluster stores the packet IDs of the client's own QoS 2 publishes, to detect a resend to
+/// another node. `releases` asks it to forget one, and gives the reason code for the PUBCOMP.
 #[test]
 fn pubrel_asks_cluster_to_release_packet_id() {
     let mut client = persistent_client(v5());

@@ -119,6 +119,7 @@ fn shared_subscription_name_is_refused_as_client_id() {
     let refusal = negotiate_id("$share/group/topic").unwrap_err();
     assert_eq!(refusal, ConnectRefusal::GroupClientId);
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
+    // Without a filter, this is not the name of a shared subscription.
     assert!(negotiate_id("$share/group").is_ok());
 }
 
@@ -161,7 +162,8 @@ fn connack_reports_disabled_features_and_limits() {
 
 #[test]
 fn server_keep_alive_overrides_only_v5_clients() {
-    // Columns: version, requested and server keep-alive, timeout, and the value in the CONNACK.
+    // Columns: version, the client's and the server's keep-alive (s), the resulting timeout (ms,
+    // 1.5 times the keep-alive), and the Server Keep Alive in the CONNACK.
     let table = [
         (Version::V5, 10, None, 15_000, None),
         (Version::V5, 0, None, 0, None),

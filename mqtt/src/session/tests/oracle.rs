@@ -3,7 +3,7 @@
 //!
 //! The session is the server side of one MQTT client. It writes packets to an `Outbox`, which the
 //! oracle implements, and passes the client's publishes to the broker. The test reports every other
-//! event through the `on_*` methods.
+//! event, such as an ack from the client, through the `on_*` methods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -39,7 +39,8 @@ pub(super) struct Oracle {
     pub(super) inflight: BTreeMap<u16, InflightMessage>,
     /// The in-flight packet IDs whose PUBLISH was sent on the current connection.
     pub(super) sent_on_connection: BTreeSet<u16>,
-    /// QoS 1 and 2 messages that must still reach the client, by sequence number.
+    /// QoS 1 and 2 messages that must still reach the client, by sequence number. The test adds
+    /// each one when it gives the message to the session, and checks at the end that none was lost.
     pub(super) expected: BTreeMap<u32, ExpectedMessage>,
     /// Packet IDs of the client's unreleased QoS 2 publishes, and whether the broker has accepted
     /// each.
@@ -148,6 +149,8 @@ impl Oracle {
             let id = inbound.publish.packet_id.unwrap().get();
             let was_delivered = self.delivered_not_stored.remove(&id);
             assert_eq!(inbound.already_delivered, was_delivered, "{id}");
+            // The packet ID must be free, unless this is the retransmission of a message that was
+            // not stored. That message is still listed as not accepted.
             let previous = self.inbound_qos2.insert(id, false);
             assert_eq!(
                 previous,
@@ -168,8 +171,8 @@ impl Oracle {
         }
     }
 
-    /// Records a message that was delivered but not stored. The client either gets an error PUBREC
-    /// or retransmits.
+    /// Records that the broker delivered the client's PUBLISH to connected subscribers but could
+    /// not store it for persistent sessions. The client either gets an error PUBREC or retransmits.
     pub(super) fn on_delivered_not_stored(&mut self, qos: QoS, id: u16) {
         if qos == QoS::ExactlyOnce {
             self.delivered_not_stored.insert(id);
@@ -197,6 +200,8 @@ impl Oracle {
         );
     }
 
+    /// Checks that sequence numbers increase per topic and QoS. Retransmissions may repeat numbers
+    /// from an earlier connection, but new messages may not.
     fn check_order(&mut self, topic: &str, head: &PublishHead<'_>, seq: u32) {
         let key = (topic.to_owned(), head.qos as u8);
         let previous = self.last_seq_on_connection.insert(key.clone(), seq);
@@ -213,6 +218,8 @@ impl Oracle {
         }
     }
 
+    /// Checks the packet ID, DUP flag and send quota for an outgoing QoS 1 or 2 PUBLISH, and
+    /// records the message as in flight.
     fn check_packet_id(&mut self, head: &PublishHead<'_>, seq: u32) {
         let id = head.packet_id.unwrap().get();
         let previous = self.inflight.get(&id);

@@ -8,8 +8,8 @@
 //! reconnect.
 //!
 //! `accept_publish`, `reject_publish` and `report_not_stored` give the broker's result for a packet
-//! ID. The last means that current subscribers received the message, but a quota prevented storing
-//! it for later ones.
+//! ID. `report_not_stored` means that current subscribers received the message, but a quota
+//! prevented storing it for later ones.
 
 use super::harness::{v3, v5};
 use crate::reason::ReasonCode;

@@ -154,6 +154,7 @@ fn pubrel_before_pubrec_is_a_protocol_error() {
     );
 }
 
+/// MQTT 3 has no Receive Maximum, so the limit is 65,535, one slot for each packet ID.
 #[test]
 fn v3_is_limited_by_number_of_packet_ids() {
     let mut client = v3().open();

@@ -154,6 +154,8 @@ fn packet_ids_wrap_around_and_skip_those_in_use() {
 #[test]
 fn messages_awaiting_pubcomp_stay_bounded_across_reconnects() {
     let mut client = client_with_quota(2);
+    // The client never sends PUBCOMP, so the first two messages keep the quota used up and all
+    // later ones stay queued.
     for _ in 0..10 {
         client.deliver_all(&["a", "b"], 2);
         for id in 1..=2 {

@@ -3,8 +3,11 @@
 //!
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
 //! is none. `detached` means that the session is waiting for a reconnect, and `ended` that it is
-//! gone. `v5()` builds a client with an interval of 100 seconds, and `v3()` one with Clean Session
-//! 0.
+//! gone. `disconnect` sends the client's DISCONNECT, `server_disconnect` is a disconnect by the
+//! broker, and `close` tells the session that the network connection has closed.
+//!
+//! `v5()` builds an MQTT 5 client with Clean Start and an interval of 100 seconds. `v3()` builds an
+//! MQTT 3.1.1 client without Clean Session.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::reason::ReasonCode;
@@ -140,6 +143,8 @@ fn disconnect_cannot_raise_expiry_from_zero() {
     );
 }
 
+/// The client's CONNECT asked for a non-zero interval, so its DISCONNECT may set one, even though
+/// the broker capped the interval at zero. A protocol error would publish the will.
 #[test]
 fn expiry_in_disconnect_is_accepted_when_broker_maximum_is_zero() {
     let mut client = v5()

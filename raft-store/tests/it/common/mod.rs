@@ -46,9 +46,10 @@ pub struct HashChainMachine {
     pub chain_hash: u64,
     /// Approximate amount of filler added to each snapshot, to control its size.
     pub snapshot_padding_bytes: usize,
-    /// If set, snapshots capture the state after the last entry whose index is a multiple of this.
+    /// If set, snapshots lag behind the newest entry: they capture the state after the last entry
+    /// whose index is a multiple of this.
     pub snapshot_interval: Option<u64>,
-    /// The state after the last such entry.
+    /// The state after the last entry whose index is a multiple of `snapshot_interval`.
     pub snapshot_point: Option<Box<HashChainMachine>>,
 }
 

@@ -29,6 +29,7 @@ pub struct Acknowledged {
     pub opened: bool,
     /// Whether the child reached its entry limit without an error.
     pub done: bool,
+    /// The error that stopped the child, if any.
     pub failure: Option<String>,
     pub append_count: u64,
 }
@@ -38,6 +39,7 @@ pub struct WriterProcess {
     child: Child,
     /// The thread that parses the child's standard output.
     reader: JoinHandle<Acknowledged>,
+    /// Signalled once the child has reported an appended entry.
     first_ack: mpsc::Receiver<()>,
 }
 

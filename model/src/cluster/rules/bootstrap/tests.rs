@@ -2,8 +2,10 @@
 //! that creates the cluster.
 //!
 //! The cores probe each other until the set of responders has been stable for the settle time. The
-//! core with the lowest name then proposes itself and collects promises: durable votes, of which
-//! each core gives one at a time. Unless stated otherwise, three cores are expected.
+//! core with the lowest name then *proposes* itself as the founder and collects *promises*: durable
+//! votes, of which each core gives one at a time. A founder also promises itself, and forms the
+//! cluster once it has as many promises as there are expected cores: three, unless stated
+//! otherwise.
 //!
 //! `BootstrapState::step` takes the time in milliseconds, the node's own promise and the latest
 //! round of probes, and returns what the node should do next.
@@ -31,6 +33,7 @@ fn response(id: u64) -> ProbeResponse {
     }
 }
 
+/// A promise to support core `founder`. Each founder proposes a different cluster ID.
 fn promise(founder: u64) -> BootstrapPromise {
     BootstrapPromise {
         founder: NodeId::new(founder),
@@ -99,6 +102,7 @@ fn lowest_core_proposes_after_settle_time() {
         state.step(2 * SETTLE_MS + 1, None, &four_cores),
         BootstrapAction::Propose
     );
+    // Core 2 does not have the lowest name, so it waits for core 1.
     let founder = name(1);
     let wait_for_founder = BootstrapAction::Wait(WaitReason::AwaitingFounder { founder });
     assert_eq!(
@@ -109,6 +113,7 @@ fn lowest_core_proposes_after_settle_time() {
 
 #[test]
 fn proposal_waits_for_missing_or_conflicting_cores() {
+    // Each case gives the responses that core 1 sees, and its reason for not proposing.
     let present = |present| WaitReason::TooFewCores {
         present,
         expected: 3,
@@ -123,6 +128,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         (vec![response(2)], present(2)),
         // The node's own response and duplicates are not counted.
         (vec![response(1), response(2), response(2)], present(2)),
+        // A replicant, which does not run Raft, is not counted either.
         (
             with_third_changed(|third| third.roles = Roles::Replicant),
             present(2),
@@ -135,6 +141,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
                 ours: 3,
             },
         ),
+        // Core 3 is joining a cluster, so one may exist already.
         (
             with_third_changed(|third| third.is_joining = true),
             WaitReason::PeerJoining { name: name(3) },
@@ -151,6 +158,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
             .concat(),
             WaitReason::DuplicateName { name: name(2) },
         ),
+        // Core 3 has promised core 9, which is not among the responders.
         (
             vec![response(2), promised(3, 9)],
             WaitReason::PeerPromisedElsewhere {
@@ -158,6 +166,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
                 founder: name(9),
             },
         ),
+        // Core 3 has promised itself, so it is already a founder.
         (
             vec![response(2), promised(3, 3), response(4)],
             WaitReason::AwaitingFounder { founder: name(3) },
@@ -169,7 +178,8 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
             "{responses:?}"
         );
     }
-    // A node that was told to form a cluster alone, and failed, does not block the others.
+    // Core 4 was told to form a cluster alone, so it has promised itself and expects no other
+    // cores. Its failed attempt does not block the others.
     let solo_founder = ProbeResponse {
         expected_cores: None,
         ..promised(4, 4)
@@ -193,6 +203,8 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
 
 #[test]
 fn founder_requests_promises_until_it_has_enough() {
+    // Core 2 is the founder, and needs two promises besides its own. It requests only as many as it
+    // lacks, from the unpromised cores with the lowest names.
     let own_promise = Some(promise(2));
     let request = |ids: &[u64]| {
         BootstrapAction::RequestPromises(ids.iter().copied().map(NodeId::new).collect())
@@ -207,6 +219,7 @@ fn founder_requests_promises_until_it_has_enough() {
             request(&[1]),
         ),
         (vec![promised(4, 2), promised(3, 2)], BootstrapAction::Form),
+        // Two responses from the same core count as one promise.
         (
             vec![promised(4, 2), promised(4, 2), response(1)],
             request(&[1]),
@@ -215,7 +228,8 @@ fn founder_requests_promises_until_it_has_enough() {
             vec![promised(4, 2), promised(3, 7), response(5)],
             request(&[5]),
         ),
-        // Two founders compete and neither can get enough promises: the higher one backs off.
+        // Too few promises are left because of a rival founder. Core 2 backs off for core 1, whose
+        // name is lower, but not for core 7 in the next case.
         (
             vec![promised(4, 2), promised(3, 1)],
             BootstrapAction::ReleasePromise,
@@ -238,6 +252,7 @@ fn founder_requests_promises_until_it_has_enough() {
 
 #[test]
 fn promise_is_held_until_founder_drops_it() {
+    // Core 2 has promised core 1.
     let held = Some(promise(1));
     let founder = name(1);
     let wait = BootstrapAction::Wait(WaitReason::AwaitingFounder {
@@ -249,10 +264,12 @@ fn promise_is_held_until_founder_drops_it() {
         settled_action(2, held.clone(), &[response(3)]),
         wait_unreachable
     );
+    // The founder responds without a promise, so it has given up its proposal.
     assert_eq!(
         settled_action(2, held.clone(), &[response(1)]),
         BootstrapAction::ReleasePromise
     );
+    // A founder that is joining a cluster may still return to its proposal.
     let joining = ProbeResponse {
         is_joining: true,
         ..response(1)
@@ -267,7 +284,8 @@ fn promise_is_held_until_founder_drops_it() {
         settled_action(2, held.clone(), &[wiped_founder]),
         BootstrapAction::ReleasePromise
     );
-    // The founder's response may predate its own promise, so ours is not released.
+    // Core 2 gave its promise during this round, so the founder's response may date from before the
+    // proposal. Core 2 therefore keeps the promise.
     let stale_round = round(&[response(1)], None);
     assert_eq!(new_state(2).step(0, held.as_ref(), &stale_round), wait);
 }
@@ -278,6 +296,7 @@ fn existing_cluster_is_joined() {
         cluster: Some(ClusterId::new(cluster)),
         ..response(id)
     };
+    // A core joins an existing cluster whatever it has promised.
     for promise in [None, Some(promise(1)), Some(promise(2))] {
         let responses = [member_of(3, 77), response(4)];
         assert_eq!(
