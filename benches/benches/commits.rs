@@ -83,6 +83,7 @@ async fn compare_commit_latency(cores: &[BenchCore], baseline: &mut Baseline) {
         .iter()
         .find(|core| core.metrics().role != Role::Leader)
         .unwrap();
+    // The latencies of the baseline write, of commits at the leader and of commits at a follower.
     let mut latencies = [Vec::new(), Vec::new(), Vec::new()];
     for index in 0..LATENCY_SAMPLES {
         let start = Instant::now();

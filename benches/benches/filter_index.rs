@@ -47,6 +47,7 @@ fn main() {
     let mut bench = |name: &str, topics: &[String], match_topic: &mut dyn FnMut(&str) -> Value| {
         measure(&mut criterion, name, topics, match_topic)
     };
+    // Each matcher sums the matching values, so that the lookup cannot be optimised away.
     let match_baseline = |topic: &str| {
         let mut sum = 0;
         baseline.for_each_match(topic, &mut |value| sum += value);
@@ -119,6 +120,7 @@ struct InsertCost {
     ns: f64,
 }
 
+/// Inserts all `filters` into `target`, each with its position as the value, and measures the cost.
 fn build<T>(
     filters: &[String],
     mut target: T,

@@ -48,17 +48,17 @@ fn main() {
 /// Applies the commands of a client that connects, subscribes and disconnects.
 fn add_offline_session(fixture: &mut StateFixture, index: usize) {
     let client = ClientId::new(format!("dev-{index:08}")).unwrap();
-    // The session has consumed (`next`) and been sent (`sent`) everything before the same offset,
-    // and has no QoS 2 receipts beyond it (`received`).
+    // In each shard, the session has consumed (`next`) and been sent (`sent`) all messages before
+    // offset 1,000,000, and has no QoS 2 receipts beyond that offset (`received`).
     let cursors = (0..SHARDS).map(|shard| Cursor {
         shard,
         next: Offset::new(1_000_000),
         sent: Offset::new(1_000_000),
         received: Vec::new(),
     });
-    // A node claims the client ID on CONNECT. `expected: None` states that it has no owner yet.
-    // `has_local_state` says whether the node still holds the session from before, and
-    // `force_takeover` skips waiting for a previous owner to hand it over.
+    // A node claims the client ID on CONNECT. `expected: None` states that the ID has no owner yet.
+    // `has_local_state` says whether the node still holds the session in memory, and
+    // `force_takeover` skips waiting for a previous owner to hand the session over.
     let request = SessionRequest {
         expected: None,
         clean_start: false,
@@ -87,7 +87,7 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
                     qos: QoS::AtLeastOnce,
                     no_local: false,
                     retain_as_published: false,
-                    // Set only after a downgrade to QoS 0.
+                    // Set only when an existing subscription is downgraded to QoS 0.
                     was_logged: false,
                     // No MQTT subscription identifier.
                     id: 0,

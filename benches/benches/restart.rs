@@ -94,6 +94,7 @@ async fn populate(directory: &Path) -> Vec<Vec<u8>> {
 async fn restart(directory: &Path, incarnation: u64) -> Duration {
     let started = Instant::now();
     let core = start_core(directory, incarnation).await;
+    // `read_stale` reads the local state as it is, so it shows how far the restart has got.
     while core.read_stale(|state| state.view().route_count()).value < ROUTES {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }

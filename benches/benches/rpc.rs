@@ -1,6 +1,9 @@
 //! Compares RPCs and one-way streams over the cluster transport (QUIC with mutual TLS) with the
 //! same traffic over plain TCP, on loopback.
 //!
+//! There are three benchmarks: `pings` (the latency of one RPC at a time), `calls` (the throughput
+//! of many concurrent RPCs) and `frames` (the throughput of a one-way stream).
+//!
 //! The TCP baseline uses the same framing and write batching. It has no encryption or
 //! authentication, and needs no table of pending calls because its one caller gets responses in
 //! order.
@@ -342,6 +345,7 @@ async fn compare_frames(clients: &mut Clients) {
 /// The client side of both transports, and the message they send.
 struct Clients {
     quic: Transport,
+    /// Receives the number of frames that the QUIC server counted on each one-way stream.
     count_rx: mpsc::Receiver<usize>,
     tcp: TcpStream,
     message: Bytes,
@@ -353,6 +357,7 @@ async fn compare(selected: Vec<String>) {
     let (count_tx, count_rx) = mpsc::channel(1);
     let (client_node, directory, _) = start_node(1, &ca, now(), count_tx.clone());
     let (_server_node, _, address) = start_node(2, &ca, now(), count_tx);
+    // Tell the client where to reach the server.
     directory.set_member(
         NodeId::new(2),
         node_name(2),

@@ -24,7 +24,7 @@ const ROUNDS: usize = 5;
 fn main() {
     let mut fixture = StateFixture::with_single_node();
     while fixture.state().view().route_count() < ROUTES {
-        // Add this many new routes at a time.
+        // Each call applies one Raft entry that adds 4,096 new routes.
         fixture.apply_routes(4_096);
     }
     println!(
@@ -59,6 +59,7 @@ fn encode_and_restore(state: &ClusterState) {
     // The first argument is an arbitrary hash seed.
     let restored = ClusterState::restore(1, &chunks).unwrap();
     let restore_time = start.elapsed();
+    // The digest is a hash of the state.
     assert_eq!(restored.digest(), state.digest());
     let bytes: usize = chunks.iter().map(Vec::len).sum();
     println!(
@@ -68,8 +69,9 @@ fn encode_and_restore(state: &ClusterState) {
     );
 }
 
-/// Prints the p50, p99.9 and maximum of all step durations. Returns the median of the per-round
-/// maxima, so that one step preempted by the OS does not decide the result.
+/// Prints the p50, p99.9 and maximum duration of the steps (timed operations) of all rounds.
+/// Returns the median of the per-round maxima, so that one step preempted by the OS does not decide
+/// the result.
 fn report(name: &str, rounds: impl Iterator<Item = Vec<Duration>>) -> Duration {
     let mut maxima = Vec::new();
     let mut all_steps = Vec::new();
@@ -112,6 +114,7 @@ fn round_with_snapshot(fixture: &mut StateFixture) -> Vec<Duration> {
     steps
 }
 
+/// Applies one Raft entry of new routes and returns how long that took. This is one *step*.
 fn timed_apply(fixture: &mut StateFixture) -> Duration {
     let batch = fixture.next_batch(ROUTES_PER_ENTRY);
     let start = Instant::now();

@@ -4,9 +4,9 @@
 //!
 //! It uses the real codec, filter index and `Session`, a state machine that takes an `Input`,
 //! writes packets to an `Outbox` and returns an `Output` for the broker to act on. It implements
-//! only what the load generator, `quorate-bench`, needs. There is no clustering, and there are no
-//! retained messages, shared subscriptions or timers, all of which would slow it down.
-//! Subscriptions are never removed.
+//! only what the load generator, `quorate-bench`, needs. It omits clustering, retained messages,
+//! shared subscriptions and timers, all of which would slow it down. Subscriptions are never
+//! removed.
 
 #![allow(
     clippy::print_stderr,
@@ -57,6 +57,7 @@ struct Options {
 struct Broker {
     started: Instant,
     limits: Limits,
+    /// The subscribers of each topic filter.
     router: RwLock<FilterIndex<Vec<Subscriber>>>,
     next_session_number: AtomicU64,
 }
@@ -155,6 +156,7 @@ async fn handle_connection(broker: Arc<Broker>, stream: TcpStream) {
             None,
             &broker.limits,
         )));
+        // The number identifies the session within this broker.
         let number = SessionNumber(broker.next_session_number.fetch_add(1, Ordering::Relaxed));
         let session = Session::open(params, number, broker.now());
         let client = Client {
@@ -263,6 +265,7 @@ impl Broker {
         match session.handle(self.context(), Input::Packet(packet), output) {
             Output::Nothing | Output::Delivered { .. } => {}
             Output::Publish(inbound) => {
+                // Unlock first: the publisher may itself be one of the subscribers.
                 drop(state);
                 self.route_publish(client, &inbound, cache);
             }

@@ -52,8 +52,9 @@ impl FilterMix {
         let mut seen = HashSet::with_capacity(count);
         let mut filters = Vec::with_capacity(count);
         for index in 0..count {
-            // This loop would never end once a shape is exhausted. The shape with the fewest
-            // distinct filters has 160,000, and makes up only 5 % of the mix.
+            // Draw until the filter is new. This would never end if a shape (wildcard pattern) ran
+            // out of distinct filters. The first to run out has 160,000 and makes up 5 % of the
+            // mix, so `count` can be up to 3.2 million.
             let filter = loop {
                 let filter = self.random_filter(index % 20);
                 if seen.insert(filter.clone()) {

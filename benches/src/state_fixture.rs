@@ -21,6 +21,7 @@ pub struct StateFixture {
     state: ClusterState,
     /// Sequence number of the last request built.
     sequence: u64,
+    /// Index of the next route to generate with `route_command`.
     next_route: usize,
 }
 

@@ -90,6 +90,7 @@ fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
         problem.with_hint(hint)
     };
     let mut problems = Vec::new();
+    // With `manual`, nothing is discovered: an operator tells each core which cluster to join.
     let is_manual = strategy == DiscoveryStrategy::Manual;
     if is_manual && roles == Roles::Replicant {
         problems.push(problem_for(
@@ -98,6 +99,7 @@ fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
             "set cluster.discovery_strategy to \"static\" and list cores in cluster.static.seeds",
         ));
     }
+    // `bootstrap_expect` is the number of cores that must find each other to form a new cluster.
     if is_manual && roles.is_core() && cluster.bootstrap_expect.is_some() {
         problems.push(problem_for(
             "cluster.bootstrap_expect",
@@ -106,8 +108,8 @@ fn check_discovery(config: &Config, origins: &Origins) -> Vec<Problem> {
         ));
     }
     // The cookie is the cluster's shared secret. Cores that discover each other authenticate with
-    // it, and multicast discovery derives its own key from it. A replicant can otherwise use a join
-    // token.
+    // it, and multicast discovery derives its own key from it. With the other strategies, a
+    // replicant needs no cookie, because it can present a join token instead.
     let needs_cookie = match strategy {
         DiscoveryStrategy::Manual => false,
         DiscoveryStrategy::Mcast => true,

@@ -175,6 +175,8 @@ fn implicit_plaintext_listener_warning(
     origins: &Origins,
 ) -> Option<Problem> {
     let has_tls = listeners.iter().any(|listener| listener.tls().is_some());
+    // A listener section has an origin only if the operator mentioned it, so this finds the
+    // built-in listener.
     let implicit = listeners
         .iter()
         .find(|listener| !origins.contains(&listener.id.section()))?;

@@ -20,7 +20,8 @@ fn with_tls(section: &str) -> Fixture {
 
 const DISABLE_DEFAULT_LISTENER: &str = "listeners.tcp.default.enabled=false";
 
-/// A node with only the `core` role runs Raft. Serving MQTT clients takes the `replicant` role.
+/// A node with only the `core` role runs Raft but serves no MQTT clients; that requires the
+/// `replicant` role.
 #[test]
 fn core_only_node_rejects_listeners() {
     let core = || fixture().set("node.roles=core");

@@ -73,8 +73,8 @@ pub struct ClusterConfig {
     pub timing: TimingProfile,
 }
 
-/// How a node treats its clients while its lease may have expired, when other nodes may already
-/// have taken them over.
+/// How a node treats its clients while its lease may have expired. Other nodes may already have
+/// taken over those clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
     /// Stop acknowledging messages and accepting new clients.
@@ -128,7 +128,8 @@ pub struct SessionsConfig {
 pub struct AuthConfig {
     /// Whether clients may connect without a user name or certificate.
     pub allow_anonymous: bool,
-    /// File of SCRAM-SHA-256 credentials. Checked here only for readability; the broker parses it.
+    /// File of SCRAM-SHA-256 credentials. Loading the configuration checks only that the file can
+    /// be read; the broker parses it.
     pub scram_users: Option<PathBuf>,
 }
 

@@ -41,8 +41,8 @@ pub(crate) fn is_file_reference(text: &str) -> bool {
     text.starts_with(FILE_PREFIX)
 }
 
-/// Resolves `text`, an inline secret or a `file:///path` reference, and returns a warning too if
-/// other users can read the file. `label` names the secret in error messages.
+/// Resolves `text`, an inline secret or a `file:///path` reference. Also returns a warning if other
+/// users can read the file. `label` names the secret in error messages.
 pub(crate) fn read_secret(label: &str, text: &str) -> Result<(Secret, Option<Problem>), Problem> {
     if text == REDACTED {
         return Err(Problem::new(format!(

@@ -79,6 +79,7 @@ impl FromStr for HostPort {
         if bare_v6 || !host_is_valid(host) {
             return Err(HostPortError::BadHost);
         }
+        // `parse` alone would accept a leading `+`.
         if !port.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(HostPortError::BadPort);
         }

@@ -3,7 +3,7 @@
 use crate::listener_config::ListenerConfig;
 use crate::listener_id::ListenerId;
 
-/// Both lists are sorted by listener kind, then by name.
+/// A node's listeners. Both lists are sorted by listener kind (such as TCP or TLS), then by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListenersConfig {
     pub enabled: Vec<ListenerConfig>,

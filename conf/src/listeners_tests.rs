@@ -21,7 +21,8 @@ fn describe_listeners(fixture: &Fixture) -> Vec<String> {
     descriptions.collect()
 }
 
-/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created.
+/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created. `set` adds a
+/// `--set` flag; `set_in_dir` does the same after expanding `DIR`.
 fn with_tls(kind: &str) -> Fixture {
     let fixture = fixture().touch("cert").touch("key").touch("ca");
     let fixture = fixture.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));

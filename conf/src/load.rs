@@ -1,5 +1,8 @@
 //! The crate's entry point: merges defaults, file, environment and flags (later ones win) into a
 //! validated configuration.
+//!
+//! A `Layer` holds the settings from one or more of these sources, and the problems found while
+//! reading them. An `Origin` says where a value came from.
 
 use std::collections::BTreeSet;
 
@@ -58,6 +61,7 @@ fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
     let mut warnings = layers.warnings;
     warnings.extend(reader.warnings);
     let mut origins = merged.origins().clone();
+    // The remaining checks need a complete `Config`, which the reader may have failed to build.
     if let Some(config) = &config {
         for (key, origin) in derived_origins(config) {
             if !origins.contains(&key) {
@@ -80,8 +84,7 @@ fn merge_and_validate(layers: Layer) -> Result<LoadedConfig, ConfigError> {
 }
 
 /// Lists the keys whose default is derived from other keys, each with the origin to report when it
-/// is not set explicitly. An *origin* says where a value came from; `NAME_AND_BIND` stands for
-/// `node.name` and `transport.bind`.
+/// is not set explicitly. `NAME_AND_BIND` stands for `node.name` and `transport.bind`.
 fn derived_origins(config: &Config) -> Vec<(String, Origin)> {
     let mut origins = vec![
         ("transport.advertise".to_owned(), Origin::NAME_AND_BIND),

@@ -355,8 +355,8 @@ proptest! {
     ) {
         let input = fixture().file(&file).set(&setting).env(&variable_name(&all_keys("a")[key_index].0), &text);
         if let Ok(loaded) = input.load() {
-            // `show` renders the configuration as TOML, with the origin of each value if given
-            // `true`. It redacts the cookie, so a configuration with one cannot round-trip.
+            // `show` renders the configuration as TOML; `true` adds the origin of each value. The
+            // cookie is redacted, so a configuration that has one cannot round-trip.
             let reloaded = fixture().file(&loaded.show(true)).load();
             if loaded.config.node.cookie.is_none() {
                 prop_assert_eq!(reloaded.unwrap().show(false), loaded.show(false));

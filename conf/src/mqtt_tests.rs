@@ -26,7 +26,8 @@ fn unset_keys_have_expected_defaults() {
         // Limits the partially received packets of all clients together.
         max_partial_packet_bytes: size("1GB"),
         max_sessions: 1_000_000,
-        // Unacknowledged messages to one client, and from one client.
+        // Limits on unacknowledged messages: `max_inflight` to one client, and `receive_maximum`
+        // from one client.
         max_inflight: 32,
         receive_maximum: 1024,
         max_queue_bytes: size("1MB"),

@@ -6,7 +6,8 @@ use std::fmt;
 use std::path::Path;
 
 /// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`
-/// or `--set node.name`. It passes through figment as the value's metadata.
+/// or `--set node.name`. The `figment` crate, which merges the sources, carries this text as the
+/// value's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin(Cow<'static, str>);
 

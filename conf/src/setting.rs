@@ -16,8 +16,8 @@ use crate::schema::{self, Key, ValueType};
 
 /// One value assigned to one key by one layer.
 ///
-/// figment tracks origins per provider, so each setting is its own provider and keeps its own line,
-/// variable or flag.
+/// The figment crate, which merges the layers, tracks origins per `Provider`. Each setting is
+/// therefore a provider of its own, so that it keeps its line, variable or flag.
 #[derive(Clone, Debug)]
 pub(crate) struct Setting {
     /// Dotted path, such as `node.name`.
@@ -33,9 +33,10 @@ pub(crate) struct Setting {
 #[derive(Debug, Default)]
 pub(crate) struct Layer {
     pub(crate) settings: Vec<Setting>,
-    /// Sections with a user-chosen name (listeners), including empty ones, and where each was first
-    /// mentioned.
+    /// Where each section with a user-chosen name, such as `listeners.tcp.public`, was first
+    /// mentioned. Includes empty sections.
     pub(crate) named_sections: BTreeMap<String, Origin>,
+    /// Errors, any of which makes the configuration invalid.
     pub(crate) problems: Vec<Problem>,
     pub(crate) warnings: Vec<Problem>,
 }
@@ -79,8 +80,9 @@ impl Layer {
 
     /// Assigns `value` to the key at `path`, or records a problem if it has the wrong type.
     ///
-    /// `offset` is the key's byte position in the layer's source, and `origin_at` maps such a
-    /// position to an origin. Each entry of a table gets its own origin.
+    /// `key` is the schema's declaration of that key. `offset` is the key's byte position in the
+    /// layer's source, and `origin_at` maps such a position to an origin. Each entry of a table
+    /// gets its own origin.
     pub(crate) fn set(
         &mut self,
         path: &[&str],
@@ -243,6 +245,7 @@ impl Provider for Setting {
         Metadata::named(self.origin.clone().into_text())
     }
 
+    /// Nests the value under its dotted path: `a.b = v` becomes `{ a: { b: v } }`.
     fn data(&self) -> Result<Map<Profile, Dict>, Error> {
         let mut value = self.value.clone();
         if let Some(entry) = &self.entry {

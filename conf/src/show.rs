@@ -247,6 +247,7 @@ fn add_listener(lines: &mut Lines, listener: &ListenerConfig) {
         let client_certificates = &tls.client_certificates;
         lines.add_optional("client_ca", client_certificates.ca().map(Path::display));
         lines.add_string("verify", client_certificates.as_str());
+        // A QUIC listener has no such key, because QUIC always uses TLS 1.3.
         if matches!(listener.transport, ListenerTransport::Stream { .. }) {
             lines.add_string("min_tls_version", tls.min_version.as_str());
         }

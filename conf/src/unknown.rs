@@ -32,6 +32,7 @@ pub(crate) fn section_as_key(path: &[&str], origin: &Origin) -> Problem {
     } else if schema::section(path).is_some() {
         format!("set one of its keys: {}", comma_separated(children(path)))
     } else {
+        // A path such as `listeners` only groups other sections and has no keys of its own.
         format!(
             "its subsections are {}",
             comma_separated(schema::section_paths_below(path, EXAMPLE_NAME))
@@ -52,6 +53,7 @@ fn with_listener_name(path: &[&str]) -> Option<String> {
 
 /// Suggests a correction for the first unknown segment of `path`.
 fn hint_for_path(path: &[&str]) -> String {
+    // Split `path` after its longest prefix that is a known section.
     let is_section = |len: &usize| matches!(schema::lookup(&path[..*len]), PathKind::Section);
     let known_len = (0..path.len()).rev().find(is_section).unwrap_or(0);
     let (section, rest) = path.split_at(known_len);
@@ -90,8 +92,11 @@ fn did_you_mean(suggestion: &[&str], suffix: &[&str]) -> String {
     }
 }
 
-/// Finds keys called `name` in other sections. If `section` is a listener, all listener kinds that
-/// have the key are returned; otherwise only the first such kind is included.
+/// Finds keys called `name` in other sections, for a key that the user misplaced in `section`.
+///
+/// If `section` is a listener, returns the key's path for every kind of listener that has it.
+/// Otherwise returns all matches outside the listeners, plus the first kind of listener that
+/// matches, so that the hint stays short.
 fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
     let listener_name = match section {
         [_, _, listener] => Some(*listener),

@@ -129,6 +129,7 @@ impl Dns {
     ) -> LookupResult {
         let with_port = |ip: IpAddr| SocketAddr::new(ip, self.config.port).to_string();
         let mut discovered = LookupResult::default();
+        // The host name and port of each SRV record. The names need a second lookup.
         let mut targets = Vec::new();
         for record in records {
             match record {
@@ -148,8 +149,9 @@ impl Dns {
                     .addresses
                     .extend(ips.iter().map(|ip| SocketAddr::new(ip, port).to_string())),
                 Err(error) => {
-                    // Keep the unresolved target as a candidate: it may be a core that already
-                    // belongs to a cluster.
+                    // Keep the unresolved target as a candidate. It may be a core that already
+                    // belongs to a cluster, and an unreachable candidate makes new cores wait
+                    // instead of forming a second cluster.
                     let target = target.to_utf8();
                     let target = target.trim_end_matches('.');
                     discovered.addresses.push(format!("{target}:{port}"));

@@ -18,7 +18,8 @@ use crate::strategy::{LookupResult, Strategy};
 /// Timeout for one lookup or one call to `claim_cluster`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Further addresses are dropped: probing them would take too much time and memory.
+/// Addresses beyond this number are dropped: contacting them all would take too much time and
+/// memory.
 const MAX_ADDRESSES: usize = 1_000;
 
 /// A cloneable handle to the discovery task, which runs until [`Search::shutdown`].
@@ -42,6 +43,7 @@ struct Shared {
 struct LookupState {
     last_success: Option<Instant>,
     is_truncated: bool,
+    /// Why the last lookup failed or may be incomplete.
     error: Option<DiscoveryError>,
     consecutive_failures: u32,
 }
@@ -98,7 +100,7 @@ impl Search {
         });
     }
 
-    /// Whether the strategy durably records which cluster was formed.
+    /// Whether the strategy durably records which cluster was formed (see `claim_cluster`).
     pub fn stores_claims(&self) -> bool {
         self.shared.strategy.stores_claims()
     }
@@ -154,6 +156,7 @@ async fn run(shared: Arc<Shared>, mut random: impl FnMut() -> u64) {
             biased;
             _ = stopping.wait_for(|value| *value) => true,
             _ = enabled.wait_for(|value| !*value) => false,
+            // These two futures never complete; they run until a branch above cancels them.
             () = shared.strategy.register() => false,
             () = poll_strategy(&shared, &mut random) => false,
         };
@@ -167,6 +170,7 @@ async fn run(shared: Arc<Shared>, mut random: impl FnMut() -> u64) {
     }
 }
 
+/// Looks up the cores repeatedly, and never returns.
 async fn poll_strategy(shared: &Shared, random: &mut impl FnMut() -> u64) {
     let mut joined = shared.is_joined.subscribe();
     loop {

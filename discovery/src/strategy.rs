@@ -18,7 +18,7 @@ pub struct LocalCore {
 /// The result of a successful lookup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LookupResult {
-    /// Candidate core addresses, as `host:port`. They have not been probed yet.
+    /// Candidate core addresses, as `host:port`. Whether a core responds there is not known yet.
     pub addresses: Vec<String>,
     /// Explains why the result may be incomplete, or why other nodes cannot find this one.
     pub warning: Option<DiscoveryError>,
@@ -28,7 +28,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// The strategy's name, as in `cluster.discovery_strategy`.
     fn name(&self) -> &'static str;
 
-    /// Performs one lookup. An empty list means that there are no cores; an error means unknown.
+    /// Performs one lookup. An empty list means that there are no cores, whereas an error leaves
+    /// open whether there are any.
     fn find(&self) -> BoxFuture<'_, Result<LookupResult, DiscoveryError>>;
 
     /// Keeps the local core discoverable for as long as the future is polled. Never completes.

@@ -4,7 +4,8 @@
 //! A run follows a *plan*: the settings, client scripts and faults. The workload decides what the
 //! clients do, and the nemesis which faults occur. The cluster consists of cores, which run Raft,
 //! and replicants, which do not. Everything that happens is recorded in a *history*, which is then
-//! checked for violations.
+//! checked for violations. The verdict is valid, invalid, or *unknown* if no violation was found
+//! but the run exercised too little to be conclusive.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -135,7 +136,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    // Unwinding drops the cluster, which kills its nodes, so a panic leaves no processes behind.
+    // Unwinding drops the cluster, and dropping it kills the nodes, so a panic leaves no processes
+    // behind.
     let result = panic::catch_unwind(|| execute(cli.command, &arguments));
     match result.unwrap_or_else(|_| bail!("the harness panicked; see the message above")) {
         Ok(Validity::Valid) => ExitCode::SUCCESS,
@@ -180,9 +182,9 @@ fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     ExitCode::from(EXIT_HARNESS_ERROR)
 }
 
-/// Resolves the binary, then enters the tier (isolation level), which may re-execute the harness in
-/// new namespaces. Cargo has no network access there, so the new process is always given
-/// `--binary`.
+/// Opens or builds the `quorate` binary, then enters the tier (isolation level) and updates `tier`
+/// to the one in effect. Entering may re-execute the harness in new Linux namespaces. Cargo has no
+/// network access there, so the new process is always given `--binary`.
 fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::Result<Binary> {
     let binary = Binary::open_or_build(arg.path.as_deref())?;
     let mut arguments = arguments.to_vec();
@@ -218,6 +220,7 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
             };
             let plan = results::read_json::<Plan>(&plan)?;
             validate_settings(&plan.settings)?;
+            // `with_scripts` generates the client scripts if the plan file has none.
             let mut plan = plan.validated()?.with_scripts();
             let binary = prepare(&binary, &mut plan.settings.tier, arguments)?;
             run_plan(&plan, &binary, &out)
@@ -317,8 +320,8 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity
             validity = analysis => validity??,
             interrupted = signals.recv() => return Err(interrupted.into()),
         };
-        // A violation takes precedence over a run error, which it may have caused (a node crash,
-        // for example).
+        // A violation takes precedence over a run error, because the violation (a node crash, for
+        // example) may have caused the error.
         match (validity, run_result) {
             (Validity::Invalid, Err(error)) => {
                 console::print_err(format_args!("the run was aborted: {error:#}"));
@@ -327,6 +330,7 @@ fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity
             (_, run_result) => run_result.map(|()| validity),
         }
     });
+    // Do not wait for an analysis that is still running after a signal.
     runtime.shutdown_background();
     result
 }

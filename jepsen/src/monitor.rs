@@ -31,6 +31,7 @@ struct LogTail {
     offset: u64,
 }
 
+/// The fields of a JSON log line in which a node reports its view.
 #[derive(Deserialize)]
 struct ViewLogLine {
     target: String,

@@ -60,7 +60,9 @@ const fn case(
 /// one direction and `member` adds, removes and restarts nodes.
 ///
 /// A node's *view* is its copy of the replicated state. A node is *fenced* (stops serving) when its
-/// lease from the leader expires. `ForgetBatches` delivers twice the messages that a node resends.
+/// lease from the leader expires. With `ForgetBatches`, a node forgets which forwarded messages it
+/// has received, so resent ones are delivered twice. With `SubackAtCommit`, it sends SUBACK before
+/// the other nodes have applied the subscription.
 const CASES: &[Case] = &[
     case("acknowledged delivery", "DropMessages", "qos", "none", "10"),
     case(

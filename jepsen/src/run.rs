@@ -1,5 +1,6 @@
-//! Executes one test plan against a cluster and records its history, the event log that the
-//! property checkers analyse afterwards.
+//! Executes one test *plan* (a script of operations for each MQTT client, and a schedule of faults)
+//! against a cluster. Records the *history*, the event log that the property checkers analyse
+//! afterwards.
 //!
 //! ```text
 //! form cluster ─> load with faults ─> heal ─> converge ─> dump state ─> final publishes
@@ -26,8 +27,8 @@ use crate::plan::{Op, Plan};
 use crate::recorder::Recorder;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Twice the limit of the recovery checker, so that the report can show how late a slow recovery
-/// was.
+/// Twice the time that the checkers allow for recovery, so that the report can show how late a slow
+/// recovery was.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delivery is considered complete once no client has received a message for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -35,12 +36,14 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 struct Run<'a> {
     plan: &'a Plan,
     cluster: &'a mut Cluster,
+    /// Writes the history.
     recorder: &'a Recorder,
     /// Polls the nodes and their logs, and adds what it observes to the history.
     monitor: Monitor,
     clients: JoinSet<()>,
     /// For each client, whether it is connected and has no outstanding requests.
     clients_ready: Vec<watch::Receiver<bool>>,
+    /// When progress was last printed.
     last_progress: Instant,
 }
 
@@ -83,6 +86,7 @@ pub(crate) async fn run(
         run.await_quiet().await?;
         run.record_state_dumps().await;
         run.read_retained(&endpoints).await;
+        // Each client now publishes one more message to each of its topics.
         run.enter_phase(&phase_tx, Phase::FinalPublish);
         // Ignore a timeout here: the checkers report any operation that is still incomplete.
         run.await_convergence().await?;
@@ -95,6 +99,7 @@ pub(crate) async fn run(
 }
 
 impl Run<'_> {
+    /// Records the start of `phase` in the history and announces it to the clients.
     fn enter_phase(&self, phase_tx: &watch::Sender<Phase>, phase: Phase) {
         self.recorder.record(Event::Phase(phase));
         phase_tx.send_replace(phase);
@@ -104,6 +109,8 @@ impl Run<'_> {
     async fn run_load(&mut self) -> anyhow::Result<()> {
         let start = Instant::now();
         let instant_at = |ms| start + Duration::from_millis(ms);
+        // A fault is still observed after it has been healed, because its evidence, such as a new
+        // leader, may appear only then.
         let mut last_fault = None;
         for (index, fault) in self.plan.faults.iter().enumerate() {
             self.observe_fault_until(last_fault.as_mut(), instant_at(fault.start_ms))
@@ -126,12 +133,14 @@ impl Run<'_> {
         }
         self.observe_fault_until(
             last_fault.as_mut(),
+            // `time` is the duration of the load, in seconds.
             instant_at(self.plan.settings.time * 1_000),
         )
         .await
     }
 
-    /// Like `supervise_until`, but also looks for evidence that the fault took effect.
+    /// Like `supervise_until`, but also looks for evidence that the fault took effect, and records
+    /// that evidence in the history.
     async fn observe_fault_until(
         &mut self,
         mut active_fault: Option<&mut ActiveFault>,
@@ -151,6 +160,7 @@ impl Run<'_> {
     async fn supervise_until(&mut self, deadline: Instant) -> anyhow::Result<()> {
         while Instant::now() < deadline {
             sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+            // Abort the run if the history could not be written.
             self.recorder.check()?;
             self.monitor.poll(self.cluster).await;
             while let Some(result) = self.clients.try_join_next() {
@@ -181,7 +191,8 @@ impl Run<'_> {
         ));
     }
 
-    /// Waits until the nodes have converged and all clients are ready. Returns `false` on timeout.
+    /// Waits until the nodes have converged (all are healthy and have applied the same Raft index)
+    /// and all clients are ready. Returns `false` on timeout.
     async fn await_convergence(&mut self) -> anyhow::Result<bool> {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
@@ -254,6 +265,7 @@ impl Run<'_> {
     }
 
     async fn dump_state(&self, node: &Node) -> Result<StateDump, ClientError> {
+        // The admin API reports names such as `core1@127.77.0.1`; the history uses `core1`.
         let short_name = |full_name: &str| {
             let mut nodes = self.cluster.nodes.iter();
             let node = nodes.find(|node| node.full_name == full_name);

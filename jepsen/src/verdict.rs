@@ -151,8 +151,9 @@ fn inconclusive_reasons(
     {
         reasons.push("No client ever connected.".to_owned());
     }
-    // These properties (nodes hold the same replicated state, nothing is left behind in it, and the
-    // cluster recovers) apply to every workload, so a complete run always checks them.
+    // A complete run always checks these three properties, whatever its workload: all nodes hold
+    // the same replicated state, that state has no leftover entries, and the cluster recovers from
+    // the faults.
     for name in ["equal views", "no stale entries", "recovery"] {
         if properties
             .iter()

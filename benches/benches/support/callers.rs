@@ -69,6 +69,8 @@ pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> Benc
 /// Forms the cluster through `first`. The other cores must be running and reachable.
 pub(crate) async fn form_cluster(first: &BenchCore) {
     let voters = NODES.map(NodeId::new).into_iter().collect();
+    // `form` initialises the Raft group; `Command::Form` then records the cluster and its members
+    // in the replicated state.
     first.form(voters).await.unwrap();
     let command = Command::Form {
         id: ClusterId::new(1),

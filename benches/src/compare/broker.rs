@@ -14,15 +14,17 @@ pub(super) enum Broker {
     },
     Quorate {
         program: PathBuf,
-        /// Configuration template. `{port}` and `{port5}` are replaced with the `Ports`, and
-        /// `{folder}` with the run's temporary directory.
+        /// Configuration template. `{port}` is replaced with `Ports::mqtt_3`, `{port5}` with
+        /// `Ports::mqtt_5`, and `{folder}` with the run's temporary directory.
         configuration: String,
-        /// Argument templates; `{config}` and `{folder}` are substituted.
+        /// Argument templates. `{config}` is replaced with the path of the configuration file, and
+        /// `{folder}` as above.
         arguments: Vec<String>,
     },
 }
 
-/// The ports a broker should listen on. rumqttd needs a separate port for each MQTT version.
+/// The ports a broker should listen on. rumqttd needs a separate port for each MQTT version; the
+/// other brokers serve both versions on `mqtt_3`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ports {
     pub(super) mqtt_3: u16,

@@ -60,6 +60,7 @@ impl BrokerProcess {
 
     fn wait_until_listening(&mut self, broker: &Broker) -> Result<()> {
         let start = Instant::now();
+        // rumqttd needs a port for each MQTT version; the other brokers serve both on `mqtt_3`.
         let ports = [false, true].map(|is_version_5| broker.port(self.ports, is_version_5));
         let is_listening = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
         while !ports.into_iter().all(is_listening) {

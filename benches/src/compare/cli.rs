@@ -178,6 +178,7 @@ impl Cli {
             for _ in 0..self.rounds {
                 for (broker_index, broker) in brokers.iter().enumerate() {
                     bar.set_message(format!("{}: {}", broker.name(), scenario.name()));
+                    // `repeats` limits the retries of a run that was disturbed by CPU steal.
                     let sample =
                         run_with_retries(self.repeats, &generator, broker, &scenario, cpus)?;
                     samples[broker_index].push(sample);

@@ -24,7 +24,8 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Summarises the scenario's metric over a broker's runs. `None` if no run reported the metric.
+    /// Summarises the scenario's metric over a broker's runs, as median, minimum and maximum.
+    /// `broker` is an index into `samples`. Returns `None` if no run reported the metric.
     pub(super) fn summary(&self, broker: usize) -> Option<Summary> {
         let key = self.scenario.metric.key;
         let values = self.samples[broker]
@@ -41,7 +42,7 @@ impl Row {
         (baseline > 0.0).then(|| summary.relative_to(baseline))
     }
 
-    /// Returns the distinct problems reported by a broker's runs.
+    /// Returns the distinct problems, such as lost messages, that a broker's runs reported.
     pub(super) fn problems(&self, broker: usize) -> Vec<String> {
         let mut problems: Vec<_> = self.samples[broker]
             .iter()

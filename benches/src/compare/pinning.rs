@@ -9,6 +9,7 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 pub(super) fn with_cpu_affinity<T>(cpu: usize, spawn: impl FnOnce() -> T) -> Result<T> {
     let original = sched_getaffinity(None).context("cannot read the CPU affinity")?;
     let mut single_cpu = CpuSet::new();
+    // `set` panics on a CPU number out of range. An empty set makes the next call fail instead.
     if cpu < CpuSet::MAX_CPU {
         single_cpu.set(cpu);
     }

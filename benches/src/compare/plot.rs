@@ -17,9 +17,9 @@ const TOP_MARGIN: f64 = 34.0;
 const BOTTOM_MARGIN: f64 = 22.0;
 const COLORS: [&str; 4] = ["#9a9a9a", "#d9822b", "#2b7fd9", "#3f9b57"];
 
-/// Draws one bar per scenario and broker. The bar ends at the median relative to the first broker,
-/// and a thin line spans the minimum to the maximum. The axis is logarithmic because the ratios can
-/// range from 0.01 to 100.
+/// Draws one bar per scenario and broker. Each result is divided by the first broker's median for
+/// that scenario. A bar ends at the median of these ratios, and a thin line spans the minimum to
+/// the maximum. The axis is logarithmic because the ratios can range from 0.01 to 100.
 pub(super) fn to_svg(comparison: &Comparison) -> String {
     let broker_count = comparison.brokers.len();
     let group_height = broker_count as f64 * BAR_HEIGHT + GROUP_GAP;
@@ -103,6 +103,7 @@ fn left_margin(comparison: &Comparison) -> f64 {
 /// The logarithmic x axis, which maps a ratio to a pixel position.
 #[derive(Clone, Copy)]
 struct Axis {
+    /// Where the axis starts, to the right of the scenario labels.
     left: f64,
     /// The axis runs from `10^min_exponent` to `10^max_exponent`.
     min_exponent: i32,

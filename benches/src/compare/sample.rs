@@ -50,6 +50,7 @@ impl Sample {
         self.report.get(key)?.as_f64()
     }
 
+    /// What went wrong in the run, such as lost messages. Empty if the run succeeded.
     pub(super) fn problems(&self) -> Vec<String> {
         let problems = self.report.get("problems").and_then(Value::as_array);
         let messages = problems.into_iter().flatten().filter_map(Value::as_str);

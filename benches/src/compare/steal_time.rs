@@ -15,7 +15,8 @@ pub(super) struct CpuTime {
 }
 
 impl CpuTime {
-    /// Returns the summed times of `cpus` since boot.
+    /// Returns the summed times of `cpus` since boot. They are the CPUs to which the broker and the
+    /// load generator are pinned.
     pub(super) fn for_cpus(cpus: [usize; 2]) -> Result<Self> {
         let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
         let mut sum = Self::default();

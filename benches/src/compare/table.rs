@@ -1,5 +1,5 @@
-//! Renders a broker comparison as a Markdown table, followed by notes on CPU steal and on any
-//! problems that the runs reported.
+//! Renders the benchmark results of several MQTT brokers as a Markdown table, followed by notes on
+//! CPU steal and on any problems that the runs reported, such as lost messages.
 
 use std::fmt::Write as _;
 

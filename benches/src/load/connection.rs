@@ -25,6 +25,7 @@ pub(super) struct Connection {
     pub(super) socket: TcpStream,
     /// Whether the TCP handshake has completed.
     pub(super) is_established: bool,
+    /// Encoded packets to send. Cleared only once all of them have been written.
     pub(super) out: Vec<u8>,
     /// Bytes at the start of `out` that have already been written.
     out_offset: usize,
@@ -173,7 +174,8 @@ impl Connection {
         };
         self.partial_packet.clear();
         self.partial_packet.extend_from_slice(rest);
-        // The buffer must hold the whole incomplete frame plus one byte of the next.
+        // Grow the shared buffer until it is larger than the incomplete packet, so that the next
+        // read has room for the rest. `next_frame_bytes` is 0 while the size is unknown.
         if next_frame_bytes >= buffer.len() {
             buffer.resize(next_frame_bytes * 2, 0);
         }

@@ -11,10 +11,13 @@ const RESERVED_FDS: u64 = 64;
 pub fn raise_fd_limit(connections: usize) -> Result<()> {
     let needed = connections as u64 + RESERVED_FDS;
     let limits = getrlimit(Resource::Nofile);
+    // A limit of `None` means unlimited.
     let is_enough = |limit: Option<u64>| limit.is_none_or(|limit| limit >= needed);
     if is_enough(limits.current) {
         return Ok(());
     }
+    // Raise the soft limit to the hard limit. If that is too low as well, try to raise both, which
+    // only a privileged process may do.
     let maximum = match is_enough(limits.maximum) {
         true => limits.maximum,
         false => Some(needed),

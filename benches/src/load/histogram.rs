@@ -56,6 +56,8 @@ impl Histogram {
     }
 }
 
+/// Values below `2 * SUB_BUCKETS` have a bucket each. Larger values are grouped by their magnitude
+/// and their `SUB_BUCKET_BITS + 1` most significant bits.
 #[inline]
 fn bucket_index(value: u64) -> usize {
     let bit_length = u64::BITS - (value | 1).leading_zeros();

@@ -27,8 +27,7 @@ pub struct ConnectionPool {
     target: SocketAddr,
     /// Clients with this index or higher connect to this address instead of `target`.
     alternate_target: Option<(usize, SocketAddr)>,
-    /// The local addresses to connect from, so that many connections do not exhaust the ports of
-    /// one.
+    /// The local IP addresses to connect from. A single address would run out of ports.
     sources: SourceAddresses,
 }
 
@@ -42,8 +41,8 @@ struct Connections {
     context: ReadContext,
     /// Clients with output to flush.
     dirty: Vec<usize>,
-    /// Clients that used up their read budget. Polling is edge-triggered, so no further event will
-    /// report their remaining data.
+    /// Clients whose socket may hold more data, because they reached the limit on reads per turn.
+    /// Polling is edge-triggered, so no further event will report that data.
     pending_reads: Vec<usize>,
 }
 
@@ -78,6 +77,7 @@ impl ConnectionPool {
         self.connections.context.version
     }
 
+    /// Nanoseconds since the pool was created.
     pub fn now_ns(&self) -> u64 {
         self.connections.context.clock.now_ns()
     }
@@ -110,6 +110,7 @@ impl ConnectionPool {
         }
     }
 
+    /// Whether the client has an established TCP connection.
     pub fn is_open(&self, client: usize) -> bool {
         let connection = self.connections.by_client.get(client);
         connection.is_some_and(|entry| entry.as_ref().is_some_and(|entry| entry.is_established))

@@ -16,7 +16,8 @@ pub enum Arrival {
 #[derive(Clone, Debug, Default)]
 pub struct CompleteTracker {
     next_expected: u32,
-    /// Ranges of sequence numbers skipped so far; ascending and non-empty.
+    /// Sequence numbers that were skipped and have not arrived since, as non-empty ranges in
+    /// ascending order.
     missing: Vec<Range<u32>>,
 }
 
@@ -34,6 +35,8 @@ impl CompleteTracker {
             self.next_expected += 1;
             return Arrival::InOrder;
         }
+        // A gap alone is not reordering: the skipped messages count as lost unless they arrive
+        // later.
         if sequence > self.next_expected {
             self.missing.push(self.next_expected..sequence);
             self.next_expected = sequence + 1;

@@ -27,6 +27,7 @@ impl SourceAddresses {
     pub fn next_address(&mut self) -> Option<IpAddr> {
         let address_index = self.connections_opened / CONNECTIONS_PER_ADDRESS % MAX_ADDRESSES;
         self.connections_opened += 1;
+        // Index 0 is `127.0.0.1`, which the kernel chooses anyway.
         let needs_bind = self.is_loopback && address_index > 0;
         needs_bind.then(|| Ipv4Addr::new(127, 0, 0, 1 + address_index as u8).into())
     }

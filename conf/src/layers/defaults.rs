@@ -4,8 +4,8 @@ use crate::origin::Origin;
 use crate::schema::{self, SECTIONS, Section};
 use crate::setting::{Layer, parse_lenient};
 
-/// Defaults of all sections except listeners, whose names are not known yet. They are parsed like
-/// environment variable values.
+/// Defaults of all sections except listeners, whose names are not known yet. The schema gives each
+/// default as text, which is parsed like the value of an environment variable.
 pub(crate) fn defaults() -> Layer {
     // A named section is one with a user-chosen name in its path, that is, a listener.
     let fixed_sections = SECTIONS.iter().filter(|section| !section.is_named());

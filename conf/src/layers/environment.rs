@@ -1,4 +1,6 @@
-//! The environment layer of the configuration: `QUORATE_NODE__NAME` sets `node.name`.
+//! Reads configuration from environment variables: `QUORATE_NODE__NAME` sets `node.name`. The
+//! result is a `Layer`, the settings and errors from one source, which is later merged with the
+//! others.
 
 use crate::origin::Origin;
 use crate::schema::{self, PathKind, VARIABLE_PREFIX};
@@ -19,7 +21,8 @@ pub(crate) fn environment(variables: &[(String, String)]) -> Layer {
             // Accept a known key only under its exact, upper-case variable name.
             PathKind::Key(key) if schema::variable_name(&path) == *variable => {
                 let value = parse_lenient(key.value_type, text);
-                // A variable has no position in a file, hence offset 0 and a constant origin.
+                // The last two arguments locate the value for error messages. A variable has no
+                // position in a file, so the offset is 0 and the origin is always its name.
                 layer.set(&parts, key, &value, 0, &|_| Origin::variable(variable));
             }
             _ if CLI_VARIABLES.contains(&variable.as_str()) => {}
@@ -34,6 +37,7 @@ pub(crate) fn environment(variables: &[(String, String)]) -> Layer {
 /// each Service in the namespace, so a Service named `quorate` or `quorate-cores` yields
 /// `QUORATE_SERVICE_HOST`, `QUORATE_CORES_PORT_4370_UDP_ADDR` and so on.
 fn is_service_link(unprefixed: &str, text: &str) -> bool {
+    // Matches names that contain a port number and protocol, such as `PORT_4370_UDP`.
     let is_port_detail = unprefixed.split_once("PORT_").is_some_and(|(_, detail)| {
         let digits = detail.bytes().take_while(u8::is_ascii_digit).count();
         let protocol = &detail[digits..];

@@ -43,6 +43,8 @@ fn parse(path: &Path, text: &str) -> Result<Layer, Problem> {
     Ok(layer)
 }
 
+/// Adds the keys of `table`, the section at `parent_path`, to `layer`, and descends into its
+/// subsections. `origin_at` turns a byte offset in the file into a `path:line` for messages.
 fn read_table(
     layer: &mut Layer,
     parent_path: &[&str],

@@ -38,8 +38,8 @@ fn read_flag(layer: &mut Layer, argument: &str) -> Result<(), Problem> {
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
     match schema::lookup(&path) {
         PathKind::Key(key) => {
-            // A flag has no position in a file, so the offset is 0 and every offset maps to the
-            // flag itself.
+            // `set` takes the key's byte offset in its source, and a function from an offset to the
+            // origin that errors cite. A flag has no offsets, so the origin is always the flag.
             layer.set(&path, key, &parse_lenient(key.value_type, text), 0, &|_| {
                 origin.clone()
             });

@@ -41,14 +41,14 @@ impl Reader<'_> {
         // How many cores must discover each other before they form a new cluster.
         let bootstrap_expect =
             self.optional("cluster.bootstrap_expect", integer_in(1..=MAX_CORES as u16));
-        // How long a node may be down before it is removed automatically, or `off`. The first key
-        // is for nodes that are not cores.
+        // How long a node may be down before it is removed automatically, or `off`.
+        // `autoclean_cores` applies to cores and `autoclean` to all other nodes.
         let autoclean = self.required("cluster.autoclean", or_off(duration));
         let autoclean_cores = self.required("cluster.autoclean_cores", or_off(duration));
         // Whether a node that is cut off from the cluster keeps serving its clients.
         let isolation = one_of(Isolation::ALL, Isolation::as_str);
         let isolation = self.required("cluster.isolation", isolation);
-        // If it stops serving them, how long it keeps them connected.
+        // How long a cut-off node that has stopped serving keeps its clients connected.
         let grace = self.required("cluster.isolation_grace", duration);
         // The default timeouts, or shorter ones for tests and local development.
         let timing = one_of(TimingProfile::ALL, TimingProfile::as_str);
@@ -236,8 +236,8 @@ fn parse_k8s_name(text: &str) -> Result<String, Problem> {
 
 fn parse_etcd_prefix(text: &str) -> Result<String, Problem> {
     let prefix = text.trim_end_matches('/');
-    // Apart from `/`, a prefix allows the same characters as a node name. That has the form
-    // `NAME@HOST`, so `@h` supplies a dummy host.
+    // Apart from `/`, a prefix allows the same characters as a node name, so reuse that check. A
+    // node name has the form `NAME@HOST`; `@h` supplies a dummy host.
     if !prefix.is_empty() && NodeName::new(format!("{}@h", prefix.replace('/', "."))).is_ok() {
         return Ok(prefix.to_owned());
     }

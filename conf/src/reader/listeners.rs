@@ -43,9 +43,9 @@ impl SectionPath {
 impl Reader<'_> {
     /// Reads all listeners. `roles` and `mqtt` are `None` if those settings were invalid.
     ///
-    /// A node with only the core role (a Raft member) serves no clients, so there the built-in
-    /// default listener is skipped. Listeners that the user configured are still read, so that
-    /// validation can reject them.
+    /// A node with only the core role (a Raft member) serves no clients, so it skips the built-in
+    /// default listener. Listeners that the user configured are still read, so that validation can
+    /// reject them.
     pub(super) fn listeners(
         &mut self,
         roles: Option<Roles>,
@@ -55,6 +55,7 @@ impl Reader<'_> {
         let mut is_valid = true;
         for id in self.listener_ids() {
             let section = SectionPath(id.section());
+            // A listener section has an origin only if the user mentioned it.
             let is_explicit = self.merged.origins().contains(&id.section());
             if roles == Some(Roles::Core) && !is_explicit {
                 continue;
@@ -215,8 +216,9 @@ impl Reader<'_> {
     }
 }
 
-/// Converts "applies to this listener kind" (outer) and "is valid" (inner) to the reader's
-/// convention: `None` if invalid, `Some(None)` if not applicable.
+/// Swaps the two `Option`s. In `setting`, `None` means that the setting does not apply to this kind
+/// of listener, and `Some(None)` that it is invalid. The result follows the reader's convention:
+/// `None` if invalid, `Some(None)` if not applicable.
 fn transpose<T>(setting: Option<Option<T>>) -> Option<Option<T>> {
     match setting {
         Some(parsed) => parsed.map(Some),

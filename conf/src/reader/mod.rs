@@ -32,11 +32,15 @@ use crate::problem::Problem;
 use crate::secret::Secret;
 use crate::setting::entry_path;
 
-/// Continues after an invalid value so that all problems are reported together. Its methods return
-/// `None` for an invalid value or section after recording the reason in `problems`.
+/// Reads the configuration one section at a time, and continues after an invalid value so that all
+/// problems are reported together. Its methods return `None` for an invalid value or section after
+/// recording the reason in `problems`. That is why they read every key before they apply `?` to any
+/// result.
 pub(crate) struct Reader<'a> {
     merged: &'a MergedLayers,
+    /// Errors that prevent the configuration from loading.
     pub(crate) problems: Vec<Problem>,
+    /// Findings that are reported but do not prevent loading.
     pub(crate) warnings: Vec<Problem>,
 }
 
@@ -151,6 +155,8 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads the settings for connections between nodes. `name` is this node's name, or `None` if
+    /// the `[node]` section is invalid.
     fn transport(&mut self, name: Option<&NodeName>) -> Option<TransportConfig> {
         let bind = self.required("transport.bind", socket_address);
         let advertise = self.optional("transport.advertise", parse_host_port);

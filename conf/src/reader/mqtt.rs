@@ -23,8 +23,8 @@ const MIN_PACKET_SIZE: u64 = 20;
 const MAX_MEMORY_BYTES: u64 = 1 << 40;
 /// MQTT requires every server to accept client IDs of this length.
 const MIN_CLIENT_ID_BYTES: u16 = 23;
-/// Higher packet IDs are reserved for messages that persistent sessions read from replicated
-/// storage.
+/// Each in-flight message needs a packet ID, and the upper half of the IDs is reserved for messages
+/// that persistent sessions read from replicated storage.
 const MAX_INFLIGHT: u16 = i16::MAX as u16;
 /// Maximum length of an MQTT UTF-8 string.
 const MAX_STRING_BYTES: usize = u16::MAX as usize;
@@ -100,8 +100,8 @@ impl Reader<'_> {
         })
     }
 
-    /// Returns `session_expiry_max` and `session_expiry_v3`; the latter defaults to the former.
-    /// `session_expiry_v3` applies to MQTT 3.1.1 clients, which cannot request an expiry.
+    /// Returns `session_expiry_max` and `session_expiry_v3`. `session_expiry_v3` applies to MQTT
+    /// 3.1.1 clients, which cannot request an expiry, and defaults to `session_expiry_max`.
     fn session_expiry(&mut self) -> Option<(HumanDuration, HumanDuration)> {
         let max = self.required("mqtt.session_expiry_max", whole_seconds);
         let v3 = self.optional("mqtt.session_expiry_v3", whole_seconds);

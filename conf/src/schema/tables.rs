@@ -1,5 +1,5 @@
 //! Declares every configuration section and key, with its type and default value.
-//! `examples/single.toml` documents what each key means.
+//! This crate's `examples/single.toml` documents what each key means.
 
 use super::{Key, Section, ValueType};
 
@@ -62,9 +62,9 @@ const CLUSTER: [Key; 8] = [
     // How long a replicant and a core, respectively, may be down before being removed.
     string("autoclean", Some("5m")),
     string("autoclean_cores", Some("off")),
-    // Whether a node cut off from the leader stops serving (`fence`) or carries on (`serve`).
+    // Whether a node cut off from the Raft leader stops serving (`fence`) or carries on (`serve`).
     string("isolation", Some("fence")),
-    // How long a fenced node keeps its clients connected.
+    // How long a node that has stopped serving under `fence` keeps its clients connected.
     string("isolation_grace", Some("30s")),
     // The timing profile: `default`, or `fast` for tests.
     string("timing", Some("default")),
@@ -171,8 +171,10 @@ const MQTT_LIMITS: [Key; 20] = [
     // The total size of the partially received packets of all the node's clients.
     size("max_partial_packet_bytes", Some("1GB")),
     number("max_sessions", Some("1000000")),
+    // Limits on unacknowledged messages: `max_inflight` to a client, `receive_maximum` from one.
     number("max_inflight", Some("32")),
     number("receive_maximum", Some("1024")),
+    // Limits on the messages queued in memory for one session.
     size("max_queue_bytes", Some("1MB")),
     number("max_queue_messages", Some("10000")),
     // Whether QoS 0 messages are stored for persistent sessions.

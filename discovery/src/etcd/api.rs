@@ -28,12 +28,16 @@ struct Session {
 /// Why an etcd request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum EtcdError {
+    /// No server could handle the request: each was down or had no quorum.
     #[error("no etcd server is available: {0}")]
     Unreachable(String),
+    /// Like `Unreachable`, but at least one server failed with a TLS error.
     #[error("{0}")]
     Tls(String),
+    /// Authentication or authorisation failed, or a local TLS file could not be loaded.
     #[error("etcd denied access: {0}")]
     Denied(String),
+    /// Any other failure, including a response that cannot be parsed.
     #[error("etcd request failed: {0}")]
     Rejected(String),
 }
@@ -100,6 +104,7 @@ impl EtcdClient {
             .collect())
     }
 
+    /// Creates a lease that expires after `seconds` unless it is renewed.
     pub(super) async fn grant(&self, seconds: u64) -> Result<LeaseId, EtcdError> {
         #[derive(Deserialize)]
         struct GrantResponse {
@@ -160,6 +165,7 @@ impl EtcdClient {
             response_range: Option<RangeResponse>,
         }
         let request = json!({
+            // A creation revision of 0 means that the key does not exist.
             "compare": [{
                 "key": encode(key), "target": "CREATE", "result": "EQUAL", "create_revision": "0"
             }],
@@ -185,6 +191,9 @@ impl EtcdClient {
         })
     }
 
+    /// Sends a request and parses the response. If credentials are configured, authenticates first
+    /// when there is no cached token, or retries once with a new token when etcd refuses the cached
+    /// one.
     async fn call<T: DeserializeOwned>(
         &self,
         path: &str,

@@ -41,6 +41,7 @@ pub struct EtcdConfig {
 pub struct Etcd {
     client: EtcdClient,
     local_core: Option<LocalCore>,
+    /// The etcd lease to which the local core's key is attached, once one has been granted.
     lease: Mutex<Option<LeaseId>>,
     /// Why the last attempt to register the local core failed.
     registration_error: StdMutex<Option<DiscoveryError>>,
@@ -66,8 +67,8 @@ impl Etcd {
         format!("{prefix}/{cluster_name}/{suffix}")
     }
 
-    /// Renews the registration forever, three times per TTL so that one failure does not let it
-    /// expire.
+    /// Keeps the local core registered, and never returns. Renews three times per TTL, so that the
+    /// lease survives one failed renewal.
     async fn keep_registered(&self, local_core: &LocalCore) {
         let ttl = self.client.config.node_ttl;
         let mut retry_delay = INITIAL_RETRY_DELAY;
@@ -97,6 +98,8 @@ impl Etcd {
         if let Some(current_lease) = lease.as_ref() {
             match self.client.keep_alive(current_lease).await {
                 Ok(true) => {}
+                // `false` means that the lease has expired. If etcd rejects the renewal, the lease
+                // is treated as expired too.
                 Ok(false) | Err(EtcdError::Rejected(_)) => {
                     tracing::info!("etcd lease expired; requesting a new one");
                     *lease = None;
@@ -124,6 +127,8 @@ impl Etcd {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the addresses of the registered cores, with a warning if the local core is failing
+    /// to register.
     async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
         let result = self.client.list(&self.key("cores/")).await;
         let pairs = result.map_err(|error| self.to_discovery_error(&error))?;

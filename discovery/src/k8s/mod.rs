@@ -1,8 +1,9 @@
 //! The `k8s` discovery strategy: finds the cluster's cores (its Raft members) by asking the
 //! Kubernetes API server for the pods behind a Service.
 //!
-//! A Lease object named `SERVICE-formed` records which cluster was formed, so that a second one
-//! cannot be. The `objects` submodule declares the API types.
+//! Before new cores form a cluster, they *claim* it by writing its ID to a Kubernetes Lease object
+//! named `SERVICE-formed`. Only the first claim succeeds, so the pods cannot form two clusters.
+//! The `objects` submodule declares the API types.
 
 mod objects;
 
@@ -78,6 +79,8 @@ impl K8s {
         Self { config }
     }
 
+    /// Returns the `host:port` of each pod behind the Service. Pods that are not ready yet are
+    /// included; terminating pods are not.
     async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
         let slices = match self.list_slices().await? {
             Ok(slices) => slices,
@@ -171,6 +174,8 @@ impl K8s {
         }
     }
 
+    /// Returns a pod's addresses in the form that `address_type` selects. With `Hostname`, the
+    /// result is empty if the pod has no hostname.
     fn hosts(&self, endpoint: &Endpoint) -> Vec<String> {
         let K8sConfig {
             namespace,
@@ -196,8 +201,8 @@ impl K8s {
         }
     }
 
-    /// Creates the `SERVICE-formed` Lease with `cluster` as its holder. Succeeds too if the Lease
-    /// already exists with that holder.
+    /// Creates the `SERVICE-formed` Lease with the cluster ID `cluster` as its holder. Also
+    /// succeeds if the Lease already exists with that holder.
     async fn create_formed_lease(&self, cluster: &str) -> Result<(), DiscoveryError> {
         let K8sConfig {
             namespace,
@@ -239,6 +244,8 @@ impl K8s {
         )))
     }
 
+    /// Sends a request to the API server. A 5xx or 429 status becomes an error; the caller must
+    /// check for any other status.
     async fn send(
         &self,
         method: Method,

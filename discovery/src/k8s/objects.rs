@@ -54,7 +54,7 @@ pub(super) struct Port {
     pub(super) protocol: Option<String>,
 }
 
-/// The predecessor of EndpointSlices, which lists all of a Service's pods in one object.
+/// Lists all of a Service's pods in one object. This API is the predecessor of EndpointSlices.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Endpoints {
     #[serde(default)]
@@ -79,7 +79,8 @@ pub(super) struct Address {
     pub(super) hostname: Option<String>,
 }
 
-/// Records which cluster was formed, as its holder, so that a second one cannot be formed.
+/// A Lease object whose `holder` is the ID of the cluster that was formed. Its existence prevents a
+/// second cluster from being formed.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Lease {
     #[serde(default)]

@@ -71,6 +71,8 @@ impl Mcast {
         }
     }
 
+    /// Queries the group and returns the cores that have responded within `RESPONSE_TTL`. Adds a
+    /// warning if the local core cannot respond to queries, or if no other core was found.
     async fn lookup(&self) -> Result<LookupResult, DiscoveryError> {
         let result = self.send_queries().await;
         result.map_err(|error| self.to_discovery_error("query", &error))?;
@@ -109,6 +111,8 @@ impl Mcast {
         Ok(())
     }
 
+    /// Records responses in `last_seen` until `deadline`. A response must echo `query_nonce`, so
+    /// that one recorded from an earlier lookup cannot be replayed.
     async fn collect_responses(&self, socket: &UdpSocket, query_nonce: Nonce, deadline: Instant) {
         // One extra byte, so that an oversized datagram is rejected rather than truncated to fit.
         let mut bytes = [0; MESSAGE_BYTES + 1];

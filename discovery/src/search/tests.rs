@@ -143,6 +143,7 @@ async fn joined_node_polls_less_often_and_hung_lookup_times_out() {
         "{lookups_after_join}"
     );
     search.shutdown().await;
+    // With an empty script, the lookup hangs until it times out.
     let strategy = ScriptedStrategy::new([]);
     let search = start_search(&strategy, true);
     tokio::time::sleep(REQUEST_TIMEOUT + Duration::from_millis(1)).await;

@@ -24,8 +24,8 @@ fn config(ports: &[u16]) -> McastConfig {
 /// Runs one lookup on `searcher` while `core` responds to queries.
 async fn lookup(core: &Mcast, searcher: &Mcast) -> LookupResult {
     tokio::select! {
-        // Poll `register`, which answers queries, first: that binds its socket before the query is
-        // sent.
+        // `register` answers queries. Poll it first, so that it binds its socket before the query
+        // is sent.
         biased;
         () = core.register() => panic!("the responder stopped"),
         result = searcher.find() => result.unwrap(),
@@ -53,6 +53,7 @@ async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
         &Mcast::new(searcher, None),
     )
     .await;
+    // A lookup must warn if, and only if, it finds nothing.
     assert_eq!(result.warning.is_some(), result.addresses.is_empty());
     result.addresses == ["127.0.0.1:4370"]
 }

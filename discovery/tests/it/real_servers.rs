@@ -287,6 +287,8 @@ async fn etcd_with_tls_and_password_authentication() {
     let valid = config_with(Some(("quorate", "whisper")), "iot/quorate");
     let (etcd, _task) = spawn_registered(&valid, 1);
     wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
+    // A read-only user can look up cores but cannot register, which its lookups report as a
+    // warning.
     let (reader, _reader_task) =
         spawn_registered(&config_with(Some(("reader", "look")), "iot/quorate"), 2);
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -349,8 +351,8 @@ async fn etcd_with_client_certificate_authentication() {
     assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
 }
 
-/// Before forming a cluster, a core claims the new cluster's ID in etcd. Only the first ID is
-/// accepted, although that claim may be repeated.
+/// Before forming a cluster, a core claims the new cluster's ID in etcd. Only the first claim
+/// succeeds; claiming the same ID again is allowed, but any other ID is refused.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_allows_only_one_cluster_to_form() {

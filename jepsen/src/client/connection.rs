@@ -50,6 +50,7 @@ pub(super) struct Connection {
     pub(super) state: watch::Receiver<ConnectionState>,
     sender: RequestSender,
     driver: AbortHandle,
+    /// Identifies the connection in the history.
     connection_id: u32,
     /// Client-side state of a persistent session, including its unacknowledged publishes.
     session: Option<Arc<Mutex<SessionState>>>,
@@ -125,6 +126,8 @@ impl Connection {
             // On a timeout the outcome is unknown: the node may have accepted the CONNECT.
             if *connection.state.borrow() == ConnectionState::Connecting {
                 connection.driver.abort();
+                // Setting `is_closed` tells the tracker that the history already accounts for the
+                // end of the connection, so it is not also recorded as lost.
                 let mut tracker = lock(&connection.tracker);
                 tracker.is_closed = true;
                 recorder.info(operation, "timed out waiting for CONNACK");
@@ -141,6 +144,8 @@ impl Connection {
     /// Whether all requests have been acknowledged. Publishes are ignored unless
     /// `include_publishes` is set.
     pub(super) fn is_idle(&self, include_publishes: bool) -> bool {
+        // A persistent session's sent publishes are tracked by the session rather than by
+        // `tracker`, because they outlive the connection.
         let is_session_idle = self
             .session
             .as_ref()
@@ -225,8 +230,10 @@ impl Connection {
         });
     }
 
-    /// Passes a request to the driver. The tracker stays locked so that its queue has the same
-    /// order as the driver's.
+    /// Passes a request to the driver, or records it as failed if the driver's queue is full or
+    /// closed. `pending` is the tracker's entry for it, and `request` builds it in the raw driver's
+    /// form, which is translated for rumqttc. The tracker stays locked so that its queue has the
+    /// same order as the driver's.
     fn submit(
         &self,
         tracker: &mut RequestTracker,

@@ -61,6 +61,7 @@ pub(crate) struct Client {
     /// Whether the client is connected and has no outstanding requests. Unacknowledged publishes
     /// count as outstanding only once `send_final_publishes` has run.
     is_ready: watch::Sender<bool>,
+    /// The time from which the steps' `at_ms` is measured.
     start: Instant,
     connection: Option<Connection>,
     /// Older connections, left open after a takeover to check that they are no longer served.
@@ -71,8 +72,9 @@ pub(crate) struct Client {
     /// Whether all subscriptions were acknowledged when the previous connection ended. If not, they
     /// are sent again even if the session is resumed.
     is_subscribed: bool,
+    /// The end of the offline time that the last `Op::Disconnect` step asked for.
     reconnect_at: Instant,
-    /// Each topic that the script publishes to, with its retain flag.
+    /// Each topic that the script publishes to, with its retain flag, for `send_final_publishes`.
     topics: BTreeSet<(String, bool)>,
 }
 
@@ -137,6 +139,8 @@ impl Client {
                 }
                 self.connect().await;
             }
+            // `is_idle` means that every request has been acknowledged. Its argument says whether
+            // publishes count as requests.
             let is_ready = self.connection.as_ref().is_some_and(|connection| {
                 !connection.is_closed() && connection.is_idle(final_publishes_sent)
             });
@@ -209,6 +213,7 @@ impl Client {
         }
     }
 
+    /// Executes `step`, or skips it if the client has no connection or the step is too far overdue.
     async fn execute_step(&mut self, step: Step) {
         let due = self.start + Duration::from_millis(step.at_ms);
         let Some(connection) = self
@@ -240,6 +245,7 @@ impl Client {
                     (None, _) => {}
                 }
             }
+            // Leave the current connection open; `run` then opens a new one to `replicant`.
             Op::Takeover { replicant } => {
                 self.script.replicant = replicant;
                 let old_connection = self.take_connection();
@@ -295,7 +301,8 @@ impl MessageGenerator {
     }
 }
 
-/// Connects to `endpoint` with a new client and reads the retained message of each topic.
+/// Connects to `endpoint` with a new client and reads the retained message of each topic. The
+/// results go to the history, through `recorder`.
 pub(crate) async fn read_retained(
     recorder: &Recorder,
     endpoint: &MqttEndpoint,

@@ -6,6 +6,10 @@
 //!
 //! Each operation's outcome is recorded in the *history*, the event log that is checked after the
 //! run. As in Jepsen, `ok` means success and `info` means that the outcome is unknown.
+//!
+//! Two types hold pending requests. `RequestTracker` lasts for one connection: the client queues
+//! each request there when it passes it to the driver, and the tracker records the acknowledgement.
+//! `SessionState` outlives the connection, and takes over QoS 1 and 2 publishes once they are sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -75,11 +79,13 @@ impl StateReporter {
 
     pub(super) fn closed(&self, reason: &str) {
         let mut tracker = lock(&self.tracker);
-        // Closed before the CONNACK, so the outcome of the connect is unknown.
+        // Closed before the CONNACK, so the outcome of the connect is unknown. Setting `is_closed`
+        // stops `close` from also recording a lost connection.
         if *self.state.borrow() == ConnectionState::Connecting && !tracker.is_closed {
             tracker.is_closed = true;
             tracker.recorder.info(self.connect_operation, reason);
         }
+        // Records the outcome of all the tracker's pending requests as unknown.
         tracker.close(reason);
         self.state.send_replace(ConnectionState::Closed);
     }
@@ -157,6 +163,8 @@ struct Driver {
 }
 
 impl Driver {
+    /// Connects and completes the MQTT handshake. On failure, hands `reporter` back so that the
+    /// caller can report the error.
     async fn open(
         options: &ConnectOptions,
         reporter: StateReporter,
@@ -217,7 +225,7 @@ impl Driver {
     }
 
     /// Retransmits in-flight packets in their original order. If the node has no session, discards
-    /// them and records the unacknowledged publishes as indeterminate.
+    /// them and records the outcome of the unacknowledged publishes as unknown.
     fn resume(&mut self, session_present: bool) -> io::Result<()> {
         let session = Arc::clone(&self.session);
         let mut session = lock(&session);
@@ -252,6 +260,7 @@ impl Driver {
         Ok(())
     }
 
+    /// Serves the connection until it ends. Returns `Ok` only if the client ended it.
     async fn run(&mut self, mut request_rx: mpsc::Receiver<Request>) -> io::Result<()> {
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
@@ -317,6 +326,7 @@ impl Driver {
                 unsubscribe.pkid = packet_id;
                 Packet::Unsubscribe(unsubscribe)
             }
+            // Not reached: `run` handles this request itself.
             Request::Disconnect => return Ok(()),
         };
         self.write_packet(&packet)?;
@@ -399,8 +409,9 @@ impl Driver {
             _ => {}
         }
         drop(session);
-        // A retained message is read by subscribing to its topic. Once the message has arrived,
-        // unsubscribe again.
+        // The tracker records received messages, SUBACKs and UNSUBACKs. The client reads a retained
+        // message by subscribing to its topic. If this packet completes such a read, the tracker
+        // returns the topic, and the driver unsubscribes from it.
         let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
         if let Some(filter) = finished_read {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
@@ -410,7 +421,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Records the outcome of a publish: `ok` if the node accepted it, otherwise indeterminate.
+    /// Records the outcome of a publish: `ok` if the node accepted it, otherwise unknown, because
+    /// the node may have timed out on a publish that still takes effect later.
     fn record_ack(
         &self,
         pending: Option<InFlightPublish>,

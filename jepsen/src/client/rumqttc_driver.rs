@@ -48,8 +48,9 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
             }
             Ok(Event::Incoming(packet)) => {
                 let mut tracker = lock(&reporter.tracker);
-                // A filter is returned when a read of retained messages, which subscribes
-                // temporarily, has finished. `ReadCleanup` tracks the UNSUBSCRIBE that ends it.
+                // A client reads a retained message by subscribing temporarily. If the packet
+                // completes such a read, `handle_packet` returns the filter to unsubscribe from.
+                // `ReadCleanup` represents that UNSUBSCRIBE in the tracker's queue.
                 if let Some(filter) = tracker.handle_packet(&packet) {
                     tracker.enqueue(super::tracker::PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {

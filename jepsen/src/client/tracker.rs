@@ -24,7 +24,8 @@ pub(super) struct RequestTracker {
     in_flight: BTreeMap<u16, PendingRequest>,
     /// Operation IDs of the reads that are waiting for a retained message, by topic.
     reads: BTreeMap<String, u64>,
-    /// Whether the connection ended while a SUBSCRIBE was unacknowledged.
+    /// Whether the connection ended while a SUBSCRIBE was unacknowledged. If so, the tracker is
+    /// never idle again, which tells the client to subscribe again after reconnecting.
     has_lost_subscribe: bool,
     /// Set once the end of the connection is accounted for in the history, so that `close` does not
     /// record it as lost.
@@ -129,7 +130,8 @@ impl RequestTracker {
         }
     }
 
-    /// Stops tracking the oldest queued request, because the caller tracks its acknowledgement.
+    /// Stops tracking the oldest queued request. Used for a QoS 1 or 2 publish that outlives the
+    /// connection, whose acknowledgement the client's session state tracks instead.
     pub(super) fn untrack_oldest(&mut self) {
         self.queued.pop_front();
     }
@@ -190,6 +192,8 @@ impl RequestTracker {
         }
     }
 
+    /// Records the outcome of the in-flight request that `packet_id` acknowledges. A successful
+    /// SUBACK does not complete a read, which still waits for its message.
     fn complete(&mut self, packet_id: u16, is_success: bool, reason: &dyn std::fmt::Debug) {
         match self.in_flight.remove(&packet_id) {
             Some(
@@ -210,6 +214,7 @@ impl RequestTracker {
         }
     }
 
+    /// Records a received message. If it completes a read, returns the topic of that read.
     fn handle_publish(&mut self, publish: &Publish) -> Option<String> {
         let topic = String::from_utf8_lossy(&publish.topic).into_owned();
         let message_id = payload::decode(&publish.payload);
@@ -232,8 +237,8 @@ impl RequestTracker {
         Some(topic)
     }
 
-    /// Records all pending operations as indeterminate, and the connection as lost unless
-    /// `is_closed` is already set.
+    /// Records all pending operations as `info` (outcome unknown), and the connection as lost
+    /// unless `is_closed` is already set.
     pub(super) fn close(&mut self, reason: &str) {
         let queued = std::mem::take(&mut self.queued).into_iter();
         let in_flight = std::mem::take(&mut self.in_flight).into_values();

@@ -29,7 +29,8 @@ impl Cluster {
             self.nodes[replicant].start()?;
         }
         for core in cores {
-            // Log checks skip everything so far, which includes the core's own single-node cluster.
+            // Make the harness ignore the core's log output up to here, because part of it
+            // describes the single-node cluster that the core formed before joining.
             self.nodes[core].mark_joined();
         }
         let deadline = Instant::now() + STEP_TIMEOUT;
@@ -65,6 +66,7 @@ impl Cluster {
         loop {
             self.check_alive()?;
             let status = self.nodes[core].status().await;
+            // A status is `stale` if the node cannot reach a leader or a quorum.
             if let Ok(status) = &status
                 && status.this_node.phase == Phase::Member
                 && status.leader.is_some()
@@ -99,6 +101,7 @@ impl Cluster {
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             self.check_alive()?;
+            // The join runs in the background on the node; poll its progress.
             let operation = client
                 .operation()
                 .await

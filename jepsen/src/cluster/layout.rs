@@ -104,11 +104,13 @@ impl Layout {
         Ipv4Addr::new(10, 77, node as u8 + 1, 1)
     }
 
+    /// The address on which the node listens for other nodes.
     pub(super) fn transport_address(&self, node: usize) -> SocketAddr {
         (self.ip(node), TRANSPORT_PORT).into()
     }
 
-    /// The admin API's address, which is always on a loopback interface.
+    /// The admin API's address, which is always on a loopback interface: with namespaces, the one
+    /// inside the node's own namespace.
     pub(super) fn admin_address(&self, node: usize) -> SocketAddr {
         let ip = match self.network_mode {
             NetworkMode::Loopback { .. } => self.ip(node),

@@ -45,7 +45,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares the nodes and the network without starting any node. Node logs go to `log_dir`.
+    /// Prepares the nodes and the network for `plan`, the run's settings and fault schedule,
+    /// without starting any node. Node logs go to `log_dir`.
     pub(crate) async fn new(
         plan: &Plan,
         binary: &Binary,
@@ -151,6 +152,7 @@ impl Cluster {
             if let Some(problem) = self.health_problem(&status) {
                 return Some(format!("{} reports: {problem}", node.name));
             }
+            // `full_name` is the name in the cluster (`core1@HOST`); `name` is just `core1`.
             let own_entry = status
                 .nodes
                 .iter()
@@ -168,6 +170,7 @@ impl Cluster {
 
     /// Returns the first problem that one node's `status` shows, if any.
     fn health_problem(&self, status: &ClusterStatus) -> Option<String> {
+        // A status is `stale` if the node that reported it reaches no leader or no quorum.
         if status.stale || status.leader.is_none() {
             return Some("no leader with a quorum".to_owned());
         }
@@ -210,7 +213,8 @@ impl Cluster {
     }
 }
 
-/// Gives `node` the clock and disk fault injectors that the plan needs.
+/// Gives `node` the clock and disk fault injectors that the plan needs. A shim is a library that
+/// the node loads through `LD_PRELOAD`.
 fn install_fault_injectors(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
     if plan.has_fault(|kind| matches!(kind, FaultKind::Clock { .. })) {
         node.machine.install_clock_shim()?;

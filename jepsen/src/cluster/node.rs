@@ -2,7 +2,7 @@
 //! process, and records its starts and exits in the history that the checkers verify.
 //!
 //! A node is either a *core* (a Raft member) or a *replicant*, which follows a core and serves MQTT
-//! clients.
+//! clients. The *harness* is this program, which runs the nodes and injects faults.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -27,7 +27,7 @@ use crate::binary::Binary;
 use crate::cli;
 use crate::recorder::Recorder;
 
-/// Can be short because a responsive node serves its status from memory.
+/// Timeout for a status request. It can be short because a responsive node answers from memory.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node may take to shut down gracefully before it is killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -112,9 +112,9 @@ impl Node {
                 ]);
             }
         }
-        // The `exec-node` subcommand of the harness (this program) sets up limits and the network
-        // namespace, then executes the node's binary. The pinned path refers to the file that the
-        // harness holds open, so a rebuild does not affect the run.
+        // The harness's `exec-node` subcommand sets up limits and the network namespace, then
+        // executes the node's binary. The pinned path refers to the file that the harness holds
+        // open, so a rebuild does not affect the run.
         let mut arguments: Vec<OsString> = vec![cli::EXEC_NODE.into(), binary.pinned_path().into()];
         // Stdin is a pipe from the harness, so the node stops if the harness dies.
         arguments.extend(["node", "start", "--until-stdin-closes"].map(OsString::from));
@@ -140,8 +140,8 @@ impl Node {
     }
 
     pub(crate) fn start(&mut self) -> anyhow::Result<()> {
-        // `had_disk_failure` covers one run of the process, so it carries over only an active
-        // fault.
+        // `had_disk_failure` excuses an exit of the process. Reset it for the new process, unless a
+        // disk fault is still active.
         self.machine.had_disk_failure = self.machine.is_disk_failing;
         let log = OpenOptions::new()
             .create(true)
@@ -151,6 +151,7 @@ impl Node {
         // Re-execute the running harness, even if a rebuild has replaced the file at its path.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("jepsen");
+        // Inherited `QUORATE_` variables would change the configuration of the node.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORATE_") {
                 command.env_remove(&name);
@@ -190,7 +191,8 @@ impl Node {
         self.child.as_ref().and_then(Child::id)
     }
 
-    /// Marks the node as a member of the test cluster from this point in its log.
+    /// Marks the node as a member of the test cluster. What it has logged so far will not be
+    /// checked.
     pub(crate) fn mark_joined(&mut self) {
         self.is_member = true;
         self.log_start_offset = std::fs::metadata(&self.log_path).map_or(0, |log| log.len());
@@ -206,6 +208,7 @@ impl Node {
             target: client.address(),
             after: STATUS_TIMEOUT,
         };
+        // A paused process cannot respond, so do not wait for the timeout.
         if self.is_paused() {
             return Err(timed_out);
         }
@@ -250,7 +253,7 @@ impl Node {
     }
 
     /// Shuts the node down with SIGTERM, resuming it first if it is paused. An unclean or slow
-    /// shutdown is recorded as a crash.
+    /// shutdown is recorded as a crash, unless a disk fault excuses it.
     pub(crate) async fn stop(&mut self) {
         let signal_result = self
             .signal(Signal::CONT)

@@ -33,16 +33,17 @@ pub(crate) struct ActiveFault {
     pub(crate) description: String,
     id: u32,
     kind: FaultKind,
-    /// Node indices of the fault's targets, in the same order.
+    /// The fault's targets as indices into `Cluster::nodes`, in the order of `kind.targets()`.
     nodes: Vec<usize>,
-    /// Counter values from before the fault, as a baseline for evidence.
+    /// The network's packet counters before the fault, as a baseline for evidence.
     packets_before: PacketCounts,
-    /// How many faults had been injected into the target's disk operations before this one began.
+    /// How many of the target's disk writes and syncs had been affected by earlier faults.
     disk_faults_before: u64,
     /// Node index and term of the leader, if the fault must cause an election.
     leader_to_depose: Option<(usize, u64)>,
     recorder: Recorder,
-    /// The observed effect of the fault, once there is one.
+    /// The observed effect of the fault, once there is one. This alone does not confirm a fault
+    /// that must also cause an election.
     evidence: Option<String>,
     is_confirmed: bool,
     is_healed: bool,
@@ -112,7 +113,8 @@ impl ActiveFault {
         self.recorder.record(Event::Fault { fault_id, stage });
     }
 
-    /// Returns the names of the affected nodes and the effect on them.
+    /// Returns the names of the affected nodes and the effect on them. These nodes need not be the
+    /// targets: a partition, for example, affects whichever side is in the minority.
     fn impact(&self, cluster: &Cluster) -> (Vec<String>, FaultEffect) {
         let members = Members {
             cores: cluster.members_with_role(Role::Core),
@@ -226,8 +228,9 @@ impl ActiveFault {
         });
     }
 
-    /// Records the fault as confirmed, once, as soon as there is evidence of its effect. If it must
-    /// cause an election, also waits for the new leader, which may appear only after healing.
+    /// Records the fault as confirmed if there is evidence of its effect; the caller polls this
+    /// method. A fault that must cause an election is confirmed only once there is also a new
+    /// leader, which may happen after the fault is healed.
     pub(crate) async fn try_confirm(&mut self, cluster: &Cluster) -> anyhow::Result<()> {
         if self.is_confirmed {
             return Ok(());
@@ -277,6 +280,7 @@ impl ActiveFault {
             FaultKind::Pause(_) => {
                 evidence_if(nodes.all(Node::is_paused), "the process is suspended")
             }
+            // The only remaining disk fault is `Slow`.
             FaultKind::Disk { .. } => {
                 let total: u64 = nodes.map(|node| node.machine.faulted_disk_calls()).sum();
                 let delayed_syncs = total - self.disk_faults_before;
@@ -328,6 +332,7 @@ impl ActiveFault {
 
     /// Reverts the fault and restarts any target that is down.
     pub(crate) async fn heal(&mut self, cluster: &mut Cluster) -> anyhow::Result<()> {
+        // This is the last chance to find evidence, because healing removes it.
         self.try_confirm(cluster).await?;
         self.is_healed = true;
         cluster.network.set_faults(&[])?;

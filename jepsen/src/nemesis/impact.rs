@@ -40,7 +40,8 @@ pub(super) fn affected_nodes(
         FaultKind::Bridge { .. } | FaultKind::Packet(_) => {
             (members.all.clone(), FaultEffect::Delay)
         }
-        // Neither a skewed clock nor an additional core may have any visible effect.
+        // A skewed clock or an additional core must have no visible effect, so neither excuses
+        // anything.
         FaultKind::Clock { .. } | FaultKind::AddCore => (Vec::new(), FaultEffect::None),
     };
     let healthy_cores = members.cores.iter().filter(|core| !affected.contains(core));
@@ -52,7 +53,8 @@ pub(super) fn affected_nodes(
     (affected, effect)
 }
 
-/// Returns the side of a partition that lacks a majority of the cores, or `side` if both do.
+/// Of the two sides of a partition, `side` and all other nodes, returns the one without a majority
+/// of the cores. Returns `side` if neither has a majority.
 fn minority_side(side: &[usize], members: &Members) -> Vec<usize> {
     let cores_in_side = members
         .cores

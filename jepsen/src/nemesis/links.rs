@@ -30,6 +30,7 @@ pub(super) fn faulty_links(
             let is_bridge = |node: usize| targets.first() == Some(&node);
             (crosses && !is_bridge(from) && !is_bridge(to)).then_some(BLOCKED)
         }
+        // Packet loss, duplication and delay apply to every link.
         FaultKind::Packet(faults) => Some(*faults),
         _ => None,
     };

@@ -22,8 +22,9 @@ impl Cluster {
         let seed = self.members_with_role(Role::Core)[0];
         self.nodes[spare].start()?;
         let deadline = Instant::now() + STEP_TIMEOUT;
-        // On its first start the core forms a single-node cluster; after leaving once, it stays
-        // idle.
+        // Wait until the spare core is ready to join. On its first start, it forms a single-node
+        // cluster and is ready once that has a leader. After an earlier leave, it is ready when it
+        // reports that it is in no cluster (`Idle`) or has left one (`Removed`).
         loop {
             let phase = self.nodes[spare]
                 .status()
@@ -38,6 +39,7 @@ impl Cluster {
             }
         }
         self.join(spare, seed).await?;
+        // Sets `is_member`, and notes where the node's log output as a member begins.
         self.nodes[spare].mark_joined();
         Ok(())
     }
@@ -55,7 +57,8 @@ impl Cluster {
             .await
             .context("the spare core failed to leave")?;
         let deadline = Instant::now() + STEP_TIMEOUT;
-        // Poll the progress of the leave, which runs in the background on the node.
+        // Poll the progress of the leave, which runs in the background on the node. A failed poll
+        // also ends the wait, and is not reported as a failure to leave.
         while let Ok(operation) = client.operation().await {
             match operation.and_then(|operation| operation.finished) {
                 Some(finished) if finished.ok => break,
@@ -69,6 +72,8 @@ impl Cluster {
         Ok(())
     }
 
+    /// Whether the first core lists the spare core as a Raft voter; `false` if the first core does
+    /// not respond.
     pub(super) async fn is_spare_core_voter(&self) -> bool {
         let spare = &self.nodes[self.spare_core()];
         let Ok(status) = self.nodes[self.members_with_role(Role::Core)[0]]
@@ -77,6 +82,7 @@ impl Cluster {
         else {
             return false;
         };
+        // The cluster knows each node by its `full_name`, such as `core1@127.77.0.1`.
         let entry = status
             .nodes
             .iter()

@@ -1,7 +1,7 @@
-//! The nemesis, the part of the `jepsen` test harness that injects faults into a running cluster:
-//! generates a fault schedule from the run's seed, injects each fault, and confirms that it took
-//! effect. This file defines the faults as they appear in `plan.json`. They hit cores (Raft
-//! members) and replicants (nodes outside Raft that serve MQTT clients).
+//! The nemesis is the part of the `jepsen` test harness that injects faults into a running cluster.
+//! It generates a fault schedule from the run's seed, injects each fault, and confirms that it took
+//! effect. This file defines the faults as they appear in the run's `plan.json`. They apply to
+//! cores (Raft members) and replicants (nodes outside Raft that serve MQTT clients).
 //!
 //! - `plan`: generates the schedule.
 //! - `active_fault`: injects, confirms and heals one fault.

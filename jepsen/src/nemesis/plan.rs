@@ -81,8 +81,8 @@ const LONG_FAULT_MS: (u64, u64) = (7_000, 12_000);
 const MIN_DISK_FAULT_MS: u64 = 4_000;
 /// Range of the gap between faults, in which the cluster recovers.
 const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);
-/// Node certificates are valid only if clocks agree to within a day, even if two nodes are skewed
-/// in opposite directions.
+/// Node certificates are valid only if clocks agree to within a day. This limit keeps them within a
+/// day even if two nodes are skewed in opposite directions.
 const MAX_CLOCK_SKEW_S: u64 = 11 * 3_600;
 
 pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
@@ -92,7 +92,9 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
     let nemeses: Vec<&Nemesis> = nemeses.collect();
     let mut faults = Vec::new();
     let mut start_ms = FIRST_FAULT_MS;
+    // `settings.time` is the duration of the load, in seconds.
     let deadline_ms = settings.time * 1_000 - FINAL_LOAD_MS;
+    // `--nemesis none` selects no nemesis. Otherwise, the loop ends when no further fault fits.
     while !nemeses.is_empty() {
         let (low_ms, high_ms) = if rng.percent(40) {
             LONG_FAULT_MS
@@ -157,6 +159,7 @@ fn random_subset(mut nodes: Vec<Target>, rng: &mut Rng) -> Vec<Target> {
     nodes
 }
 
+/// Picks the nodes on one side of a partition; all other nodes are on the other side.
 fn partition(settings: &Settings, rng: &mut Rng) -> FaultKind {
     FaultKind::Partition(match rng.percent(50) {
         true => vec![any_node(settings, rng)],
@@ -178,6 +181,7 @@ fn bridge(settings: &Settings, rng: &mut Rng) -> FaultKind {
     others.retain(|node| *node != bridge);
     FaultKind::Bridge {
         bridge,
+        // `side` is one group; the remaining nodes, apart from `bridge`, form the other.
         side: random_subset(others, rng),
     }
 }

@@ -1,6 +1,7 @@
 //! Builds the client scripts of a fault-injection test run. A *script* is one MQTT client's
-//! settings and its timed operations (*steps*). Each *workload*, a pattern of client behaviour,
-//! adds its clients through this builder. All randomness derives from the run's seed.
+//! settings and its timed operations (*steps*), which it performs during the *load*, the main phase
+//! of the run. Each *workload*, a pattern of client behaviour, adds its clients through this
+//! builder. All randomness derives from the run's seed.
 
 use quorate_checkers::rng::Rng;
 

@@ -15,7 +15,7 @@ use quorate_checkers::properties::Violation;
 
 /// More events than this would make the timeline unreadable.
 const MAX_EVENTS: usize = 80;
-/// How much of the history is shown before and after the violation.
+/// How much of the history is shown before and after the violation, in microseconds.
 pub(super) const CONTEXT_BEFORE: Micros = 1_000_000;
 pub(super) const CONTEXT_AFTER: Micros = 500_000;
 
@@ -115,6 +115,8 @@ pub(super) fn relevant_events(
             outcome,
         });
     }
+    // Drop the events that ended before the window. An operation with an unknown outcome has no
+    // end, so it is kept.
     events.retain(|event| event.end.unwrap_or(Micros::MAX) >= window.start);
     // Keep the latest events, because the violation occurs at the end.
     let surplus = events.len().saturating_sub(MAX_EVENTS);

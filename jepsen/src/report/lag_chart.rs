@@ -16,6 +16,7 @@ const FULL_COLOUR_LAG: f64 = 1_000.0;
 /// The number of time buckets in which the lag is sampled.
 const BUCKETS: u64 = 400;
 
+/// Draws the chart for the whole run, from time 0 to `metrics.end`. Times are in microseconds.
 pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
     // The `(time, revision)` samples that each node reported of its view (its copy of the
     // replicated state), by node name.

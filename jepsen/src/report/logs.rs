@@ -19,8 +19,8 @@ pub(super) struct LogExcerpt {
     pub(super) omitted: usize,
 }
 
-/// Returns the last lines that each node logged up to `until`, which is relative to
-/// `start_unix_ms`. Without a start time, the excerpts run to the end of the logs.
+/// Returns the last lines that each node logged up to `until`, in microseconds since the run
+/// started at `start_unix_ms`. Without a start time, the excerpts run to the end of the logs.
 pub(super) fn read(
     dir: &Path,
     start_unix_ms: Option<u64>,

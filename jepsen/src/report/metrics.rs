@@ -52,6 +52,8 @@ pub(super) struct Metrics<'a> {
 }
 
 impl<'a> Metrics<'a> {
+    /// `entries` are the raw events. `history` holds the same events, indexed for looking up
+    /// connections and faults.
     pub(super) fn from_history(entries: &[Entry], history: &'a IndexedHistory) -> Self {
         let end = history.end.max(1);
         let bucket_of = |at: Micros| (at as usize * BUCKETS / end as usize).min(BUCKETS - 1);

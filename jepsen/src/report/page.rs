@@ -21,8 +21,9 @@ const MAX_VIOLATIONS_PER_PROPERTY: usize = 20;
 pub(super) struct Page<'a> {
     /// The broker executable that was tested.
     pub(super) binary: BinaryInfo,
-    /// The run's settings, client scripts and faults. In the settings, the nemesis selects the
-    /// faults and the tier is the level of isolation between nodes.
+    /// The run's settings, client scripts and faults. In the settings, `nemesis` selects the
+    /// faults and `tier` is the level of isolation between nodes. `cores` counts the Raft members,
+    /// and `replicants` the nodes that serve MQTT clients.
     pub(super) plan: &'a Plan,
     /// The recorded operations and faults, indexed for lookup.
     pub(super) history: &'a IndexedHistory,

@@ -20,6 +20,8 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
             lanes.push(&event.actor);
         }
     }
+    // The chart covers the events, but extends at most `CONTEXT_BEFORE` before the violation and
+    // `CONTEXT_AFTER` after it.
     let start = events
         .iter()
         .map(|event| event.start)

@@ -8,7 +8,8 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let publishers = builder.client_share(30, 1);
     for index in 0..publishers {
         builder.add_client("pub");
-        // The publishers share the total rate equally, and send in bursts of five messages.
+        // The publishers share the total rate (operations per second) equally, and send in bursts
+        // of five messages.
         builder.add_bursts(f64::from(builder.rate) / f64::from(publishers), 5, |rng| {
             Op::Publish {
                 topic: format!("order/{}", index % 2),

@@ -3,13 +3,14 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
-/// Adds the clients' scripts. All clients (100%, at least one) subscribe at QoS 1 and publish, at
-/// `builder.rate` messages a second in total.
+/// Adds the clients' scripts. Every client subscribes at QoS 1 and publishes; together they send
+/// `builder.rate` messages a second.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
+    // Use 100% of the workload's clients, and at least one.
     let clients = builder.client_share(100, 1);
     for _ in 0..clients {
-        // Persistent sessions use the hand-written MQTT driver, which can keep a superseded
-        // connection open.
+        // The session is persistent because the harness's MQTT client for such sessions can keep
+        // the old connection open after a takeover.
         builder
             .add_client("client")
             .subscribe("owner/0", 1)

@@ -12,8 +12,8 @@ pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
         // The client ID is `sub` followed by a number.
         builder.add_client("sub");
         let mut subscribed = Vec::<String>::new();
-        // The clients share `rate`, the workload's operations per second. Each holds at most 21
-        // filters.
+        // The clients share `rate`, the workload's operations per second. Each client holds at most
+        // 21 filters at a time.
         builder.add_steps(f64::from(builder.rate) / f64::from(clients), |rng| {
             if subscribed.len() > 20 || !subscribed.is_empty() && rng.percent(40) {
                 let filter = subscribed.remove(rng.below(subscribed.len() as u64) as usize);

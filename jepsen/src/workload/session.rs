@@ -3,9 +3,10 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
-/// Adds publishers (40% of the clients, at least 2) and subscribers (60%, at least 3). The first
-/// argument of `add_steps` is how many times per second the client added last performs the
-/// operation. A replicant is a node that serves MQTT clients.
+/// Adds publishers (40% of the clients, at least 2) and subscribers (60%, at least 3).
+///
+/// `add_steps(rate, op)` makes the most recently added client perform `op` at random times, `rate`
+/// times per second on average. A replicant is a node that serves MQTT clients.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let replicants = u64::from(builder.settings.replicants);
     let publishers = builder.client_share(40, 2);

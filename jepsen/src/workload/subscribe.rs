@@ -9,7 +9,8 @@ const TOPIC_COUNT: u64 = 8;
 /// operations, which total `builder.rate` per second. The others alternately subscribe and
 /// unsubscribe. There is at least one client of each kind.
 ///
-/// `add_steps` takes the operations per second of the client added last, and their generator.
+/// Each call to `add_steps` fills the script of the client added last: it takes a rate in
+/// operations per second and a closure that generates each operation.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let publishers = builder.client_share(40, 1);
     for _ in 0..publishers {

@@ -3,14 +3,14 @@
 
 use crate::plan::{Op, ScriptBuilder};
 
-/// Scripts the clients: 70% are devices with a will, and 30% subscribe to the will topics. There is
-/// at least one of each.
+/// Adds the clients' scripts: 70% of the clients are devices with a will, and 30% subscribe to the
+/// will topics. There is at least one of each.
 pub(super) fn generate(builder: &mut ScriptBuilder<'_>) {
     let devices = builder.client_share(70, 1);
     for _ in 0..devices {
         builder.add_client("device").has_will = true;
-        // The devices share the workload's rate, but each disconnects at most 0.5 times per second
-        // on average.
+        // The devices share `builder.rate`, in operations per second, but each disconnects at most
+        // 0.5 times per second on average.
         let disconnect_rate = (f64::from(builder.rate) / f64::from(devices)).min(0.5);
         builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
             graceful: rng.percent(40),

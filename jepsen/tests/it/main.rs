@@ -18,8 +18,9 @@ use rustix::process::{Pid, Signal, kill_process};
 /// Generous, so that only a hang exceeds it.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The binary that `cargo test --workspace` has built for the `node` crate's tests. Letting the
-/// harness build its own would compile the server again with different features.
+/// Returns the path of the broker binary, which `cargo test --workspace` has built for the `node`
+/// crate's tests. Letting the harness build its own would compile the broker again with different
+/// features.
 fn quorate_binary() -> PathBuf {
     let path = Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("quorate");
     assert!(

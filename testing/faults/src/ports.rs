@@ -30,6 +30,7 @@ pub fn free_port() -> u16 {
 }
 
 struct Pool {
+    /// One bound socket per reserved block, kept open to hold the reservation.
     reservations: Vec<UnixDatagram>,
     available: Vec<u16>,
 }

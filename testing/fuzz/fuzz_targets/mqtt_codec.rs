@@ -42,6 +42,7 @@ fuzz_target!(|input: &[u8]| {
         if let Ok(packet) = decode(version, frame) {
             assert_round_trip(version, &packet);
         }
+        // Also try the frame as a connection's first packet, a CONNECT that states its own version.
         if let Ok(connect) = decode_connect(frame) {
             assert_round_trip(connect.version, &Packet::Connect(connect));
         }

@@ -58,7 +58,8 @@ enum Row {
     },
 }
 
-/// A value with a valid frame checksum, so that recovery goes on to parse its body.
+/// A stored value: a body framed with a four-byte format tag, a version and a checksum. The
+/// checksum is always valid, so that recovery goes on to parse the body.
 #[derive(Arbitrary, Debug)]
 struct Record {
     /// Values above 200 replace the correct format tag with one from `META_KEYS`.

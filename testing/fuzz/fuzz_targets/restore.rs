@@ -22,6 +22,7 @@ fuzz_target!(|bodies: Vec<Vec<u8>>| {
     let Ok(state) = ClusterState::restore(1, &framed) else {
         return;
     };
+    // Panics if the restored state violates an invariant.
     state.validate();
     let mut snapshot = state.snapshot();
     let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| snapshot.next_chunk()).collect();

@@ -55,7 +55,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     let mut cluster = Cluster::new(world.clone());
     let recovery = cluster.run();
     let final_states = cluster.final_states();
-    // Add each node's Raft metrics to the timeline, to help diagnose the failure.
+    // If the run failed, add each node's Raft metrics to the timeline to help diagnose it.
     if recovery.is_none() {
         for (_, metrics) in cluster.metrics() {
             cluster.record_fault(format!("{metrics:?}"));
@@ -63,6 +63,7 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     }
     let mut oracle = lock(&world.oracle);
     if oracle.violation().is_none() {
+        // Run the end-of-run checks.
         oracle.finish(&final_states, recovery);
     }
     let operations = oracle.history.operations();
@@ -98,8 +99,8 @@ struct Cluster {
 impl Cluster {
     fn new(world: Arc<World>) -> Self {
         let plan = &world.plan;
-        // The label 2 gives the driver a random stream that is independent of the seed's other
-        // uses.
+        // The 2 is an arbitrary label. It gives the driver a random stream that is independent of
+        // the others derived from the same seed.
         let mut rng = Rng::derive(plan.seed, &[2]);
         let mut sim = simulation::build(&mut rng);
         let nodes: Vec<Arc<Node>> = plan
@@ -294,12 +295,15 @@ impl Cluster {
         // Drop the driver's handle to the Raft node of the process that is being killed.
         machine.clear_core();
         self.sim.crash(address(node));
+        // Discard the killed process's paused tasks. Resetting also opens the gate, so close it
+        // again if a pause fault is still active: the next process must start paused.
         machine.gate.reset();
         if self.conditions.paused.contains(&node) {
             machine.gate.close();
         }
     }
 
+    /// Starts a new process on the node.
     fn start(&mut self, node: u64) {
         self.sim.bounce(address(node));
     }
@@ -336,7 +340,8 @@ impl Cluster {
             })
     }
 
-    /// Queues the membership changes that make every node a voter, undoing those of the plan.
+    /// Queues the membership changes that make every node a voter, undoing those of the plan. Does
+    /// nothing while earlier changes are still queued.
     fn promote_all_nodes(&self, leader: &CoreMetrics, all_nodes: &BTreeSet<u64>) {
         let mut changes = lock(&self.world.membership_changes);
         if !changes.is_empty() {

@@ -65,6 +65,7 @@ impl CoverageTracker {
                 self.coverage.snapshots_installed += 1;
             }
             Observation::NewSnapshot { revision } => {
+                // This event also follows the installation of a snapshot from the leader.
                 let built_locally = self.installed.get(&event.node) != Some(revision);
                 self.coverage.snapshots_built += u64::from(built_locally);
             }
@@ -92,7 +93,8 @@ impl CoverageTracker {
         self.coverage.learners_removed += removed.count() as u64;
     }
 
-    /// Every node applies every entry, so only the first node to apply an entry is counted.
+    /// Counts the deduplicated requests in the entry that a node has just applied. Every node
+    /// applies every entry, so only the first node to do so is counted.
     fn count_deduplicated(&mut self, summary: &StateSummary) {
         if summary.revision > self.max_applied {
             self.max_applied = summary.revision;

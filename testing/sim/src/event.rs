@@ -107,8 +107,8 @@ pub struct StateSummary {
     pub changes: Vec<Change>,
     /// The outcome of each request in the entry; empty after a restore.
     pub outcomes: Vec<RequestOutcome>,
-    /// The node that owns each MQTT client ID in use by the workload, which identifies clients by
-    /// number.
+    /// For each MQTT client that the workload uses, its number and the node, if any, that owns its
+    /// client ID.
     pub owners: Vec<(u32, Option<Ownership>)>,
 }
 

@@ -18,7 +18,9 @@ pub type Micros = u64;
 /// An item of cluster state that clients read and write, identified by number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Object {
+    /// An entry in the cluster's replicated key-value settings.
     Setting(u32),
+    /// The retained message of a topic.
     Retained(u32),
     /// A topic filter and the node that subscribes to it. Its value is the incarnation that added
     /// the route.
@@ -156,7 +158,8 @@ impl History {
         registers
     }
 
-    /// Groups ownership operations by client ID, each with a model that knows the granted epochs.
+    /// Groups ownership operations by client ID. Each group comes with the specification to check
+    /// it against (`Claims`), which lists the epochs that acknowledged claims returned.
     pub fn claims(&self) -> BTreeMap<u32, (Claims, Vec<Span<ClaimsStep>>)> {
         let mut claims: BTreeMap<u32, (Claims, Vec<Span<ClaimsStep>>)> = BTreeMap::new();
         for operation in &self.operations {
@@ -174,7 +177,8 @@ impl History {
             spans.extend(to_span(operation, step));
         }
         // A new incarnation expires only the claims of its own node, so include `MemberUp` only for
-        // nodes that claimed this client ID. Each unacknowledged one doubles the search space.
+        // nodes that claimed this client ID. Each unacknowledged `MemberUp` doubles the number of
+        // orderings that the checker must search.
         let mut claimants: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
         for operation in &self.operations {
             if let Action::Claim { client, .. } = operation.action {

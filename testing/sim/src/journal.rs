@@ -26,7 +26,8 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Records an applied revision. Returns `false` if it was already recorded.
+    /// Records the changes made by one applied entry. Returns `false` if its revision was already
+    /// recorded.
     pub fn record(&mut self, summary: &StateSummary) -> bool {
         if self
             .last_revision
@@ -41,7 +42,7 @@ impl Journal {
                 Effect::RoutesDropped(node) => self.drop_routes(summary.revision, node),
             }
         }
-        // The summary lists all current owners, so keep only those that changed.
+        // The summary lists every client ID with its current owner, so record only the changes.
         for (client, owner) in &summary.owners {
             let owners = self.owners.entry(*client).or_default();
             if owners.last().and_then(|(_, owner)| *owner) != *owner {
@@ -60,11 +61,12 @@ impl Journal {
         value_as_of(self.registers.get(&object)?, revision)
     }
 
+    /// The node that owns the client ID, and so serves the client, as of `revision`.
     pub fn owner_at(&self, client: u32, revision: u64) -> Option<Ownership> {
         value_as_of(self.owners.get(&client)?, revision)
     }
 
-    /// Returns every object with its changes, in revision order.
+    /// Returns every object other than a client ID, with its changes in revision order.
     pub fn registers(&self) -> impl Iterator<Item = (Object, &[(u64, Option<u64>)])> {
         self.registers
             .iter()

@@ -54,7 +54,7 @@ impl MachineStorage {
         lock(&self.stores).contains_key(&(node, 0))
     }
 
-    /// Deletes the stores of all node IDs except `node`.
+    /// Deletes the stores of all node IDs except `node`, or every store if `node` is `None`.
     pub fn discard_stores_except(&self, node: Option<NodeId>) {
         lock(&self.stores).retain(|(owner, _), _| Some(*owner) == node);
     }

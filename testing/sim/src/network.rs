@@ -62,6 +62,7 @@ pub struct Endpoint {
     socket: UdpSocket,
     faults: Arc<NetworkFaults>,
     next_call_id: AtomicU64,
+    /// The callers that are waiting for a reply, by call ID.
     pending_calls: Mutex<BTreeMap<u64, oneshot::Sender<Bytes>>>,
 }
 
@@ -112,6 +113,8 @@ impl Endpoint {
         }
     }
 
+    /// Passes a complete reply to its waiting caller, or a complete request to `handler`, whose
+    /// response is sent back from a new task.
     fn dispatch<F>(
         self: &Arc<Self>,
         from: NodeId,

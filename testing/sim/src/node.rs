@@ -126,7 +126,9 @@ impl Node {
     /// Captures the running core's state for the end-of-run checks.
     pub fn final_state(&self, objects: &BTreeSet<Object>) -> Option<FinalState> {
         let core = self.core()?;
+        // The index of the last entry that compaction has removed from the Raft log.
         let purged = core.metrics().purged.map_or(0, Revision::get);
+        // Reads this node's own copy of the state, without consulting the leader.
         let values = core.read_stale(|state| {
             let read_object = |object: &Object| (*object, workload::read_object(state, *object));
             objects.iter().map(read_object).collect()
@@ -199,13 +201,16 @@ impl Node {
         self.handle_stop(&disk_monitor, &failure.to_string())
     }
 
-    /// If an earlier process saw a sync fail, loses unsynced data as a power loss would.
+    /// If a sync failed in an earlier process, its data may never have reached the disk. Models
+    /// this by discarding unsynced writes as a power loss would.
     fn resolve_failed_sync(&self) {
         if self.disk.has_failed_batches() {
             NodeContext::current().with_rng(|rng| self.disk.lose_power(rng));
         }
     }
 
+    /// Makes `core` visible to `observe_metrics` and the driver. A snapshot that it already has at
+    /// startup is not reported as new.
     fn start_observing(&self, core: Core) {
         let snapshot = core.metrics().snapshot;
         *lock(&self.last_observed) = ObservedMetrics {
@@ -329,6 +334,7 @@ impl Node {
         }
     }
 
+    /// Executes the queued membership changes one at a time, whenever this node is the leader.
     async fn run_membership_changes(self: Arc<Self>, core: Core) {
         loop {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -41,7 +41,8 @@ pub struct Oracle {
     timeline: Option<Vec<String>>,
     /// The last value returned by `unique_value`.
     last_unique_value: u64,
-    /// The time to report between simulation steps, when turmoil's clock is unavailable.
+    /// The simulated time as last given to `set_time`. Used between simulation steps, when
+    /// turmoil's clock is unavailable.
     driver_time: Micros,
 }
 
@@ -87,8 +88,8 @@ impl Oracle {
         }
     }
 
-    /// Records the start of a client operation. `process` is the node and its incarnation (restart
-    /// count).
+    /// Records the start of a client operation. `process` identifies the issuing node and its
+    /// incarnation (restart count).
     pub fn invoke(&mut self, process: NodeIncarnation, action: Action) -> OperationId {
         let now = self.now();
         let id = self.history.invoke(process, now, action);

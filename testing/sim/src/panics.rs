@@ -7,6 +7,7 @@ use std::sync::Once;
 use std::task::Poll;
 
 thread_local! {
+    /// Whether this thread is inside `catch`.
     static IN_RUN: Cell<bool> = const { Cell::new(false) };
     /// The message of the first panic in the current run.
     static FIRST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
@@ -22,8 +23,9 @@ pub(crate) fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| message.unwrap_or_default())
 }
 
-/// Polls a task, treating a panic as `Poll::Pending`. Otherwise tokio would shut down its runtime
-/// in the middle of the poll, and abort the process if a dropped task woke another.
+/// Polls a task, treating a panic as `Poll::Pending`; the simulation learns of it from
+/// `first_panic`. If the panic reached tokio, tokio would shut down its runtime in the middle of
+/// the poll, and abort the process if a dropped task woke another.
 pub(crate) fn poll_catching<T>(poll_task: impl FnOnce() -> Poll<T>) -> Poll<T> {
     if !IN_RUN.get() {
         return poll_task();

@@ -146,8 +146,8 @@ impl FaultPlanner {
     /// Adds one random failure episode, which may combine several overlapping faults.
     fn add_episode(&mut self) {
         let start_ms = self.rng.between(FIRST_FAULT_MS, self.load_ms - 2_000);
-        // Each of the 17 values is equally likely, so an episode with two values is twice as
-        // common.
+        // Each of the 17 values is equally likely, so an episode that matches two values is twice
+        // as common. The last arm matches 14 and 15.
         match self.rng.below(17) {
             0 | 1 => self.crash(start_ms),
             2 | 16 => self.full_outage(start_ms),
@@ -227,8 +227,8 @@ impl FaultPlanner {
         }
     }
 
-    /// Cuts the power of one node after another, which loses any entry that was acknowledged before
-    /// a quorum had synced it.
+    /// Cuts the power of one node after another. This exposes a cluster that acknowledges an entry
+    /// before a quorum has synced it, because such an entry can be lost.
     fn rolling_power_loss(&mut self, start_ms: u64) {
         let nodes = self.random_nodes(self.founders);
         let mut next_ms = start_ms;
@@ -270,8 +270,9 @@ impl FaultPlanner {
         self.add(start_ms, duration_ms, FaultKind::PartitionOneWay(pairs));
     }
 
-    /// Partitions the voters so that they can reach only one bridge node, and restarts that node
-    /// repeatedly. Tests that its vote is durable.
+    /// Partitions the voters so that each can reach only one of them, the bridge, and restarts the
+    /// bridge repeatedly. Tests that the bridge's vote survives a restart: otherwise it could vote
+    /// for two candidates in one term.
     fn bridge_partition(&mut self, start_ms: u64) {
         let bridge = self.rng.between(1, self.founders);
         let others: Vec<u64> = (1..=self.founders).filter(|node| *node != bridge).collect();
@@ -336,6 +337,8 @@ impl FaultPlanner {
         let node = self.random_node();
         let start_ms = self.rng.between(FIRST_FAULT_MS, self.load_ms - 4_000);
         let voters = (1..=self.founders).filter(|other| *other != node).collect();
+        // Only a learner can be removed, so first add the node as one if it is a spare, or demote
+        // it if it is a voter.
         if node > self.founders {
             self.add(start_ms, 1, FaultKind::AddLearner { node });
         } else {

@@ -10,8 +10,9 @@
 //! fault 3500 4200 power-loss 1 3
 //! ```
 //!
-//! A fault line gives the start and end in milliseconds, the kind and its arguments. Pairs of nodes
-//! are flattened into one list. Every other line sets one field of the plan:
+//! A fault line gives the start and end in milliseconds, the kind and its arguments. A partition
+//! lists pairs of nodes: `cut 1 2 1 3` cuts the links 1-2 and 1-3. Each remaining line sets one
+//! field of the plan:
 //!
 //! - `founders`, `spares`: the number of initial voters, and of further nodes outside the group.
 //! - `load_ms`: the time at which the load and the faults end.

@@ -77,7 +77,8 @@ impl<I: DiskInterceptor> Engine for ProcessDisk<I> {
     }
 }
 
-/// Reports disk errors, and any write or sync that follows one, to the invariant checks.
+/// Reports disk errors to the invariant checks. It also reports any write or sync after an error,
+/// because a process must stop using a disk that has failed.
 pub struct DiskMonitor {
     node: u64,
     /// The simulation's shared state, whose `oracle` receives all events and checks the invariants.

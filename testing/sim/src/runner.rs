@@ -4,7 +4,8 @@
 //!
 //! Panics are reported as invariant violations. `mutant` selects a deliberate bug to inject, if
 //! any. `record_timeline` keeps a readable log of the run's events; it is `true` only where the
-//! outcome is meant to be printed.
+//! outcome is meant to be printed. The `run_*seeds` functions use `jobs` threads and pass each
+//! outcome to `report`, which returns `false` to stop.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -94,8 +94,8 @@ impl NodeContext {
         // A panic fails the run and becomes `Pending`, so that it does not unwind into tokio.
         let mut poll = || panics::poll_catching(|| poll(cx));
         let result = match &self.cpu {
-            // Closes the gate once the node has used a `TICK` (one simulation step) more CPU time
-            // than has elapsed.
+            // `run` charges the poll's CPU time to the node. It closes the gate once that time is
+            // ahead of simulated time by `TICK`, the length of one simulation step.
             Some(cpu) => cpu.run(&self.gate, TICK, poll),
             None => poll(),
         };

@@ -10,8 +10,8 @@ use crate::fault::Conditions;
 use crate::network::NetworkFaults;
 use quorate_checkers::rng::Rng;
 
-/// The resolution of simulated time and the minimum latency. A message always arrives in a later
-/// step than the one in which it was sent.
+/// The simulated time that one step of the simulation takes. It is also the minimum latency, so a
+/// message always arrives in a later step than the one in which it was sent.
 pub const TICK: Duration = Duration::from_millis(2);
 const MAX_LATENCY: Duration = Duration::from_millis(6);
 
@@ -23,14 +23,17 @@ pub fn build(rng: &mut Rng) -> turmoil::Sim<'static> {
         .simulation_duration(Duration::MAX)
         .min_message_latency(TICK)
         .max_message_latency(MAX_LATENCY)
+        // The number of datagrams that a socket can queue; turmoil drops any more.
         .udp_capacity(4096)
         .enable_random_order()
         .build()
 }
 
-/// Changes the network from the `previous` set of active faults to the `next`. `paths` returns all
-/// address pairs that lead from one machine ID to another. Loss and duplication rates are stored in
-/// `faults`, which all simulated nodes consult when they send.
+/// Changes the network from the `previous` set of active faults to the `next`.
+///
+/// `paths` takes the IDs of a sending and a receiving machine, and returns every (source,
+/// destination) pair of their IP addresses; a machine that can change its address has several. Loss
+/// and duplication rates are stored in `faults`, which all simulated nodes consult when they send.
 pub fn apply_network_conditions<P: IntoIterator<Item = (IpAddr, IpAddr)>>(
     sim: &turmoil::Sim<'_>,
     faults: &NetworkFaults,

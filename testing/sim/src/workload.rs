@@ -7,7 +7,8 @@
 //! client ID, and its revision (Raft log index) is the owner's *epoch*. A node's *incarnation*
 //! increases with every restart.
 //!
-//! Clients move to fresh objects every few seconds, which keeps each linearizability search short.
+//! Time is divided into *windows*. Clients move to fresh objects in each window, which keeps each
+//! linearizability search short. `object_names` maps object numbers to keys in the cluster state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ const WINDOW_MS: u64 = 2_500;
 const OBJECTS_PER_WINDOW: u64 = 32;
 const CLIENT_IDS_PER_WINDOW: u64 = 2;
 
-/// A workload client, bound to one incarnation of a node.
+/// A workload client, bound to one incarnation of a node. It is not an MQTT client: in this file,
+/// `Object::Client` and variables named `client` are numbers that stand for MQTT client IDs.
 pub struct Client {
     /// State shared by the whole run, including its plan and the oracle.
     world: Arc<World>,
@@ -43,7 +45,7 @@ pub struct Client {
     rng: Rng,
     /// Cluster-wide index of this client, which determines the objects that it shares with others.
     index: u64,
-    /// The last known ownership epoch of each MQTT client ID.
+    /// The last known ownership epoch of each MQTT client ID; `None` if it had no owner.
     epochs: BTreeMap<u32, Option<u64>>,
 }
 
@@ -83,7 +85,7 @@ impl Client {
 
     /// Retries until a write and a read both succeed, which shows that the node has recovered.
     pub async fn probe_until_available(&mut self) {
-        // A setting of this node's own, numbered far above those of the regular workload.
+        // A setting that only this node uses, numbered far above those of the regular workload.
         let object = Object::Setting(u32::MAX - self.process.node as u32);
         loop {
             let value = lock(&self.world.oracle).unique_value();
@@ -222,9 +224,10 @@ impl Client {
             Reply::Rejected(Rejection::ClaimLost { current }) => {
                 Response::ClaimLost(current.map(|epoch| epoch.revision().get()))
             }
-            // The only other rejection of this workload's commands is for a superseded incarnation.
+            // The only other rejection that these commands can get is for a superseded incarnation.
             // `HandoverPending` means that another node was asked to hand over the client's
-            // session.
+            // session. The history has no response for either, so the outcome is recorded as
+            // unknown.
             Reply::Rejected(_) | Reply::HandoverPending => return Err(FailureEffect::Unknown),
         };
         Ok((committed.revision, response))
@@ -240,7 +243,8 @@ impl Client {
         Ok((read.revision, read.value))
     }
 
-    /// Reads the local state, which may miss recent writes.
+    /// Reads the local state, which may miss recent writes. The result is checked only against the
+    /// state at the revision that it reports.
     fn read_stale(&self, object: Object) -> Result<(Revision, Response), FailureEffect> {
         let stale = self.core.read_stale(|state| read_object(state, object));
         Ok((stale.revision, stale.value))
@@ -263,7 +267,7 @@ impl Client {
     }
 }
 
-/// Whether a failed operation may have changed the state.
+/// The effect of a failed operation on the cluster state: definitely none, or unknown.
 #[derive(Debug, Clone, Copy)]
 enum FailureEffect {
     None,

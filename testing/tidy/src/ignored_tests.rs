@@ -73,6 +73,7 @@ fn after_attribute(code: &str) -> Option<String> {
     rest.starts_with(['=', ']']).then(|| rest.to_owned())
 }
 
+/// Returns the quoted reason in a line such as `#[ignore = "needs root"]`.
 fn ignore_reason(source: &str) -> Option<&str> {
     let (_, rest) = source.split_once("ignore")?;
     rest.split('"').nth(1)

@@ -79,7 +79,8 @@ fn check_dbg_macro(path: &str, line: usize, source: &Line) -> Option<Finding> {
     })
 }
 
-/// Checks only ordinary comments on their own line, and only for patterns that prose does not have.
+/// Reports a comment that looks like code rather than prose. Doc comments, and comments that share
+/// a line with code, are exempt.
 fn check_commented_out_code(path: &str, line: usize, source: &Line) -> Option<Finding> {
     let comment = source.comment.trim();
     if source.is_doc_comment || !source.code.trim().is_empty() || !looks_like_code(comment) {

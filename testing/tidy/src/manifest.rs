@@ -9,6 +9,7 @@ pub struct Manifest {
     pub build_dependencies: Vec<Dependency>,
     /// The `path` values of `[lib]`, `[[bin]]`, `[[test]]`, `[[bench]]` and `[[example]]`.
     pub target_paths: Vec<String>,
+    /// Whether `[lints]` sets `workspace = true`.
     pub inherits_lints: bool,
     pub is_workspace: bool,
 }
@@ -17,6 +18,7 @@ pub struct Manifest {
 pub struct Dependency {
     /// The real package name, even if the dependency is renamed.
     pub name: String,
+    /// The 1-based line of the declaration.
     pub line: usize,
 }
 
@@ -66,6 +68,8 @@ impl Manifest {
         }
     }
 
+    /// The list for a dependency section such as `dev-dependencies` or `target.CFG.dependencies`,
+    /// or `None` for any other section.
     fn dependency_list(&mut self, section: &str) -> Option<&mut Vec<Dependency>> {
         let table = match section.strip_prefix("target.") {
             Some(rest) => rest.rsplit('.').next()?,
@@ -80,6 +84,8 @@ impl Manifest {
     }
 }
 
+/// The package that a dependency line refers to: the `package = "…"` value if the dependency is
+/// renamed, or else the key up to its first dot (`a` for `a.workspace`).
 fn package_name(key: &str, value: &str) -> String {
     let renamed = value
         .split(['{', ','])

@@ -26,6 +26,8 @@ struct Scanner {
     characters: Vec<char>,
     position: usize,
     mode: Mode,
+    /// Whether the most recently opened comment is a doc comment. A block comment carries this over
+    /// to its following lines.
     in_doc_comment: bool,
     line: Line,
     lines: Vec<Line>,

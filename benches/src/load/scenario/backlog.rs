@@ -89,6 +89,8 @@ impl Backlog {
         self.publish(target, publishers, &mut report)?;
 
         std::thread::sleep(SETTLE_TIME);
+        // Despite its name, `--publish-port` is where the clients resume in this scenario. It may
+        // belong to another node of the cluster.
         let mut pool = ConnectionPool::new(target.publish_address()?, version)?;
         let client_ids = (0..self.clients).map(|client| group.client_id(client).to_owned());
         let mut resuming = ResumingClients::new(target, client_ids.collect(), SESSION_EXPIRY_S);

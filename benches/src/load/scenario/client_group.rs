@@ -30,16 +30,21 @@ pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// index in the `ConnectionPool`.
 #[derive(Debug)]
 pub(super) struct ClientGroup {
+    /// The broker under test and how to connect to it.
     target: Target,
     version: Version,
     options: ClientOptions,
     clients: Vec<Client>,
     /// Clients that have sent DISCONNECT, with the send time in nanoseconds; oldest first.
     disconnecting: VecDeque<(usize, u64)>,
+    /// Records the connections that closed unexpectedly.
     pub(super) counters: Counters,
     /// Time from opening the socket to receiving CONNACK.
     pub(super) connect_latency: Histogram,
+    /// Number of successful CONNACKs since the last `connect_all` began. A disconnect does not
+    /// lower it.
     pub(super) connected: usize,
+    /// Number of connections that ended after a DISCONNECT since the last `connect_all` began.
     pub(super) disconnected: usize,
     /// Number of CONNACKs with Session Present set.
     pub(super) resumed: usize,
@@ -66,6 +71,7 @@ struct Client {
     client_id: String,
     state: ClientState,
     connect_start_ns: u64,
+    /// The filters to subscribe to, and how many of them have been sent and granted.
     subscriptions: Option<SubscribeQueue>,
 }
 
@@ -172,6 +178,7 @@ impl ClientGroup {
             else {
                 continue;
             };
+            // Fill the pipeline. From then on, each SUBACK triggers the next SUBSCRIBE.
             for _ in 0..self.options.subscribe_pipeline.max(1) {
                 subscriptions.write_next(version, out);
             }
@@ -238,6 +245,7 @@ impl ClientGroup {
                 }
                 self.clients[client].state = ClientState::Disconnecting;
             }
+            // Flush the DISCONNECT packets, without waiting for the broker to close.
             pool.turn(self, Some(Duration::ZERO))?;
         }
         for (index, client) in self.clients.iter_mut().enumerate() {
@@ -370,6 +378,7 @@ impl Watchdog {
         }
     }
 
+    /// `progress` is any count that changes while the scenario advances.
     pub(super) fn check(&mut self, progress: usize, counters: &Counters) -> Result<()> {
         if let Some(failure) = counters.first_failure() {
             bail!("{failure} (after {progress} successful operations)");

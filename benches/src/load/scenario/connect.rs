@@ -34,6 +34,7 @@ impl Connect {
             ..ClientOptions::DEFAULT
         };
         let mut group = ClientGroup::new(target, "connect", self.count, options);
+        // The broker's CPU time so far, in seconds; `None` unless `--broker-pid` was given.
         let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
         let generator_cpu_before = ProcessSet::current().cpu_s()?;
         let cpu_before = broker_cpu_s()?;

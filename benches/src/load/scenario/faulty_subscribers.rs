@@ -1,5 +1,5 @@
-//! Misbehaving subscribers for the `soak` scenario. Slow subscribers read very little; flapping
-//! subscribers close their socket without DISCONNECT and reconnect.
+//! Misbehaving subscribers for `soak`, the long-running load scenario. Slow subscribers read very
+//! little; flapping subscribers close their socket without DISCONNECT and reconnect.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
@@ -28,6 +28,7 @@ pub(super) struct FaultySubscribers {
 #[derive(Clone, Debug)]
 struct Client {
     client_id: String,
+    /// The filter to subscribe to, and whether its SUBSCRIBE has been sent on this connection.
     subscriptions: SubscribeQueue,
     is_closed: bool,
 }
@@ -78,12 +79,14 @@ impl FaultySubscribers {
         Some(self.slow_count + offset)
     }
 
+    /// Starts a new connection by appending CONNECT to `out`, the bytes to send to the broker.
     pub(super) fn on_open(&mut self, index: usize, out: &mut Vec<u8>) {
         let client = &mut self.clients[index];
         client.subscriptions.restart();
         self.target.write_connect(&client.client_id, out);
     }
 
+    /// Subscribes after a successful CONNACK and acknowledges messages. Never fails.
     pub(super) fn on_packet(
         &mut self,
         index: usize,

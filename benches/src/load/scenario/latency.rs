@@ -28,7 +28,7 @@ impl Latency {
     pub fn run(&self, target: &Target) -> Result<Report> {
         ensure!(self.pairs > 0, "--pairs must be at least 1");
         ensure!(self.rate > 0, "--rate must be at least 1");
-        // `PAIRS_INFLIGHT` is the default for `--inflight`.
+        // `PAIRS_INFLIGHT` is the default limit on unacknowledged messages per publisher.
         let plan = TrafficPlan::new("latency", target, &self.publish_options, PAIRS_INFLIGHT)?;
         let mut plan = plan.with_qos(self.publish_options.qos_or(QoS::AtLeastOnce));
         plan.add_pairs(self.pairs);

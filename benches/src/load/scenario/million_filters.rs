@@ -50,8 +50,9 @@ impl MillionFilters {
         );
         let mut plan =
             TrafficPlan::new("million", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        // All clients belong to flow 0: they share one window that limits how far the publishers
-        // run ahead. `PerMessage` means that each message has its own number of receivers.
+        // A flow is a set of clients that share one window, which limits how far its publishers run
+        // ahead of its subscribers. All clients here belong to flow 0. `PerMessage` means that each
+        // message has its own number of receivers.
         plan.add_flow(DeliveryMode::PerMessage, self.connections, self.publishers);
         let mut mix = FilterMix::new(SEED);
         let filters = mix.filters(self.filters);
@@ -105,6 +106,7 @@ impl MillionFilters {
         let before = (broker_memory()?, broker_cpu_s()?);
         traffic.set_up(&mut pool)?;
         let after = (broker_memory()?, broker_cpu_s()?);
+        // Publish as fast as the window allows, `burst` messages at a time at QoS 0.
         let burst = self.publish_options.burst;
         traffic.set_pacing(Pacing::Windowed { burst });
         let limits = RunLimits::from_options(&self.publish_options);

@@ -59,7 +59,7 @@ impl OfflineSessions {
             for client in 0..count {
                 let topics = (0..self.topics)
                     .map(|topic| format!("offline/{}/{topic}", first_client + client));
-                // The last argument, the filters per packet, puts them all in one SUBSCRIBE.
+                // The last argument is the number of filters per packet: all go in one SUBSCRIBE.
                 let subscriptions =
                     SubscribeQueue::new(topics.collect(), QoS::AtLeastOnce, self.topics);
                 group.set_subscriptions(client, subscriptions);
@@ -81,8 +81,10 @@ impl OfflineSessions {
             let start = Instant::now();
             group.connect_all(&mut pool, target.concurrent)?;
             seconds += start.elapsed().as_secs_f64();
+            // `group.resumed` counts the CONNACKs with Session Present set.
             resumed += group.resumed;
-            // `true`: send DISCONNECT first. In MQTT 5, it also ends the sessions.
+            // `true`: send DISCONNECT first. In MQTT 5, that packet sets the session expiry to 0,
+            // which ends the sessions.
             group.close_all(&mut pool, true)?;
         }
         // Each row has a JSON key, a label and a value. `add_number` also takes the decimal places.

@@ -21,13 +21,15 @@ pub(super) const PAIRS_INFLIGHT: u16 = 10;
 /// Maximum number of topic filters in one SUBSCRIBE.
 const FILTERS_PER_PACKET: usize = 50;
 
-/// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`, a group
-/// with a common flow-control window. Flows are indexed in the order in which they are added.
+/// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`: a group of
+/// publishers and their subscribers, in which publishing pauses while the subscribers lag by a full
+/// *window* of messages. Flows are indexed in the order in which they are added.
 pub(super) struct TrafficPlan<'a> {
     /// The broker under test and how to connect to it.
     pub(super) target: &'a Target,
     pub(super) options: &'a PublishOptions,
     pub(super) qos: QoS,
+    /// Maximum unacknowledged QoS 1 or 2 messages per publisher.
     inflight: u16,
     /// Prefix of topics and client IDs. It contains the process ID, so that runs do not interfere.
     pub(super) prefix: String,
@@ -61,8 +63,8 @@ impl<'a> TrafficPlan<'a> {
         self
     }
 
-    /// Adds a flow for this many clients. `delivery` says whether each message goes to all of its
-    /// subscribers or to exactly one.
+    /// Adds a flow with the given numbers of subscribers and publishers; the clients themselves are
+    /// added separately. `delivery` says which of the subscribers receive each message.
     pub(super) fn add_flow(
         &mut self,
         delivery: DeliveryMode,
@@ -124,7 +126,8 @@ impl<'a> TrafficPlan<'a> {
         self.publishers.push(publisher);
     }
 
-    /// Builds a message for the full topic name `topic` that `deliveries` subscribers will receive.
+    /// Builds a message for `topic`, which is not prefixed. `deliveries` is the number of
+    /// subscribers that will receive the message.
     pub(super) fn build_message(&self, topic: &str, deliveries: u32) -> Message {
         let version = self.target.version();
         let template = PublishTemplate::new(version, self.qos, topic, self.options.payload);

@@ -59,6 +59,7 @@ pub struct Soak {
 /// All clients of the scenario. In the connection pool, the healthy clients of `traffic` come
 /// first, then the slow subscribers, then the flapping ones.
 struct SoakClients {
+    /// The publishers and the healthy subscribers.
     traffic: Traffic,
     /// The slow and flapping subscribers.
     faulty: FaultySubscribers,
@@ -75,8 +76,9 @@ impl Soak {
         );
         let publish_options = PublishOptions::with_payload(self.payload);
         let mut plan = TrafficPlan::new("soak", target, &publish_options, DEFAULT_INFLIGHT)?;
-        // All healthy clients belong to this one flow (delivery accounting group), which has index
-        // 0.
+        // A flow is a group of publishers and the subscribers of their messages. All healthy
+        // clients share one flow; the `0` passed to `add_subscriber` and `add_publisher` is its
+        // index.
         plan.add_flow(
             DeliveryMode::AllSubscribers,
             self.subscribers,
@@ -225,10 +227,13 @@ impl Soak {
 }
 
 impl SoakClients {
+    /// Whether the connection of a healthy client has failed, which ends the run.
     fn has_failed(&self) -> bool {
         self.traffic.counters().first_failure().is_some()
     }
 
+    /// Opens the connections of the slow and flapping subscribers. `make_slow` stops the pool from
+    /// reading a socket by itself, so that only `read_slowly` does.
     fn connect_faulty(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let first_faulty = self.traffic.client_count();
         for index in 0..self.faulty.len() {
@@ -257,6 +262,7 @@ impl SoakClients {
         Ok(())
     }
 
+    /// Closes the connection of the next flapping subscriber without DISCONNECT, and reopens it.
     fn flap_one(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         if let Some(index) = self.faulty.next_to_flap() {
             let client = self.traffic.client_count() + index;
@@ -279,6 +285,7 @@ impl SoakClients {
     }
 }
 
+/// Passes each event to `traffic` or `faulty`, depending on the client's index in the pool.
 impl ClientHandler for SoakClients {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
         match client.checked_sub(self.traffic.client_count()) {

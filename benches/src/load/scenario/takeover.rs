@@ -33,10 +33,12 @@ struct TakeoverClients<'a> {
     clients: usize,
     /// When each connection was opened.
     connect_start_ns: Vec<u64>,
+    /// Number of successful CONNACKs so far, including those of connections that have since closed.
     connected: usize,
     /// Number of original connections that the broker has closed.
     taken_over: usize,
     takeover_latency: Histogram,
+    /// Records every other closed connection as a failure.
     counters: Counters,
 }
 

@@ -1,8 +1,9 @@
 //! Throughput scenarios for four topologies: many-to-few (`fan-in`), one-to-many (`fan-out`),
 //! one-to-one (`pairs`) and a shared subscription (`shared`).
 //!
-//! A *flow* is a group of publishers and subscribers with a common flow-control window. `pairs` has
-//! one flow per pair; the others put all clients in flow 0.
+//! A *flow* is a group of publishers and subscribers with a common flow-control window: publishing
+//! pauses while the subscribers lag too far behind. `pairs` has one flow per pair. The others have
+//! only flow 0, which is the first argument of their `add_subscriber` and `add_publisher` calls.
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -72,8 +73,7 @@ impl FanIn {
         );
         let filter = format!("{}/#", plan.prefix);
         for index in 0..self.subscribers {
-            // In flow 0. The subscriber must receive every message of all publishers, whose IDs
-            // start at 0.
+            // The subscriber must receive every message of all publishers, whose IDs start at 0.
             plan.add_subscriber(
                 0,
                 index,
@@ -94,8 +94,7 @@ impl FanOut {
         plan.add_flow(DeliveryMode::AllSubscribers, self.subscribers, 1);
         let filter = format!("{}/news", plan.prefix);
         for index in 0..self.subscribers {
-            // In flow 0. The subscriber must receive every message of the only publisher, whose ID
-            // is 0.
+            // The subscriber must receive every message of the only publisher, whose ID is 0.
             plan.add_subscriber(
                 0,
                 index,
@@ -130,7 +129,7 @@ impl Shared {
         plan.add_flow(delivery, self.subscribers, self.publishers);
         let filter = format!("$share/group/{}/#", plan.prefix);
         for index in 0..self.subscribers {
-            // In flow 0. Each subscriber gets only some of the messages, so its check allows gaps.
+            // Each subscriber gets only some of the messages, so its check allows gaps.
             plan.add_subscriber(
                 0,
                 index,

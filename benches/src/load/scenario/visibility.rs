@@ -40,13 +40,18 @@ struct PairedClients<'a> {
     connected: usize,
     /// Subscribers that have their SUBACK and whose message has yet to be published.
     awaiting_publish: Vec<usize>,
+    /// Time from sending a SUBSCRIBE to receiving its SUBACK.
     suback_latency: Histogram,
+    /// Time from sending a SUBSCRIBE to receiving the message on the new topic.
     message_latency: Histogram,
+    /// Records connection failures.
     counters: Counters,
 }
 
 struct Subscriber {
+    /// The topics to subscribe to, in order. Cleared when the last message has arrived.
     topics: Vec<String>,
+    /// Writes a SUBSCRIBE for each of `topics` in turn, and counts those that were granted.
     subscriptions: SubscribeQueue,
     subscribe_sent_ns: u64,
 }

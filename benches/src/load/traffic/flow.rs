@@ -11,7 +11,8 @@ pub struct Flow {
     mode: DeliveryMode,
     /// Maximum number of outstanding deliveries, counted like `expected`.
     window: u64,
-    /// Deliveries expected so far: per subscriber for `AllSubscribers`, otherwise in total.
+    /// Deliveries expected for the messages published so far. The count is per subscriber in
+    /// `AllSubscribers` mode, and for all subscribers together otherwise.
     expected: u64,
     /// Completed deliveries per subscriber. A QoS 2 delivery completes only on PUBREL: until then
     /// the broker may not have read the PUBREC, and its pending state could grow without bound.
@@ -63,9 +64,9 @@ impl Flow {
         self.credit = self.credit.saturating_sub(added);
     }
 
-    /// Records a received message and returns its final classification. `arrival` is how the
-    /// receiving subscriber classified the message by itself. In a shared subscription, a message
-    /// that another subscriber already received becomes a duplicate.
+    /// Records a received message and returns its final classification. `arrival` is the receiving
+    /// subscriber's own classification, such as in order or duplicate. In a shared subscription, a
+    /// message that another subscriber already received becomes a duplicate.
     #[inline]
     pub fn on_arrival(&mut self, header: PayloadHeader, arrival: Arrival) -> Arrival {
         if let DeliveryMode::SharedSubscription {

@@ -57,6 +57,7 @@ pub struct Traffic {
     flows: Vec<Flow>,
     pacing: Pacing,
     counters: Counters,
+    /// Time from publish to delivery, in nanoseconds.
     latency: Histogram,
     /// Number of connected publishers plus subscribers whose filters have all been granted.
     ready_clients: usize,
@@ -69,8 +70,8 @@ pub struct Traffic {
 /// Determines when messages are sent.
 #[derive(Clone, Debug)]
 pub enum Pacing {
-    /// As fast as the flow window and the in-flight limit allow; `burst` messages at a time at QoS
-    /// 0.
+    /// As fast as the flow's window and the limit on unacknowledged messages allow. At QoS 0, a
+    /// publisher sends `burst` messages at a time.
     Windowed { burst: u32 },
     /// At a fixed total rate, round-robin over the publishers.
     FixedRate {
@@ -168,6 +169,8 @@ impl Traffic {
                 pool.open(next_client)?;
                 next_client += 1;
             }
+            // One iteration of the pool's event loop, which calls the `ClientHandler` methods
+            // below.
             pool.turn(self, Some(Duration::from_millis(100)))?;
             if let Some(failure) = self.counters.first_failure() {
                 bail!("{failure} (while connecting and subscribing)");
@@ -201,6 +204,7 @@ impl Traffic {
                 encode(self.version, &disconnect, out);
             }
         }
+        // Flush the DISCONNECT packets.
         pool.turn(self, Some(Duration::ZERO))?;
         (0..self.client_count()).for_each(|client| pool.close(client));
         Ok(())
@@ -212,6 +216,9 @@ impl Traffic {
         let burst = match &mut self.pacing {
             Pacing::Windowed { burst } => *burst,
             Pacing::FixedRate { schedule, .. } => {
+                // Queue each due message on a publisher, as its intended send time. Latency is
+                // measured from that time, even if the message has to wait. The flow's window does
+                // not apply.
                 let queued = self
                     .publishers
                     .iter()
@@ -227,6 +234,8 @@ impl Traffic {
                 return self.send_queued(pool);
             }
         };
+        // Windowed pacing: reclaim the credit of completed deliveries, then let each publisher
+        // spend it.
         self.flows.iter_mut().for_each(Flow::update_credit);
         let publisher_count = self.publishers.len();
         let mut remaining = max_messages;
@@ -238,6 +247,7 @@ impl Traffic {
             if batch_size == 0 {
                 continue;
             }
+            // There is no buffer while the connection is closed or an earlier write is blocked.
             if let Some(out) = pool.output_buffer(self.subscribers.len() + index) {
                 (0..batch_size).for_each(|_| publisher.send(now_ns, flow, out));
                 remaining -= batch_size;
@@ -271,8 +281,9 @@ impl Traffic {
         self.publishers.iter().all(Publisher::is_idle) && self.flows.iter().all(Flow::is_complete)
     }
 
-    /// Verifies, counts and acknowledges a message that the subscriber `client` has received. A QoS
-    /// 2 delivery returns its credit only on PUBREL.
+    /// Verifies, counts and acknowledges a message that the subscriber `client` has received.
+    /// `on_completed` returns the delivery's credit to the flow; for QoS 2, that happens only on
+    /// PUBREL.
     fn on_message(
         &mut self,
         client: usize,
@@ -284,9 +295,12 @@ impl Traffic {
             PayloadHeader::from_payload(publish.payload).ok_or(CloseCause::UnknownMessage)?;
         let subscriber = &mut self.subscribers[client];
         let flow = &mut self.flows[subscriber.flow_index];
+        // Classify the message by its sequence number. `None` means an unexpected publisher.
         let arrival = subscriber.check.on_arrival(header);
         let arrival = arrival.ok_or(CloseCause::UnknownMessage)?;
+        // The flow also detects duplicates across the members of a shared subscription.
         match flow.on_arrival(header, arrival) {
+            // MQTT allows a QoS 1 redelivery with DUP set. Any other duplicate is an error.
             Arrival::Duplicate if publish.duplicate && publish.qos == QoS::AtLeastOnce => {
                 self.counters.redelivered += 1;
             }

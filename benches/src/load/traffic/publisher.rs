@@ -29,6 +29,7 @@ pub struct Publisher {
     qos: QoS,
     messages: Vec<Message>,
     packet_ids: PacketIds,
+    /// Number of messages sent so far, which is also the next sequence number.
     published: u32,
     /// In a run with a fixed message rate, the scheduled times (in nanoseconds) of the messages
     /// that are due but not yet sent. Bounded by the run's rate times its duration.

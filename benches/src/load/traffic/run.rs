@@ -74,6 +74,7 @@ pub fn measure(
     let warm_up_start = Instant::now();
     run.publish(u64::MAX, |_| warm_up_start.elapsed() >= limits.warm_up)?;
     let start = Snapshot::capture(run.traffic, target)?;
+    // Discard the latencies recorded during the warm-up.
     run.traffic.latency.clear();
     let max_messages = limits.messages.unwrap_or(u64::MAX);
     let published_before = start.counters.published;
@@ -139,6 +140,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
+    /// Waits until every message has been acknowledged and delivered, or the run is stuck.
+    /// Fixed-rate messages that were due but could not be sent yet still go out.
     fn drain(&mut self) -> Result<()> {
         while !self.traffic.is_complete() && !self.is_stuck() {
             self.traffic.send_queued(self.pool);

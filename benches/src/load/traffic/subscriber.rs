@@ -12,15 +12,16 @@ pub struct Subscriber {
     pub client_id: String,
     /// The filters to subscribe to, and how many of them have been sent and acknowledged.
     pub subscriptions: SubscribeQueue,
-    /// Index of this subscriber's `Flow`: a group of publishers and their subscribers, in which the
-    /// publishers pause while the subscribers lag too far behind.
+    /// Index of this subscriber's `Flow`, a group of publishers and their subscribers. A flow's
+    /// publishers pause while its subscribers lag too far behind.
     pub flow_index: usize,
     /// Position among the subscribers of its `Flow`.
     pub index_in_flow: usize,
     pub check: SequenceCheck,
 }
 
-/// One sequence tracker for each publisher, with consecutive IDs starting at `first_publisher`.
+/// Checks the sequence numbers that a subscriber receives. `trackers[i]` follows the publisher
+/// whose ID is `first_publisher + i`.
 #[derive(Clone, Debug)]
 pub enum SequenceCheck {
     /// The subscriber should receive every message of these publishers.
@@ -28,7 +29,7 @@ pub enum SequenceCheck {
         first_publisher: u32,
         trackers: Vec<CompleteTracker>,
     },
-    /// The subscriber receives only some messages, so gaps are allowed.
+    /// Gaps are allowed: the subscription is shared, or its filters match only some messages.
     Sparse {
         first_publisher: u32,
         trackers: Vec<SparseTracker>,

@@ -38,6 +38,7 @@ pub(crate) struct ApiServer {
 pub(crate) struct ApiState {
     /// The only namespace that the service account may access.
     pub(crate) namespace: &'static str,
+    /// The Service whose EndpointSlices the client is expected to list.
     pub(crate) service: &'static str,
     pub(crate) accepted_token: String,
     /// Forbidden operations, such as `list endpointslices`.
@@ -46,6 +47,7 @@ pub(crate) struct ApiState {
     pub(crate) predates_slices: bool,
     pub(crate) slices: Vec<Value>,
     pub(crate) endpoints: Value,
+    /// Lease objects by name. Discovery creates one to record which cluster was formed.
     pub(crate) leases: BTreeMap<String, Value>,
     /// Slices per page, regardless of the requested limit.
     pub(crate) page_size: usize,
@@ -53,7 +55,7 @@ pub(crate) struct ApiState {
     pub(crate) failure: Option<StatusCode>,
     /// Delay before each response.
     pub(crate) delay: Duration,
-    /// Rejects the next continue token with 410 Gone, then resets.
+    /// If set, the next request for a further page fails with 410 Gone, which clears the flag.
     pub(crate) expire_continue_token: bool,
 }
 

@@ -70,6 +70,8 @@ impl Relays {
         })
     }
 
+    /// Replaces the faults of all links. A `Link` is a `(from, to)` pair of node indices; links
+    /// that are not listed become fault-free.
     pub(super) fn set_faults(&self, faulty_links: &[(super::Link, LinkFaults)]) {
         for (index, link) in self.links.iter().enumerate() {
             let node_pair = (index / self.node_count, index % self.node_count);

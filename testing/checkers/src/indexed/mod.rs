@@ -2,9 +2,11 @@
 //! which groups the events by connection, session, message and fault for the property checkers.
 //!
 //! As in Jepsen, each client operation appears as an `Invoke` event followed by `Ok`, `Fail` or
-//! `Info` (outcome unknown). A session records its subscriptions twice. `subscriptions` span SUBACK
-//! to UNSUBSCRIBE, when messages *must* arrive; `requested_filters` span SUBSCRIBE to UNSUBACK,
-//! when messages *may* arrive.
+//! `Info` (outcome unknown).
+//!
+//! A session records each subscription as two periods. The one in `subscriptions` lasts from SUBACK
+//! to UNSUBSCRIBE, when messages *must* arrive. The one in `requested_filters` lasts from SUBSCRIBE
+//! to UNSUBACK, when messages *may* arrive.
 //!
 //! The record types are defined in `records`.
 
@@ -33,8 +35,8 @@ pub struct IndexedHistory {
     /// Reads of a topic's retained message, which a client makes by subscribing to the topic.
     pub reads: Vec<RetainedRead>,
     pub faults: Vec<Fault>,
-    /// The hashes of their replicated state that nodes reported, with the revision (Raft log index)
-    /// of each.
+    /// Reports from the nodes, each with a hash of the node's replicated state and the revision
+    /// (Raft log index) of that state.
     pub views: Vec<View>,
     /// The cluster's tables of subscription routes and clients, each as listed by one node.
     pub state_dumps: Vec<StateDump>,
@@ -184,6 +186,7 @@ impl IndexedHistory {
         }
     }
 
+    /// Records the start of an operation, and returns what `complete` needs if it succeeds.
     fn invoke(&mut self, at: Micros, operation_id: u64, action: &Action) -> Operation {
         match action {
             Action::Connect {
@@ -233,6 +236,7 @@ impl IndexedHistory {
                 }
             }
             Action::Unsubscribe { connection, filter } => {
+                // Messages are no longer required, but stay allowed until the UNSUBACK.
                 if let Some(session) = self.session_mut(*connection) {
                     session.unsubscribe(at, filter);
                 }
@@ -302,6 +306,7 @@ impl IndexedHistory {
         }
     }
 
+    /// Records the successful response to an operation.
     fn complete(&mut self, at: Micros, operation_id: u64, response: &Response) {
         // Operations are never removed, because a message may be retransmitted after its
         // acknowledgement.
@@ -344,6 +349,7 @@ impl IndexedHistory {
                 let (connection, filter, sent_at) = (*connection, filter.clone(), *sent_at);
                 if let Some(session) = self.session_mut(connection) {
                     let filters = session.requested_filters.iter_mut();
+                    // An UNSUBSCRIBE does not cancel a SUBSCRIBE that was sent after it.
                     let removed = filters.filter(|requested| {
                         requested.filter == filter && requested.since <= sent_at
                     });
@@ -363,6 +369,8 @@ impl IndexedHistory {
         }
     }
 
+    /// Attaches the connection to the client's previous session if the broker resumed it, and
+    /// otherwise to a new session.
     fn on_connack(&mut self, at: Micros, connection_id: u32, session_present: bool) {
         let Some(connection) = self.connections.get_mut(&connection_id) else {
             return;
@@ -413,6 +421,7 @@ impl IndexedHistory {
         Some(&mut self.sessions[session])
     }
 
+    /// Records the end of a connection. Only the first time and reason are kept.
     fn close_connection(&mut self, at: Micros, connection: u32, reason: CloseReason) {
         if let Some(connection) = self.connections.get_mut(&connection) {
             connection.closed.get_or_insert((at, reason));

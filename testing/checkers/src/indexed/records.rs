@@ -41,6 +41,7 @@ pub struct Session {
     pub node: String,
     pub is_persistent: bool,
     pub connections: Vec<u32>,
+    /// The subscriptions that a SUBACK granted.
     pub subscriptions: Vec<Subscription>,
     /// Every filter that the client subscribed to, whether or not a SUBACK arrived.
     pub requested_filters: Vec<RequestedFilter>,
@@ -130,6 +131,7 @@ pub struct View {
 }
 
 impl Session {
+    /// Whether the client has sent a SUBSCRIBE for `filter` that no UNSUBACK has ended since.
     pub(super) fn has_requested(&self, filter: &str) -> bool {
         let mut filters = self.requested_filters.iter();
         filters.any(|requested| requested.filter == filter && requested.until.is_none())
@@ -157,7 +159,8 @@ impl Subscription {
 }
 
 impl RequestedFilter {
-    /// Whether this filter justifies delivering `sent` at `received_at`.
+    /// Whether this filter justifies delivering `sent` at `received_at`. A message published before
+    /// the UNSUBACK may still arrive after it.
     pub fn allows(&self, sent: &SentMessage, received_at: Micros) -> bool {
         let was_active =
             self.since <= received_at && self.until.is_none_or(|until| sent.sent_at <= until);

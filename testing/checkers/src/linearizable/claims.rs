@@ -104,6 +104,7 @@ impl Specification for Claims {
                     .observe_epoch(*state, Some(ownership.epoch))
                     .filter(|state| state.is_some_and(|current| current.owner == ownership.owner)),
             },
+            // Always possible. The owner is kept unless it is an earlier incarnation of this node.
             ClaimsStep::Register(incarnation) => Some(state.filter(|current| {
                 current.owner.node != incarnation.node
                     || current.owner.incarnation >= incarnation.incarnation
@@ -125,8 +126,12 @@ impl Claims {
         match response {
             Some(ClaimResponse::Granted(epoch)) => succeeds.then(|| owned_at(Some(epoch))),
             Some(ClaimResponse::Conflict(current)) => {
+                // A conflict is possible only if the epoch that it reports is current and is not
+                // the expected one.
                 (current != expected).then(|| self.observe_epoch(state, current))?
             }
+            // Without a response, the state alone decides the outcome. If the claim succeeds, its
+            // epoch stays unknown until a later operation observes it.
             None if succeeds => Some(owned_at(None)),
             None => Some(state),
         }

@@ -7,16 +7,16 @@ use super::Specification;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Register;
 
-/// A register operation. No two writes of a run use the same value.
+/// A register operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegisterStep {
     /// `None` removes the value.
     Write(Option<u64>),
     /// A read and the value that it returned.
     Read(Option<u64>),
-    /// Removes the value if it is less than the given one. This models a node's registration of a
-    /// topic filter: the value is the node's restart count at the time, and a restart drops the
-    /// registrations with a lower count.
+    /// Removes the register's value if it is less than the given minimum. This models a node's
+    /// registration of a topic filter: the value is the node's restart count when it registered,
+    /// and a restart drops the registrations with a lower count.
     Expire(u64),
 }
 

@@ -36,7 +36,8 @@ fn pending<S>(invoked: u64, step: S) -> Span<S> {
     }
 }
 
-/// Runs the search and asserts that the brute-force check agrees with it.
+/// Whether `check`, the search under test, finds that no order of the spans satisfies the
+/// specification. Asserts that the brute-force reference agrees.
 fn is_violation<S: Specification>(specification: &S, spans: &[Span<S::Step>]) -> bool {
     let has_violation = matches!(
         check(specification, spans, MAX_SEARCH_STEPS),

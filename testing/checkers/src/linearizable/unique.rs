@@ -72,7 +72,9 @@ pub fn check<V: Ord + Clone>(spans: &[Span<Access<V>>]) -> Result<(), Contradict
             });
         }
     }
-    // Forward zones are disjoint at this point, so at most one can enclose another group.
+    // Any other group can take effect at one instant between its `last_invoked` and its
+    // `first_completed`, unless a forward zone encloses that whole interval. The zones are now
+    // known to be disjoint, so only the last one that starts before the interval can enclose it.
     for group in groups.iter().filter(|group| !group.is_forward()) {
         let later_index =
             forward.partition_point(|zone| zone.first_completed.0 < group.last_invoked.0);

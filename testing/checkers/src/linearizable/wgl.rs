@@ -25,8 +25,8 @@ pub enum Verdict {
     Exhausted,
 }
 
-/// Searches for a linearization of `spans`. `max_iterations` limits the iterations of the search,
-/// each of which examines one call or return; it is unrelated to `S::Step`.
+/// Searches for a linearization of `spans`, giving up after `max_iterations`. Each iteration
+/// examines one call or return.
 pub fn check<S: Specification>(
     specification: &S,
     spans: &[Span<S::Step>],
@@ -162,12 +162,13 @@ impl<'a, S: Specification> Search<'a, S> {
             self.try_call(event);
             return Progress::Continue;
         }
+        // This operation returns without having been linearized, so the current attempt has failed.
         self.record_failure(event.span);
         self.backtrack()
     }
 
-    /// Linearizes the call next, if the specification allows it and the result has not been
-    /// explored yet. Otherwise moves on to the next event.
+    /// Makes this call the next operation of the linearization, if the specification allows it and
+    /// the result has not been explored yet. Otherwise moves on to the next event.
     fn try_call(&mut self, event: Event) {
         let step = &self.spans[event.span].step;
         if let Some(state) = self.specification.apply(&self.state, step) {
@@ -187,6 +188,7 @@ impl<'a, S: Specification> Search<'a, S> {
         self.cursor = event.next;
     }
 
+    /// Undoes the most recently linearized call and resumes the walk just after it.
     fn backtrack(&mut self) -> Progress {
         let Some((span, state)) = self.stack.pop() else {
             return Progress::Stuck;
@@ -226,6 +228,8 @@ impl<'a, S: Specification> Search<'a, S> {
         self.events[next].previous = previous;
     }
 
+    /// Reverses `unlink`. An unlinked event keeps its own links, which are valid again because
+    /// events are relinked in reverse order.
     fn relink(&mut self, position: usize) {
         let Event { previous, next, .. } = self.events[position];
         self.events[previous].next = position;

@@ -36,6 +36,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             continue;
         };
         result.checked += 1;
+        // `Lost` means that the node or the network closed the connection, not the client.
         let Some((closed_at, CloseReason::Lost)) = connection.closed else {
             continue;
         };
@@ -64,7 +65,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     result
 }
 
-/// Whether the same client had started a newer connection by `closed_at`.
+/// Whether the same client had started a newer connection by `closed_at`, in which case MQTT
+/// requires the old one to be closed. Connection IDs increase in the order of the attempts.
 fn is_taken_over(
     history: &IndexedHistory,
     connection_id: u32,

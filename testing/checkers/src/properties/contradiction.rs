@@ -29,8 +29,10 @@ pub(super) fn find_contradiction<V: Ord + Clone>(
         Contradiction::NeverWritten { read } => vec![read],
         Contradiction::ReadBeforeWrite { read, write } => vec![read, write],
         Contradiction::Interleaved { first, second } => {
-            // Each group is the write and the reads of one value. The `.1` fields are indices into
-            // `spans`.
+            // A group is the write and the reads of one value, and each of these two groups must be
+            // ordered before the other. Three operations per group show this: the write, the first
+            // to complete and the last to be invoked. The last two are given as (time, index into
+            // `spans`).
             let groups = [first, second].into_iter();
             groups
                 .flat_map(|group| [group.write, group.first_completed.1, group.last_invoked.1])

@@ -14,7 +14,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         // Only a comparison between two different nodes counts as a checked case.
         result.checked += u64::from(first.node != view.node);
         if first.digest != view.digest {
-            // The time span, the terms by which reports select related events, and the text.
+            // The arguments are the violation's time span, the search terms with which the report
+            // finds related events, and the description.
             result.add_violation(
                 first.at..view.at,
                 &[

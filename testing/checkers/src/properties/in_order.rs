@@ -22,8 +22,9 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                 continue;
             };
             let is_new = seen_ids.insert(received.id.as_str());
-            // Retransmissions are exempt, because a new subscriber may have missed the original. So
-            // are shared subscriptions, which receive messages left by other members.
+            // Only a message's first arrival is checked. Messages that the publisher retransmitted
+            // are exempt, because a new subscriber may have missed the original. So are shared
+            // subscriptions, where a member may be sent older messages that another member left.
             if !is_new
                 || sent.retransmitted_at.is_some()
                 || has_shared_subscription(session, &received.topic)
@@ -35,7 +36,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             let newest = latest.entry(stream).or_insert((sent, *received_at));
             if sent.sequence < newest.0.sequence {
                 let (later, later_received_at) = *newest;
-                // The time span, the IDs by which reports select related events, and the text.
+                // A violation has a time span, the messages and clients involved, and a
+                // description.
                 result.add_violation(
                     sent.sent_at..*received_at,
                     &[&sent.message.id, &later.message.id, &session.client],

@@ -41,6 +41,8 @@ fn find_problem(
         return Some("but it was never published");
     };
     let message = &sent.message;
+    // A matching filter allows the delivery if its SUBSCRIBE was sent before the message arrived,
+    // unless the message was published after the filter's UNSUBACK.
     let is_subscribed = session
         .requested_filters
         .iter()

@@ -11,13 +11,14 @@ use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
 /// Time allowed for an accepted message to be sent on to its subscribers.
 const DISPATCH_GRACE: Micros = SECOND / 20;
 
-/// Publisher connection, topic and QoS. Messages of one stream are delivered in order.
+/// The messages that share a publisher connection, topic and QoS. They are delivered in order.
 type Stream<'a> = (u32, &'a str, u8);
 
 /// Checks every non-shared subscription against the messages published while it was active.
 ///
-/// `required_since` returns the time from which a delivery is required, provided that the
-/// subscriber stays connected, or `None` if it is not required.
+/// `required_since` is the checker's rule. It returns the time from which the message is owed to
+/// the subscriber, or `None` if it need not be delivered. It may assume that the subscriber stays
+/// connected.
 pub(super) fn check(
     history: &IndexedHistory,
     required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
@@ -50,11 +51,14 @@ pub(super) fn check(
                 let is_still_subscribed = subscription
                     .until
                     .is_none_or(|until| required_at + DISPATCH_GRACE <= until);
-                // A later message of the same stream has arrived, so this one is overdue.
+                // Whether a later message of the same stream has arrived. `sequence` is the
+                // position in the order of sending.
                 let has_later_message = newest
                     .get(&stream(sent))
                     .is_some_and(|newest_sequence| sent.sequence < *newest_sequence);
-                // A missing message counts only if it can no longer be on its way.
+                // A missing message counts only if it can no longer be on its way: either the
+                // subscriber stayed until the run finished, or a later message arrived and no fault
+                // explains the gap.
                 let is_overdue = || {
                     stayed_connected(history, session)
                         || has_later_message && is_fault_free(history, session, sent, required_at)
@@ -122,9 +126,9 @@ fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
     !has_left && history.phase(Phase::Finished).is_some()
 }
 
-/// Whether no fault disrupted the subscriber's node between the publish and `required_at`. A
-/// partitioned node may miss messages and still deliver later ones before it disconnects its
-/// clients, so a fault counts until `DISCONNECT_GRACE` after it was healed.
+/// Whether the subscriber's node was neither crashed nor unreachable between the publish and
+/// `required_at`. A partitioned node may miss messages and still deliver later ones before it
+/// disconnects its clients, so a fault counts until `DISCONNECT_GRACE` after it was healed.
 fn is_fault_free(
     history: &IndexedHistory,
     session: &Session,

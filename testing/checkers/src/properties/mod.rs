@@ -33,7 +33,8 @@ use crate::history::Micros;
 use crate::indexed::IndexedHistory;
 
 pub const SECOND: Micros = 1_000_000;
-/// How long after a fault a node may take to notice what it missed and disconnect its clients.
+/// How long after a fault a node may take to notice that it missed messages and to disconnect its
+/// clients. Checkers treat the node as disrupted until then.
 const DISCONNECT_GRACE: Micros = 15 * SECOND;
 
 /// A guarantee and the function that checks it.

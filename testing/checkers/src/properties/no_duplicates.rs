@@ -30,6 +30,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                 continue;
             };
             let sent = history.messages.get(&received.id);
+            // Whether a retransmission by the publisher excuses the second copy. At QoS 1 it always
+            // does; at QoS 2 the broker must normally deduplicate it.
             let is_retransmitted = sent.is_some_and(|sent| {
                 // If the publisher moved to another node, that node cannot know whether the old one
                 // forwarded the message. Persistent sessions are still protected, because they read
@@ -39,8 +41,10 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                     && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
             });
             let is_marked_duplicate = received.duplicate && received.qos == 1;
-            // The history lists the other copy first, but the client read it later, from its
-            // previous connection. So the client had not seen that copy when this one was sent.
+            // `session.received` is ordered by connection, not by time. If the previous copy has
+            // the later time, the client read it from its old connection only after this copy had
+            // arrived on the new one. The client had not acknowledged it, so the broker was right
+            // to send the message again.
             let connection = history.connections.get(&received.connection);
             let connected_at = connection.and_then(|connection| connection.connected_at);
             let is_late_read = previous_at > *received_at

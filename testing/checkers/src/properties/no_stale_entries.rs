@@ -24,6 +24,7 @@ struct Expected<'a> {
 pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let mut result = CheckResult::default();
     let (routes, clients) = (expected_routes(history), expected_clients(history));
+    // A dump is one node's listing of the tables, which cover the whole cluster.
     for dump in &history.state_dumps {
         let listed = dump.routes.iter().flat_map(|(filter, nodes)| {
             let nodes = nodes.iter();
@@ -83,6 +84,7 @@ fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
 }
 
 impl Expected<'_> {
+    /// Reports each stale or missing entry in `listed`, the table as `node` lists it.
     fn compare(
         &self,
         result: &mut CheckResult,
@@ -116,7 +118,8 @@ impl Expected<'_> {
     }
 }
 
-/// The time of the last CONNECT with client ID `name`, or the last SUBSCRIBE to filter `name`.
+/// The time of the last CONNECT with client ID `name`, or the last SUBSCRIBE to filter `name`. A
+/// violation is reported for the period from then to the end of the run.
 fn last_request_time(history: &IndexedHistory, name: &str) -> Micros {
     let connections = history.connections.values();
     let connect_times = connections

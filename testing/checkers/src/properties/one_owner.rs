@@ -21,8 +21,10 @@ const LEASE_DURATION: Micros = 6 * SECOND;
 /// The register operations of one client ID, each with a description for reports.
 #[derive(Default)]
 struct ClientRegister {
-    /// Each operation with the times at which it was invoked and completed.
+    /// Each operation with the times at which it was invoked and completed. The value written or
+    /// read is a connection ID.
     spans: Vec<Span<Access<u32>>>,
+    /// `descriptions[i]` describes `spans[i]`.
     descriptions: Vec<String>,
 }
 
@@ -84,6 +86,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     let mut result = CheckResult::default();
     for (name, client) in clients {
         result.checked += client.spans.len() as u64;
+        // A contradiction is a small set of operations that cannot be linearized.
         if let Some((span, counterexample)) =
             find_contradiction(&client.spans, &client.descriptions)
         {
@@ -123,8 +126,9 @@ fn deliveries(history: &IndexedHistory) -> impl Iterator<Item = ServedMessage<'_
     })
 }
 
-/// Whether the node was unreachable and so could not have known about a newer connection. A fault
-/// counts until `LEASE_DURATION` after it was healed.
+/// Whether `served` is exempt from the check because its node was cut off from other nodes and so
+/// could not have known about a newer connection. A fault counts until `LEASE_DURATION` after it
+/// was healed.
 fn is_excused(
     history: &IndexedHistory,
     connection: &Connection,
@@ -134,7 +138,8 @@ fn is_excused(
     let nodes = [connection.node.as_str()];
     let mut faults = history.faults_affecting(&nodes, start..end + 1, LEASE_DURATION);
     faults.any(|fault| {
-        // Once its lease has expired, the node must stop acknowledging until it rejoins.
+        // Once its lease has expired, the node must stop acknowledging until it rejoins, so only
+        // its deliveries remain excused.
         let lease_has_expired = fault.span.start + LEASE_DURATION < start;
         fault.effect == FaultEffect::Unreachable && !(served.is_ack && lease_has_expired)
     })
@@ -164,12 +169,14 @@ mod tests {
             .receive(1, "m1");
         let result = check(&delivered.to_history());
         assert_eq!(result.violations.len(), 1);
+        // Allowed: the message was published before the second connection was made.
         let in_flight = script()
             .publish(1, "m1", "t", 1)
             .connect(2, "client", "rep2")
             .acknowledge("m1");
         let result = check(&in_flight.to_history());
         assert_eq!(result.violations.len(), 0);
+        // Allowed: `rep1` cannot know of the second connection, and its lease is still valid.
         let partitioned = script()
             .inject_fault("partition", &["rep1"], FaultEffect::Unreachable)
             .connect(2, "client", "rep2")

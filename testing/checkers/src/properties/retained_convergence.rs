@@ -68,12 +68,13 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     result
 }
 
+/// The ID of the retained message that `read` received, or `None` if it received none.
 fn returned_id(read: &RetainedRead) -> Option<&str> {
     read.response.as_ref().map(|(_, id)| id.as_str())
 }
 
-/// Finds a write that was acknowledged before `read_at` and is definitely newer than the retained
-/// message `retained_id`, which therefore should not have survived.
+/// Finds a write that should have replaced the retained message `retained_id`: one that is
+/// definitely newer than that message and was acknowledged before `read_at`.
 fn find_lost_write<'a>(
     writes: &[&'a SentMessage],
     retained_id: Option<&str>,

@@ -46,6 +46,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
 
 impl<'a> TopicRegister<'a> {
     fn add_write(&mut self, history: &IndexedHistory, sent: &'a SentMessage) {
+        // An unacknowledged write has no end time: it may take effect at any later time, or never.
         let completed = sent.acknowledged_at;
         self.spans.push(Span {
             invoked: sent.sent_at,

@@ -1,5 +1,5 @@
-//! Checks that a client reconnecting to its persistent session always gets Session Present, on any
-//! node and after any fault.
+//! Checks, in the recorded history of a test run, that a client reconnecting to its persistent
+//! session always gets Session Present, on any node and after any fault.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,11 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         .values()
         .filter(|connection| connection.is_persistent)
     {
+        // Skip connection attempts that were never accepted.
         let Some(connected_at) = connection.connected_at else {
             continue;
         };
+        // A client's first connection has no session to resume.
         let Some(previous) = last_connection.insert(&connection.client, connection) else {
             continue;
         };

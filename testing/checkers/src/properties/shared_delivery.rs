@@ -2,7 +2,8 @@
 //! every matching shared subscription group.
 //!
 //! A group is *persistent* once a member with a persistent session has subscribed with QoS 1 or 2.
-//! The cluster then stores the group's messages, so a node fault is no excuse for losing them.
+//! The cluster then stores the group's messages, so a node fault is no excuse for losing them. A
+//! member is *stable* if it was still subscribed and connected when the run finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     for ((group, filter), members) in groups {
         // For each message ID: the clients that received it, and their nodes.
         let mut receivers = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
-        // Messages that a member left unacknowledged go to another member with the DUP flag.
+        // Messages that a member left unacknowledged go to another member with the DUP flag. Such a
+        // copy shows that the message arrived, but does not count as a second delivery.
         let mut redelivered = BTreeSet::<&str>::new();
         for member in &members {
             for (_, received) in &member.received {
@@ -49,7 +51,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             if !is_only_for_group(sent, filter, &members) || sent.retransmitted_at.is_some() {
                 continue;
             }
-            // Delivery is guaranteed only if a member that never left had subscribed by then.
+            // An acknowledged message must arrive if a stable member had subscribed before it was
+            // sent.
             let must_arrive = sent.acknowledged_at.is_some()
                 && stable_since.is_some_and(|stable_since| stable_since <= sent.sent_at);
             let receivers = receivers.get(sent.message.id.as_str());
@@ -61,12 +64,15 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                     members.iter().map(|member| &*member.node).collect(),
                 ),
             };
+            // The cluster stores a message only if the group was already persistent and the QoS is
+            // 1 or 2.
             let is_persisted = persistent_since.is_some_and(|since| since <= sent.sent_at);
             let is_persisted = is_persisted && sent.message.qos > 0;
             if !is_persisted && is_excused_by_fault(history, sent, nodes) {
                 continue;
             }
-            // A member that stayed until the end must have drained the group's backlog.
+            // A stored message waits for a member, so it must arrive even if the stable member
+            // subscribed only after it was sent.
             let must_arrive = must_arrive
                 || is_persisted && sent.acknowledged_at.is_some() && stable_since.is_some();
             let has_arrived = !clients.is_empty() || redelivered.contains(sent.message.id.as_str());
@@ -92,7 +98,8 @@ fn is_only_for_group(sent: &SentMessage, filter: &str, members: &[&Session]) -> 
     matches_group && !matches_non_shared
 }
 
-/// The time from which the group is persistent, if it is.
+/// The time from which the group is persistent, if it is. Subscriptions that ended (`until` is set)
+/// are ignored.
 fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
     let persistent = members.iter().filter(|member| member.is_persistent);
     let subscriptions = persistent.flat_map(|member| &member.subscriptions);
@@ -102,8 +109,8 @@ fn persistent_since(members: &[&Session], filter: &str) -> Option<Micros> {
     active.map(|subscription| subscription.since).min()
 }
 
-/// The earliest subscription time among members that stayed subscribed and connected until the run
-/// finished. `None` if there is no such member or the run did not finish.
+/// The earliest subscription time of any stable member. `None` if there is no such member or the
+/// run did not finish.
 fn stable_member_since(
     history: &IndexedHistory,
     members: &[&Session],

@@ -16,6 +16,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     missing_deliveries::check(history, |sent, session, subscription| {
         let sent_at = sent.sent_at;
         let publisher = history.publisher_connection(sent)?;
+        // The node is assumed to have read the PUBLISH if the publisher's connection stayed open
+        // for `READ_GRACE` after sending it.
         let was_read_by_node = publisher
             .closed
             .is_none_or(|(closed_at, _)| sent_at + READ_GRACE < closed_at);
@@ -24,6 +26,8 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         let may_be_held = sent.message.qos > 0 && sent.acknowledged_at.is_none();
         let may_be_dropped =
             may_be_held && publisher.closed.is_some() || sent.rejected_at.is_some();
+        // Find the subscriber's connection that was open when the message was sent and for
+        // `READ_GRACE` afterwards. If there is none, the delivery is not required.
         let mut connections = session.connections.iter();
         let subscriber = connections.find_map(|id| {
             let connection = &history.connections[id];

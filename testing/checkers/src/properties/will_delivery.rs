@@ -31,14 +31,14 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         };
         result.checked += 1;
         let counts = deliveries.get(will.message.id.as_str());
-        // Delivered when it must not be, or more than once.
+        // Report each session that received the will although it was not due, or more than once.
         for (index, count) in counts.into_iter().flatten() {
             if !must_publish || *count > 1 {
                 let session = &history.sessions[*index];
                 report_violation(&mut result, session, connection, will, *count);
             }
         }
-        // Not delivered to a subscriber that was connected throughout.
+        // Report each subscriber that stayed connected throughout but missed a will that was due.
         let has_received = |index| counts.is_some_and(|counts| counts.contains_key(index));
         for (index, session) in stable_sessions.iter().filter(|_| must_publish) {
             if !has_received(index) && is_subscribed(session, connection, will) {
@@ -79,9 +79,13 @@ fn must_publish_will(
     connection: &Connection,
 ) -> Option<bool> {
     let connected_at = connection.connected_at?;
+    // Whether the client's node was crashed or unreachable during `window` or just before it.
     let is_disrupted = |window| history.is_disrupted(&[&connection.node], window, FAULT_GRACE);
     match connection.closed {
+        // The connection is still open.
         None => Some(false),
+        // The client sent DISCONNECT. The will may still be published if the rest of the cluster
+        // does not learn of the DISCONNECT in time.
         Some((closed_at, CloseReason::Disconnected)) => {
             let is_certain = !is_disrupted(closed_at..closed_at + FAULT_GRACE)
                 && !reconnects_elsewhere(history, connection_id, connection, closed_at);
@@ -91,7 +95,8 @@ fn must_publish_will(
         Some((closed_at, CloseReason::Aborted)) => {
             (!is_disrupted(connected_at..closed_at + FAULT_GRACE)).then_some(true)
         }
-        // The node may have crashed, or may have closed the connection and published the will.
+        // The node or the network closed the connection. The node may have crashed, or may have
+        // published the will.
         Some((_, CloseReason::Lost)) => None,
     }
 }
@@ -122,7 +127,8 @@ fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
 }
 
 /// Whether `session` subscribed to the will's topic before the will was due, and never
-/// unsubscribed.
+/// unsubscribed. Shared subscriptions (those with a group) do not count, because another member may
+/// receive the will. `will_owner` is the connection that registered the will.
 fn is_subscribed(session: &Session, will_owner: &Connection, will: &SentMessage) -> bool {
     let due_at = will_owner
         .closed

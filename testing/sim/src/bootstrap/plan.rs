@@ -12,7 +12,8 @@ use quorate_checkers::rng::Rng;
 /// By this time all faults have ended and every node has discovered every other.
 pub const FAULT_PHASE_MS: u64 = 30_000;
 /// Discovery deadline for plans with at least twice the expected number of cores. It is shorter
-/// than the time for which cores wait for further peers before forming a cluster.
+/// than the 5 s for which cores wait for further peers, so all cores know each other before any of
+/// them forms a cluster.
 const FAST_DISCOVERY_MS: u64 = 4_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,8 +107,10 @@ impl BootstrapPlan {
         plan
     }
 
-    /// Delays discovery between two groups that share one core, which itself discovers only one of
-    /// them. Only that core's promise to a single founder stops both groups from forming a cluster.
+    /// Splits the cores into two sides, by even and odd number, that discover each other late. All
+    /// nodes know `shared_core` at once, so each side can reach a quorum by including it, while
+    /// `shared_core` itself at first knows only the odd side. Only the rule that a core promises
+    /// its support to a single founder stops both sides from forming a cluster.
     fn split_discovery(&mut self, rng: &mut Rng) {
         let shared_core = self.cores - 1;
         let side = |core: u64| core % 2;
@@ -125,7 +128,8 @@ impl BootstrapPlan {
         }
     }
 
-    /// Returns the plan without the fault at `index`, or `None` if there is no such fault.
+    /// Returns the plan without the fault at `index`, or `None` if there is no such fault. Used to
+    /// shrink a failing plan.
     pub fn without_fault(&self, index: usize) -> Option<Self> {
         let mut shrunk = self.clone();
         (index < self.faults.len()).then(|| {

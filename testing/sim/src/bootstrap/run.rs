@@ -3,6 +3,11 @@
 //! *founder*, and forms the cluster once enough cores have durably *promised* to support it and no
 //! other. Replicants (nodes outside Raft) only answer probes.
 //!
+//! A probe asks a node for its state, and may also ask for its promise. A core holds at most one
+//! promise, which names a founder and the cluster to be formed; a founder first promises itself.
+//! A node's `disk` (its promise and cluster) survives a crash. Its `process` does not, and is
+//! `None` while the node is down.
+//!
 //! A run starts with a phase of crashes, partitions and message loss. It fails if two clusters
 //! form, or if some core has not joined a cluster by the deadline.
 
@@ -41,6 +46,7 @@ pub struct BootstrapOutcome {
 enum Event {
     Start(u64),
     Crash(u64),
+    /// The node starts a round of probes.
     StartRound(u64),
     /// A probe arrives: sender, receiver, round and the promise that it requests, if any.
     Probe(u64, u64, u64, Option<PromiseIndex>),
@@ -50,6 +56,7 @@ enum Event {
     EndRound(u64, u64),
     /// The write at this index of `Run::writes` becomes durable.
     WriteSynced(u64, usize),
+    /// The node tries to join the cluster that it has found, which is in `process.joining`.
     TryJoin(u64),
 }
 
@@ -66,6 +73,8 @@ struct Run<'a> {
     events: BinaryHeap<Reverse<(u64, u64, u64, Event)>>,
     next_seq: u64,
     nodes: Vec<Node>,
+    /// Every promise that a founder has requested. Like `responses` and `writes`, this list only
+    /// grows, so the indices in events stay valid.
     promises: Vec<BootstrapPromise>,
     responses: Vec<ProbeResponse>,
     writes: Vec<PendingWrite>,
@@ -83,8 +92,11 @@ struct PendingWrite {
 /// An update of a node's durable state. Its preconditions are checked again when it is synced.
 #[derive(Clone)]
 enum DiskUpdate {
+    /// Gives this promise.
     Promise(BootstrapPromise),
+    /// Discards this promise, so that the node is free to give another.
     Release(BootstrapPromise),
+    /// Creates the cluster named in this promise, which is the founder's own.
     Form(BootstrapPromise),
     Join(ClusterId),
 }
@@ -255,6 +267,7 @@ impl Run<'_> {
         self.send_probes(id, discovered.collect(), None);
     }
 
+    /// Starts a new round by probing `targets`, and asks them for the promise `requested`, if any.
     fn send_probes(&mut self, id: u64, targets: Vec<u64>, requested: Option<PromiseIndex>) {
         let node = &mut self.nodes[id as usize];
         let promise = node.disk.promise.clone();
@@ -262,6 +275,8 @@ impl Run<'_> {
             return;
         };
         process.round += 1;
+        // The bootstrap logic waits for another round if this promise changes in the meantime,
+        // because the responses may then be out of date.
         process.probes.promise_at_start = promise;
         process.probes.pending_nodes.clone_from(&targets);
         process.probes.responses.clear();
@@ -276,6 +291,8 @@ impl Run<'_> {
         self.end_round_if_complete(id, round);
     }
 
+    /// Responds with the state of node `to`. If the node can give the requested promise, it makes
+    /// that promise durable first. `may_promise` holds unless it has already given a different one.
     fn handle_probe(&mut self, from: u64, to: u64, round: u64, requested: Option<PromiseIndex>) {
         let node = &self.nodes[to as usize];
         let Some(process) = &node.process else {
@@ -381,6 +398,7 @@ impl Run<'_> {
                 self.start_write(id, DiskUpdate::Form(promise), None);
             }
             (BootstrapAction::Join(cluster), promise) => {
+                // A founder that finds an existing cluster gives up forming its own.
                 let own_promise =
                     promise.filter(|promise| promise.founder == self.nodes[id as usize].node_id());
                 if let Some(own_promise) = own_promise {
@@ -391,6 +409,7 @@ impl Run<'_> {
                 }
                 return self.schedule(PROBE_INTERVAL_MS, id, Event::TryJoin(id));
             }
+            // The action is `Wait`: there is nothing to do until the next round.
             _ => {}
         }
         self.schedule(PROBE_INTERVAL_MS, id, Event::StartRound(id));
@@ -431,6 +450,7 @@ impl Run<'_> {
             .is_some_and(|process| process.joining.is_some());
         let disk = &mut node.disk;
         match update {
+            // The node has formed or joined a cluster in the meantime, and that is final.
             _ if disk.cluster.is_some() => {}
             DiskUpdate::Promise(promise) => {
                 if !is_joining && may_promise(disk.promise.as_ref(), &promise, mutant) {

@@ -9,7 +9,10 @@
 //!
 //! A *claim* makes a node the owner of an MQTT client ID, and its revision is the owner's *epoch*.
 //! Each run of a node is a numbered *incarnation*, called a `process` here. A restarted node
-//! registers its new incarnation with `MemberUp`, which expires its earlier routes and claims.
+//! registers its new incarnation with `MemberUp`, which *supersedes* the earlier ones and expires
+//! their routes and claims.
+//!
+//! The value of an object is represented by the `Response` that a read of it would return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +24,7 @@ use quorate_checkers::linearizable::claims::{NodeIncarnation, Ownership};
 pub struct Replay<'a> {
     /// The changes that were actually committed at each revision.
     journal: &'a Journal,
-    /// The acknowledged values, by object and revision.
+    /// The values that acknowledged operations wrote, by object and revision.
     effects: BTreeMap<Object, BTreeMap<u64, BTreeSet<Response>>>,
     /// The newest acknowledged incarnation, by node ID.
     latest_incarnations: BTreeMap<u64, u64>,
@@ -122,13 +125,15 @@ impl<'a> Replay<'a> {
         }
     }
 
+    /// Whether a newer incarnation of the same node has had its `MemberUp` acknowledged.
     fn is_superseded(&self, process: NodeIncarnation) -> bool {
         let latest = self.latest_incarnations.get(&process.node);
         latest.is_some_and(|latest| *latest > process.incarnation)
     }
 
-    /// Whether the unacknowledged `operation` could have produced `value` by taking effect last. A
-    /// write that the journal shows before `last_revision` cannot have been last.
+    /// Whether the unacknowledged `operation` could have left `object` with `value` by taking
+    /// effect last. `last_revision` is that of the last acknowledged change to `object`; a write
+    /// that the journal shows before it cannot have been last.
     fn may_produce(
         &self,
         operation: &Operation,
@@ -136,6 +141,7 @@ impl<'a> Replay<'a> {
         value: Response,
         last_revision: u64,
     ) -> bool {
+        // A route or claim of a superseded incarnation cannot remain, whichever operation made it.
         if self.expire(value, object) != value {
             return false;
         }
@@ -150,6 +156,8 @@ impl<'a> Replay<'a> {
             (Action::Claim { client, .. }, Object::Client(target_client)) => {
                 client == target_client
                     && match value {
+                        // The claim's epoch is unknown, but cannot be that of an acknowledged
+                        // claim.
                         Response::Owner(Some(owner)) => {
                             owner.owner == process
                                 && !self.granted_claims.contains(&(client, owner.epoch))
@@ -162,6 +170,7 @@ impl<'a> Replay<'a> {
             (Action::Release { client, .. }, Object::Client(target_client)) => {
                 client == target_client && value == empty_value(object)
             }
+            // A `MemberUp` may have expired the node's routes, or its claim to the client ID.
             (Action::MemberUp, Object::Route(_, node)) => {
                 node == process.node && value == empty_value(object)
             }
@@ -188,14 +197,16 @@ impl<'a> Replay<'a> {
             })
     }
 
-    /// Whether `value` was set before `last_revision`. Settings and retained messages take each
-    /// value only once, so it cannot reappear.
+    /// Whether the journal shows that `object` was set to `value` before `last_revision`, and so
+    /// was overwritten. This holds only for settings and retained messages, which never take the
+    /// same value twice.
     fn was_overwritten(&self, object: Object, value: u64, last_revision: u64) -> bool {
         matches!(object, Object::Setting(_) | Object::Retained(_))
             && self.journal.was_set_before(object, value, last_revision)
     }
 }
 
+/// The value of an object that is unset or has no owner.
 fn empty_value(object: Object) -> Response {
     match object {
         Object::Client(_) => Response::Owner(None),
@@ -227,7 +238,7 @@ mod tests {
     /// The route of node 1 for topic filter number 0.
     const ROUTE: Object = Object::Route(0, 1);
     const CLIENT: Object = Object::Client(0);
-    /// A claim of client ID number 0 that expects no current epoch, and so no owner.
+    /// A claim of client ID number 0 that succeeds only if the ID has no owner.
     const CLAIM: Action = Action::Claim {
         client: 0,
         expected: None,

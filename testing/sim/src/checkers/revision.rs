@@ -20,6 +20,7 @@ fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), Stri
     let (Action::Read(object) | Action::ReadStale(object)) = operation.action else {
         return Ok(());
     };
+    // `acknowledged` returns the completion time, the revision and the response.
     let Some((_, revision, response)) = operation.acknowledged() else {
         return Ok(());
     };
@@ -36,7 +37,8 @@ fn check_read_value(operation: &Operation, journal: &Journal) -> Result<(), Stri
     Err(format!("{operation:?} should have read {expected:?}"))
 }
 
-/// Considers only acknowledged operations, and skips local reads, which are allowed to be stale.
+/// Checks that revisions respect real time. Considers only acknowledged operations, and skips
+/// `ReadStale`, a local read that is allowed to lag.
 fn check_real_time_order(history: &History) -> Result<(), String> {
     let mut by_completion: Vec<(u64, &Operation)> = history
         .operations()
@@ -93,7 +95,7 @@ mod tests {
     use crate::history::Outcome;
     use quorate_checkers::linearizable::claims::NodeIncarnation;
 
-    /// The issuer of every operation: node 1 in its first incarnation (run).
+    /// The issuer of every operation: node 1, before any restart.
     const PROCESS: NodeIncarnation = NodeIncarnation {
         node: 1,
         incarnation: 1,

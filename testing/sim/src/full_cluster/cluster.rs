@@ -36,10 +36,11 @@ use quorate_model::mutant::ActiveMutant;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for the final messages to be delivered.
 const DELIVERY_WAIT: Duration = Duration::from_millis(500);
-/// Time allowed for retained messages to be delivered. Longer than `DELIVERY_WAIT` because a node
-/// may first have to time out waiting for a delayed message.
+/// Time allowed for retained messages to be delivered. It is longer than `DELIVERY_WAIT` because a
+/// node may first have to time out waiting for a delayed message.
 const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
-/// How often the message log of persistent sessions is trimmed of consumed messages.
+/// How often the cluster trims the *message log*, which stores messages for persistent sessions, by
+/// deleting those that have been consumed.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
@@ -91,6 +92,7 @@ pub(super) struct Cluster {
     /// The plan, oracle and network faults, shared with all nodes and clients.
     pub(super) world: Arc<World>,
     pub(super) sim: turmoil::Sim<'static>,
+    /// The simulated hosts, one per node. IDs start at 1, cores first.
     pub(super) machines: Vec<Arc<Machine>>,
     /// The machines that accept MQTT clients.
     broker_machines: Vec<Arc<Machine>>,
@@ -98,7 +100,7 @@ pub(super) struct Cluster {
     /// The faults currently in effect.
     conditions: Conditions,
     rng: Rng,
-    /// When all nodes first served. Fault times in the plan are relative to this.
+    /// When all nodes were first ready to serve. Fault times in the plan are relative to this.
     load_started_at: Duration,
     /// When the clients that read back the retained messages were added.
     retained_check_at: Option<Micros>,
@@ -151,6 +153,7 @@ impl Cluster {
     /// Runs all stages and returns how long the cluster took to settle after the faults. Returns
     /// `None` on a timeout or an invariant violation.
     fn run(&mut self) -> Option<Duration> {
+        // Wait for the nodes only: the clients have not started yet.
         self.wait_until(|cluster| convergence::pending_problems(&cluster.machines).is_empty())?;
         self.load_started_at = self.sim.elapsed();
         self.log(String::from("all nodes serve"));
@@ -167,6 +170,7 @@ impl Cluster {
         let settled_at = self.sim.elapsed();
         self.log(String::from("everything has settled"));
         lock(&self.world.oracle).mark_settled();
+        // Each publisher sends one last message to each of its topics.
         self.wait_in_stage(Stage::FinalPublish, |cluster| {
             cluster.clients.iter().all(Client::is_final_publish_done)
         })?;
@@ -198,6 +202,8 @@ impl Cluster {
         faults.collect()
     }
 
+    /// Runs for `duration` in `Stage::Idle`, in which clients receive and reconnect but publish
+    /// nothing new.
     fn run_idle_for(&mut self, duration: Duration) -> Option<()> {
         let end = self.sim.elapsed() + duration;
         while self.sim.elapsed() < end {
@@ -221,10 +227,12 @@ impl Cluster {
         }
     }
 
+    /// Like `wait`, but runs only the nodes; the clients do not advance.
     pub(super) fn wait_until(&mut self, condition: impl Fn(&Self) -> bool) -> Option<()> {
         self.wait(None, condition)
     }
 
+    /// Like `wait`, with `stage` determining what the clients do meanwhile.
     fn wait_in_stage(&mut self, stage: Stage, condition: impl Fn(&Self) -> bool) -> Option<()> {
         self.wait(Some(stage), condition)
     }
@@ -262,6 +270,7 @@ impl Cluster {
                 cpu.advance(TICK, &machine.gate);
             }
         }
+        // `fail` records a violation of the named invariant, which ends the run.
         if let Some(detail) = panics::first_panic() {
             self.world.fail(NO_PANICS, detail);
         }
@@ -298,6 +307,7 @@ impl Cluster {
         }
     }
 
+    /// Starts and ends the planned faults that are due in the coming tick.
     fn apply_faults(&mut self) {
         let now_ms = self
             .sim
@@ -314,7 +324,7 @@ impl Cluster {
             .filter(|fault| fault.from_ms < now_ms + step_ms && now_ms < fault.to_ms)
             .cloned()
             .collect();
-        // Those that start in this tick may also have a one-off effect.
+        // Faults that start in this tick may also have a one-off effect.
         for fault in active.iter().filter(|fault| now_ms <= fault.from_ms) {
             let description = fault.kind.to_string();
             self.world
@@ -346,6 +356,7 @@ impl Cluster {
             return;
         }
         let previous = std::mem::replace(&mut self.conditions, next.clone());
+        // A machine has one address, so one pair of addresses carries all its traffic to another.
         let paths = |from, to| [(address(from), address(to))];
         simulation::apply_network_conditions(
             &self.sim,
@@ -368,6 +379,7 @@ impl Cluster {
         }
     }
 
+    /// Kills the machine's process. A pause that is in effect also applies to its next process.
     fn crash(&mut self, id: u64) {
         if !self.sim.is_host_running(address(id)) {
             return;

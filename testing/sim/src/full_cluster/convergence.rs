@@ -60,7 +60,8 @@ pub fn pending_problems(machines: &[Arc<Machine>]) -> Vec<String> {
     problems
 }
 
-/// Samples the node's current state. Returns `None` if the node has not started far enough.
+/// Samples the owners of a core's routes, or the hash of a replicant's view. Returns `None` if the
+/// node has no cluster state yet.
 pub fn sample_node(handle: &ClusterHandle) -> Option<Observation> {
     match handle {
         ClusterHandle::Core(node) => {
@@ -118,8 +119,8 @@ pub fn final_state(machines: &[Arc<Machine>], client_count: u32) -> RunSummary {
     }
 }
 
-/// Returns a running core: its handle to the Raft group (`Core`), which exists only while it is a
-/// cluster member, and the node itself (`CoreNode`).
+/// Finds the first running core that is a cluster member. Returns its handle to the Raft group
+/// (`Core`), which only members have, and the node itself (`CoreNode`).
 fn first_core(machines: &[Arc<Machine>]) -> Option<(Core, CoreNode)> {
     let handles = machines.iter().filter_map(|machine| machine.node());
     let mut cores = handles.filter_map(|handle| match handle {
@@ -200,7 +201,7 @@ fn retained_ids(view: &ClusterView) -> BTreeMap<String, u32> {
 }
 
 fn check_broker(machine: &Machine) -> Result<(), String> {
-    // A core that also has the replicant role runs a broker too.
+    // Only nodes with the replicant role run a broker. A core may have that role as well.
     if !machine.roles.is_replicant() {
         return Ok(());
     }
@@ -221,6 +222,8 @@ fn check_core(node: &CoreNode, machines: &[Arc<Machine>]) -> Result<(bool, u64),
         .iter()
         .filter(|machine| machine.roles.is_core())
         .count();
+    // `is_joint`: a change of voters is still in progress. `is_up`: the cluster has registered this
+    // node's current incarnation.
     if metrics.voters.len() != core_count || metrics.is_joint || !node.is_up() {
         return Err(format!(
             "is down or has an incomplete voter set: {:?}",

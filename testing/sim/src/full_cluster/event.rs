@@ -17,7 +17,8 @@ use quorate_model::retained::QoS;
 pub struct Event {
     /// Simulated time in microseconds.
     pub at: u64,
-    /// The reporting machine, or 0 for events of clients and of the simulation driver.
+    /// The ID of the reporting machine (the simulated host of one node), or 0 for events of clients
+    /// and of the simulation driver.
     pub machine: u64,
     pub observation: Observation,
 }

@@ -23,8 +23,8 @@ use crate::runtime::lock;
 use crate::simulation::TICK;
 use quorate_model::mutant::ActiveMutant;
 
-/// Time for replicants that started before all cores had joined to switch to their preferred core:
-/// the one that rendezvous hashing assigns to them, which spreads the load evenly.
+/// Time allowed for replicants to spread evenly over the cores. Rendezvous hashing assigns each
+/// replicant a core, but one that started before all cores had joined may still poll another.
 const REBALANCE_WAIT: Duration = Duration::from_secs(45);
 /// How long the load runs before the measurement starts.
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -102,9 +102,11 @@ fn run_benchmark(cluster: &mut Cluster) -> Option<FeedLag> {
         tracker.sample(cluster.sim.elapsed());
     }
     let after = Counters::read(&cluster.machines);
+    // Each change adds one route.
     let changes = after.routes - before.routes;
     let cpu_times = after.cpu_times.iter().zip(&before.cpu_times);
     let cpu_times: Vec<Duration> = cpu_times.map(|(after, before)| *after - *before).collect();
+    // The cores come first in the list of machines.
     let cores = cpu_times[..cluster.world.plan.cores as usize]
         .iter()
         .zip(&cluster.machines);
@@ -157,8 +159,10 @@ impl Counters {
 /// each replicant.
 struct LagTracker {
     machines: Vec<Arc<Machine>>,
+    /// The first revision applied after tracking began.
     first_revision: u64,
-    /// When each revision was first applied by a core, starting with `first_revision`.
+    /// When each revision was first applied by any core, starting with `first_revision`. This
+    /// stands in for the time at which the leader applied it.
     leader_applied_at: Vec<Duration>,
     /// The last revision that each replicant was seen to have applied, by machine index.
     last_applied: Vec<u64>,
@@ -180,6 +184,8 @@ impl LagTracker {
         }
     }
 
+    /// Timestamps the revisions that cores have applied since the last call, then records one lag
+    /// for each revision that a replicant has applied since then.
     fn sample(&mut self, now: Duration) {
         let (cores, replicants): (Vec<_>, Vec<_>) = (0..self.machines.len())
             .map(|index| (index, applied_revision(&self.machines[index])))
@@ -227,8 +233,8 @@ fn applied_revision(machine: &Machine) -> u64 {
 }
 
 /// Load generator: adds this replicant's share of the routes. Like a broker, it keeps one proposal
-/// in flight and batches whatever becomes due meanwhile into the next. Returns at once outside the
-/// benchmark.
+/// in flight, and batches the routes that become due meanwhile into the next proposal. Returns at
+/// once if the run is not a benchmark.
 pub async fn add_routes(handle: ClusterHandle, machine: u64, world: Arc<World>) {
     let Some(changes_per_second) = world.plan.benchmark_rate else {
         return;

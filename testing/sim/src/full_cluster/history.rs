@@ -48,6 +48,7 @@ pub struct Connection {
 }
 
 #[derive(Debug, Clone)]
+/// An MQTT session, which may span several connections of one client.
 pub struct Session {
     pub client: u32,
     /// The machine of its latest connection.
@@ -56,7 +57,9 @@ pub struct Session {
     pub is_persistent: bool,
     /// The IDs of its connections, oldest first.
     pub connections: Vec<u32>,
+    /// Every subscription that was acknowledged, including those that have since ended.
     pub subscriptions: Vec<Subscription>,
+    /// The messages that the client received, with their arrival times.
     pub deliveries: Vec<(Micros, Delivery)>,
 }
 
@@ -95,8 +98,11 @@ impl History {
             Observation::Applied(state) => {
                 for member in &state.members {
                     let latest = self.incarnations.entry(member.machine).or_default();
+                    // The first kind of failure: a new incarnation replaced the known one. Both
+                    // checks exclude incarnation 0, a member that was admitted but has not come up
+                    // yet.
                     let is_superseded = *latest < member.incarnation && *latest > 0;
-                    // Incarnation 0 is a member that was admitted but has not come up yet.
+                    // The second kind of failure: the current incarnation was marked down.
                     let is_down = *latest == member.incarnation && !member.is_up && *latest > 0;
                     *latest = member.incarnation.max(*latest);
                     if is_superseded || is_down {
@@ -135,7 +141,8 @@ impl History {
         failures.is_none_or(|failures| failures.iter().all(|at| *at < since))
     }
 
-    /// Whether any node failed while the message was in flight.
+    /// Whether any node failed while the message was in flight: from its PUBLISH until just after
+    /// its acknowledgement, or indefinitely if there was none.
     pub fn node_failed_in_flight(&self, message: &Message) -> bool {
         let until = message
             .ack
@@ -144,9 +151,10 @@ impl History {
         failures.any(|failed_at| (message.published_at..=until).contains(failed_at))
     }
 
-    /// Whether the publisher may have retransmitted the message to another node after a fault
-    /// prevented its session state from moving there. That node treats the message as new, so
-    /// subscribers that do not read it from the message log may receive it twice.
+    /// Whether the cluster may have accepted the message twice. A fault can prevent the publisher's
+    /// session state from moving to the node to which it reconnects. That node then treats a
+    /// retransmission as a new message, so subscribers may receive it twice, unless they read it
+    /// from the message log, which stores it only once.
     pub fn may_be_republished(&self, message: &Message) -> bool {
         let is_acked_before = |at: Micros| message.ack.is_some_and(|(acked_at, _)| acked_at < at);
         let had_fault = self.first_fault_at.is_some_and(|at| !is_acked_before(at));
@@ -192,7 +200,8 @@ impl History {
         session.is_persistent && subscriptions.any(reads_from_log)
     }
 
-    /// Whether the machine's node failed just before `at`, and no other node failed then or later.
+    /// Whether the machine's node failed within `FAILURE_NOTICE_DELAY` before `at`, and no other
+    /// node failed in that interval or later.
     pub fn is_only_failure(&self, machine: u64, at: Micros) -> bool {
         let is_just_before =
             |failed_at: &Micros| *failed_at <= at && at - *failed_at <= FAILURE_NOTICE_DELAY;
@@ -209,6 +218,7 @@ impl History {
     /// Whether the will's client later connected to a node that closed the socket before sending a
     /// CONNACK, as a crashing node does.
     pub fn reconnected_to_failing_node(&self, will: &Message) -> bool {
+        // Each client numbers its connections in increasing order.
         let later = self.connections.range(will.connection + 1..);
         let mut later = later.filter(|(_, connection)| connection.client == will.client);
         later.any(|(_, connection)| {

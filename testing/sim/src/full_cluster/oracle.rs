@@ -163,8 +163,9 @@ fn format_event(event: &Event) -> Option<String> {
                 members.join(", ")
             )
         }
-        // The last two are periodic samples: of a non-Raft node's copy of the state, and of which
-        // nodes have subscribers.
+        // Entries that change no member are routine. So are the periodic samples of a non-Raft
+        // node's copy of the state (`ReplicantView`) and of the nodes that have subscribers
+        // (`RouteOwners`).
         Observation::Applied(_)
         | Observation::ReplicantView { .. }
         | Observation::RouteOwners { .. } => {

@@ -14,8 +14,8 @@ use crate::fault::{Fault, FaultKind};
 use crate::plan::SnapshotPolicy;
 use quorate_checkers::rng::Rng;
 
-/// Maximum fault duration. Longer than a node's 6 s liveness lease, so that some faults get a node
-/// marked down and continue afterwards.
+/// Maximum fault duration. A node is marked down when it has not renewed its lease for 6 s, so some
+/// faults last beyond that point.
 const MAX_FAULT_MS: u64 = 9_000;
 /// Maximum wall clock jump in either direction. Certificate validation needs any two nodes to agree
 /// to within a day.
@@ -38,8 +38,8 @@ pub struct FullClusterPlan {
     pub visibility_wait_ms: u64,
     /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
-    /// Duration of the load stage, from when all nodes serve. Faults and client behaviours end with
-    /// it.
+    /// Duration of the load stage, which begins once all nodes are serving. Faults and client
+    /// behaviours stop when the stage ends.
     pub load_ms: u64,
     pub clients: Vec<ClientPlan>,
     pub faults: Vec<Fault>,
@@ -50,12 +50,13 @@ pub struct FullClusterPlan {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientPlan {
-    /// Client ID, starting at 1.
+    /// Number of the client, starting at 1. Its MQTT client ID is derived from this.
     pub id: u32,
-    /// The machine that the client connects to next.
+    /// The machine that the client connects to next. The client updates this when it moves.
     pub machine: u64,
     pub subscriptions: Vec<SubscriptionPlan>,
     pub publishing: Option<PublishPlan>,
+    /// Whether the client uses a session that outlives its connection.
     pub is_persistent: bool,
     pub has_will: bool,
     pub behaviour: Option<Behaviour>,
@@ -239,7 +240,9 @@ impl FullClusterPlan {
             let machine = *rng.pick(&serving_machines);
             let client = self.add_client(machine);
             client.subscriptions = vec![random_subscription(rng, "$share/group/s/#")];
-            // A QoS 0 member never reconnects, because that could lose messages.
+            // Only QoS 1 and 2 members get a persistent session and change connections, because a
+            // QoS 0 member could lose messages by reconnecting. Even machine and client numbers
+            // select a subset of them.
             let is_reliable = client.subscriptions[0].qos != QoS::AtMostOnce;
             client.is_persistent = is_reliable && machine.is_multiple_of(2);
             if client.is_persistent && client.id.is_multiple_of(2) {
@@ -285,6 +288,8 @@ impl FullClusterPlan {
                 true => rng.between(5_000, MAX_FAULT_MS),
                 false => rng.between(100, 4_000),
             };
+            // `other` is the second machine of a partition. If it equals `target`, the fault
+            // becomes packet loss instead.
             let target = *rng.pick(&machines);
             let other = *rng.pick(&machines);
             let kind = match rng.below(12) {

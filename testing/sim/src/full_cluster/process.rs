@@ -58,23 +58,27 @@ impl Process {
         self.world.observe(self.machine.id, observation);
     }
 
-    /// Runs the node. Returns only if the node fails, which is an invariant violation.
+    /// Runs the node. Returns only if the node fails, which is an invariant violation. An injected
+    /// crash drops this future instead.
     pub async fn run(self: Arc<Self>, boot_count: u64) -> turmoil::Result {
         self.observe(Observation::Started { boot_count });
-        // The broker's links to other nodes, which also carry whether it may serve clients.
+        // The broker's links to other nodes. `Peers` also records whether the broker may serve
+        // clients.
         let peers = Peers::default();
         let handle = match self.start(&peers).await {
             Ok(handle) => handle,
             Err(error) => return self.report_exit(&error),
         };
         self.machine.set_node(handle.clone());
-        // A node that is only a core runs no broker.
+        // Only a node with the replicant role runs a broker; a core may have that role too.
+        // `failed` waits for a fatal error.
         if !self.machine.roles.is_replicant() {
             return self.report_exit(&handle.failed().await);
         }
         // The broker is *fenced* (acknowledges nothing) unless the node holds a lease from the
-        // leader. `run_fencing` keeps that up to date. Its `false` turns off `serve_when_isolated`,
-        // with which a node that has served once would never be fenced again.
+        // leader. `run_fencing` copies the lease's state into `peers`. Its last argument is
+        // `serve_when_isolated`: if it were true, a node that had served once would never be fenced
+        // again.
         peers.set_lease(ServingLease::Expired);
         quorate_core::spawn(run_fencing(handle.clone(), peers.clone(), false));
         // Generates load in the replication lag benchmark; returns at once in other runs.

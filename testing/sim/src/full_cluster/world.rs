@@ -22,7 +22,8 @@ pub struct World {
     pub oracle: Mutex<Oracle>,
     pub network_faults: Arc<NetworkFaults>,
     load_finished: AtomicBool,
-    /// Set by the replication lag benchmark (`feed_lag`), once all nodes serve, to start its load.
+    /// Starts the load of the replication lag benchmark (`feed_lag`), which sets this flag once all
+    /// nodes are serving.
     pub is_measuring: AtomicBool,
 }
 

@@ -39,6 +39,8 @@ impl Invariant for AtMostOnceApply {
         self.original_replies
             .entry(summary.revision)
             .or_insert_with(|| new_replies(summary));
+        // These are the replies to retries. Each names the revision at which its request first took
+        // effect.
         for replies in summary.deduplicated_replies() {
             let original = self.original_replies.get(&replies.revision.get());
             if !original.is_some_and(|original| original.contains(replies)) {

@@ -52,6 +52,8 @@ impl Invariant for Durability {
     }
 }
 
+/// Checks that each final value results from the acknowledged operations, or from an operation
+/// whose outcome is unknown.
 fn check_final_values(replay: &Replay<'_>, state: &FinalState) -> Result<(), String> {
     for (object, value) in &state.values {
         if !replay.allows(*object, *value) {
@@ -74,7 +76,8 @@ fn is_in_journal(
     response: Response,
 ) -> bool {
     match (operation.action, response) {
-        // Only writes of unique values are checked: others may be no-ops that record no change.
+        // Check only writes of a setting or retained message, whose values are unique. Other writes
+        // may be no-ops, which leave no change in the journal.
         (Action::Write(object @ (Object::Setting(_) | Object::Retained(_)), Some(value)), _) => {
             journal.was_set_at(object, Some(value), revision)
         }

@@ -47,6 +47,8 @@ impl Invariant for StateMachineSafety {
         // This is the first report of the revision, so its changes reach `replica_view` only once.
         let first_report = (summary.state_digest, summary.view_digest, event.node);
         self.digests.insert(summary.revision, first_report);
+        // Some node must have applied, and so reported, a revision before a snapshot of it can
+        // exist.
         if is_restored {
             return Err(format!(
                 "restored a snapshot of revision {}, which no node has applied",

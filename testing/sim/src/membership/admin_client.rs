@@ -21,8 +21,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
 pub struct AdminClient {
-    /// The current run of the simulated node, which leads to its host (`machine`) and to the state
-    /// of the whole simulation (`world`).
+    /// The simulated process that runs the node. It gives access to its host (`machine`) and to the
+    /// state of the whole simulation (`world`).
     process: Arc<Process>,
     /// The real node under test.
     node: CoreNode,

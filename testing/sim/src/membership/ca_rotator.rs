@@ -42,6 +42,7 @@ impl CaRotator {
     async fn begin(&self) {
         let result = self.node.rotate_ca().await;
         self.log_result("begins", &result);
+        // If a rotation is already in progress, it only remains to finish it.
         if matches!(
             result,
             Ok(()) | Err(QueryError::Rejected(Rejection::RotationInProgress))

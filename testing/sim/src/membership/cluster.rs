@@ -5,6 +5,9 @@
 //! that hit a crash point (a place in the code where the plan injects a crash). It then heals all
 //! faults and waits for the cluster to settle (converge). Throughout, the *oracle* receives every
 //! event and checks the invariants.
+//!
+//! Each node runs on a *machine*, a host in the turmoil network simulator. A simulated operator on
+//! each machine works towards the machine's *goal*, such as being a member of the cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,8 +56,8 @@ pub fn run(plan: &MembershipPlan, log_events: bool) -> MembershipOutcome {
         pending_problems: convergence::pending_problems(&world, &cluster.machines),
         final_states: convergence::final_states(&world, &cluster.machines),
     };
-    // The message log is the replicated store of MQTT messages, not the Raft log of the cluster
-    // state.
+    // Check that each writer's messages are stored in order in the message log, the replicated
+    // store of MQTT messages. `fail` records a violation with the oracle.
     if let Err(detail) = lock(&world.log_checker).check_order() {
         world.fail("message log ordering", detail);
     }
@@ -79,7 +82,7 @@ struct Cluster {
     sim: turmoil::Sim<'static>,
     /// The simulated hosts, which outlive their node's process. IDs start at 1.
     machines: Vec<Arc<Machine>>,
-    /// The faults currently in effect.
+    /// The combined effect of the faults that are currently active.
     conditions: Conditions,
     /// The planned faults, plus the downtime of processes that hit a crash point.
     faults: Vec<Fault>,
@@ -130,8 +133,8 @@ impl Cluster {
         }
     }
 
-    /// Returns how long the cluster took to settle after the faults, or `None` on a timeout or an
-    /// invariant violation.
+    /// Runs the plan. Returns how long the cluster took to settle after the faults, or `None` on a
+    /// timeout or an invariant violation.
     fn run(&mut self) -> Option<Duration> {
         // The load is the first stage of the run, with the writes, admin actions and faults.
         let load_duration = Duration::from_millis(self.world.plan.load_ms);
@@ -143,6 +146,7 @@ impl Cluster {
             }
             self.kill_crashed_processes();
         }
+        // Heal all faults, stop the workloads, and wait until nothing is left to converge.
         self.set_conditions(Conditions::default());
         self.restart_stopped();
         self.world.end_load();
@@ -190,7 +194,6 @@ impl Cluster {
             self.log(format!("{:?}", scheduled.action));
             let mut admin = lock(&world.admin);
             match scheduled.action {
-                // A goal says whether the machine's simulated operator should make it a member.
                 AdminAction::SetGoal { machine, goal } => {
                     admin.goals.insert(machine, goal);
                 }
@@ -201,6 +204,7 @@ impl Cluster {
                         .goals
                         .extend(machines.map(|machine| (machine, Goal::Member)));
                 }
+                // Another member removes the machine from the cluster while the machine is down.
                 AdminAction::ForceLeave { machine, next_goal } => {
                     admin.pending_removals.push(self.machine(machine).name());
                     admin.goals.insert(machine, next_goal);
@@ -208,8 +212,8 @@ impl Cluster {
                 // Starts replacing the cluster's certificate authority.
                 AdminAction::RotateCa => admin.rotation = Some(RotationStep::Begin),
                 AdminAction::ChangeAddress { machine } => {
-                    // The plan takes the machine down first, but that fault may have been removed
-                    // while shrinking a failing plan.
+                    // Only a stopped machine can move. The plan takes it down first, but that fault
+                    // may have been dropped when a failing plan was shrunk to a minimal one.
                     if self.conditions.down.contains(&machine) {
                         self.machine(machine).switch_subnet();
                     }
@@ -313,9 +317,11 @@ impl Cluster {
         if self.sim.is_host_running(machine.address()) {
             self.world.observe(id, Observation::Crashed);
         }
+        // `members` lists only the members that are running; the node stays in the cluster.
         lock(&self.world.admin).members.remove(&id);
         machine.clear_node();
         self.sim.crash(machine.address());
+        // Open the gate that pauses the machine, discarding the wakers of the killed tasks.
         machine.gate.reset();
         if self.conditions.paused.contains(&id) {
             machine.gate.close();

@@ -1,10 +1,10 @@
 //! Convergence check of the membership simulation, in which cores (the nodes that run Raft) join
 //! and leave a cluster under injected faults.
 //!
-//! Inspects the nodes from outside after the faults. Each must be in or out of the *target*
-//! cluster, the one that machine 1 formed, as the simulated operators intended, with no operation
-//! half done. Every member runs several Raft groups: one for the cluster state, and one per shard
-//! of the *message log*, which stores MQTT messages.
+//! The check inspects the nodes after the faults have ended. The *target* cluster is the one that
+//! machine (simulated host) 1 formed. Each node must be inside or outside it, as the simulated
+//! operators intended, with no join or leave half done. Every member runs several Raft groups: one
+//! for the cluster state, and one per shard of the *message log*, which stores MQTT messages.
 //!
 //! `read_stale` reads a core's local copy of the cluster state. A *revision* is a Raft log index,
 //! and a *digest* is a hash of the state. A *retiring* member is in the process of leaving.
@@ -46,6 +46,7 @@ pub fn pending_problems(world: &World, machines: &[Arc<Machine>]) -> Vec<String>
         let with_machine = |problem| format!("machine {} {problem}", machine.id);
         problems.extend(result.err().map(with_machine));
     }
+    // A rotation of the certificate authority (CA) that signs node certificates must have finished.
     if let Some(step) = admin.rotation {
         problems.push(format!("CA rotation is still waiting for step {step:?}"));
     }
@@ -86,12 +87,14 @@ pub fn final_states(world: &World, machines: &[Arc<Machine>]) -> Vec<FinalState>
     members.map(|read| read.value).collect()
 }
 
+/// The ID of the machine's node, if the node is running and belongs to `cluster`.
 fn node_id_in(machine: &Machine, cluster: ClusterId) -> Option<NodeId> {
     let identity = machine.node()?.identity();
     let membership = identity.membership()?;
     (membership.cluster == cluster).then_some(membership.node)
 }
 
+/// Checks a node that should belong to the target cluster, whose members should be `expected_ids`.
 fn check_member(
     node: &CoreNode,
     target: ClusterId,
@@ -103,6 +106,7 @@ fn check_member(
     }
     check_membership(node, &core, expected_ids)?;
     check_trust(&membership, &core)?;
+    // Whether the cluster has registered this node as up since its last restart.
     if node.is_up() {
         Ok(())
     } else {
@@ -129,6 +133,8 @@ fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     let phase = node.phase();
     match (identity.membership(), node.core()) {
         (Some(membership), Some(core))
+            // `phase` is what the running node reports; `stage` and `pending_join` are the progress
+            // that it has stored on disk.
             if phase == Phase::Member
                 && membership.stage == MemberStage::Member
                 && identity.pending_join.is_none() =>
@@ -139,8 +145,8 @@ fn require_full_member(node: &CoreNode) -> Result<(Membership, Core), String> {
     }
 }
 
-/// Checks that the member table and the voters of every Raft group equal `expected_ids`, and that
-/// no membership change is in progress.
+/// Checks that the members listed in the cluster state and the voters of every Raft group equal
+/// `expected_ids`, that all members are up, and that no membership change is in progress.
 fn check_membership(
     node: &CoreNode,
     core: &Core,
@@ -179,6 +185,8 @@ fn check_membership(
     Ok(())
 }
 
+/// Checks one Raft group as this node sees it: the voters equal `expected_ids`, there is no joint
+/// consensus and no learner, a leader is known, and the whole log has been applied.
 fn check_voters(metrics: &CoreMetrics, expected_ids: &BTreeSet<NodeId>) -> Result<(), String> {
     if metrics.voters != *expected_ids || metrics.is_joint || !metrics.learners.is_empty() {
         return Err(format!(
@@ -195,6 +203,7 @@ fn check_voters(metrics: &CoreMetrics, expected_ids: &BTreeSet<NodeId>) -> Resul
 /// Checks that the node trusts exactly the cluster's CAs, and that the newest CA signed the node's
 /// certificate.
 fn check_trust(membership: &Membership, core: &Core) -> Result<(), String> {
+    // The serial number and certificate of each CA, oldest first.
     let cluster_cas = core.read_stale(|state| {
         let authorities = state.authorities();
         let certificates = authorities.map(|(serial, ca)| (serial, ca.certificate.clone()));

@@ -34,7 +34,8 @@ pub enum Observation {
     Log { text: String },
     /// The node passed a fault point: a protocol step at which a crash can be injected.
     FaultPointReached { point: String },
-    /// The node's own report of its phase (such as `Joining` or `Member`) and membership changed.
+    /// The node reports a change in its phase (such as `Joining` or `Member`), cluster ID or node
+    /// ID.
     NodeStatus {
         phase: String,
         cluster: Option<ClusterId>,

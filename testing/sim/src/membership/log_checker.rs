@@ -45,8 +45,9 @@ impl LogChecker {
         self.retransmissions.push(message);
     }
 
-    /// Takes a message to retransmit. Its epoch, the revision (Raft log index) at which a node took
-    /// over the client, is advanced as if the client had reconnected to another node.
+    /// Takes a message to retransmit, and advances the epoch in its ID as if the publishing client
+    /// had reconnected to another node. An *epoch* is the revision (Raft log index) at which a node
+    /// took over that client.
     pub fn take_retransmission(&mut self) -> Option<TestMessage> {
         let mut message = self.retransmissions.pop()?;
         message.id.epoch = Epoch::new(message.id.epoch.revision().next());
@@ -61,8 +62,8 @@ impl LogChecker {
         self.trim_offset = self.trim_offset.max(before);
     }
 
-    /// Checks a batch that a core read starting at `from` against all earlier reads, then records
-    /// it.
+    /// Checks that `batch`, which a core read starting at offset `from`, agrees with all earlier
+    /// reads. Then records its messages.
     pub fn check_read(&mut self, from: Offset, batch: &MessageBatch) -> Result<(), String> {
         let mut batch_topics = BTreeMap::new();
         for message in batch.messages() {

@@ -29,6 +29,7 @@ pub struct LogWorkload {
     node: CoreNode,
     /// How many times the machine has started. Keeps message IDs unique across restarts.
     boot_count: u64,
+    /// Number of messages created since the process started.
     sequence: u64,
 }
 
@@ -49,12 +50,16 @@ impl LogWorkload {
         while self.process.world.is_load_running() {
             let delay_ms = NodeContext::current().with_rng(|rng| rng.between(100, 600));
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            // A live member is a running node in the cluster under test. Other nodes may be in a
+            // single-node cluster of their own, with an unrelated log.
             if self.process.is_live_member() {
                 self.append_batch().await;
             }
         }
     }
 
+    /// Appends, in one write: sometimes a retransmission, then a message that is queued for later
+    /// retransmission, then a few regular messages.
     async fn append_batch(&mut self) {
         let world = Arc::clone(&self.process.world);
         let (count, should_retransmit) =
@@ -101,8 +106,9 @@ impl LogWorkload {
         let session = (machine << 40) + (self.boot_count << 20) + self.sequence;
         TestMessage {
             topic: format!("{prefix}{machine}/{}/{}", self.boot_count, self.sequence),
-            // The ID of a QoS 2 message that awaits PUBREL. `epoch` orders the nodes that have
-            // owned the publisher, and never changes here.
+            // The log deduplicates by this ID, which stands for a QoS 2 message that awaits PUBREL.
+            // `epoch` increases when the publisher moves to another node, so `take_retransmission`
+            // advances it.
             id: PublishId {
                 unreleased: UnreleasedId {
                     session: SessionId::new(session),
@@ -119,13 +125,15 @@ impl LogWorkload {
         let (process, world) = (&self.process, &self.process.world);
         let mut next = Offset::default();
         loop {
+            // Skip the messages that any core may already have trimmed.
             let from = next.max(lock(&world.log_checker).trim_offset());
             // An unfiltered read returns the messages of all topics.
             let result = match process.is_live_member() {
                 true => self.node.read_log_unfiltered(SHARD, from).await.ok(),
                 false => None,
             };
-            // The node may have left the cluster during the read.
+            // If the read failed or the node is not a member (it may have left during the read),
+            // start again from the first untrimmed message.
             let Some(batch) = result.filter(|_| process.is_live_member()) else {
                 next = Offset::default();
                 tokio::time::sleep(Duration::from_millis(50)).await;

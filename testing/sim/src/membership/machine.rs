@@ -17,15 +17,16 @@ use crate::membership::world::World;
 use crate::runtime::{NodeContext, PauseGate, lock};
 use quorate_checkers::rng::Rng;
 
-/// The subnets (third address octet) that a machine can move between. Each machine is registered as
-/// one turmoil host per subnet, of which only one runs at a time.
+/// The subnets (third address octet) that a machine can move between, to simulate a change of
+/// address. Each machine is registered as one turmoil host per subnet, and only one of those hosts
+/// runs at a time.
 pub const SUBNETS: [u8; 2] = [0, 1];
 /// The cluster transport port of every node.
 pub const PORT: u16 = 4370;
 
 pub struct Machine {
     pub id: u64,
-    /// Closed while the machine is paused, which stops its tasks from being polled.
+    /// While this gate is closed, the machine is paused: its tasks are not polled.
     pub gate: Arc<PauseGate>,
     pub clock: Arc<SimClock>,
     /// The current maximum duration of a disk sync.

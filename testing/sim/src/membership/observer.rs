@@ -11,7 +11,8 @@ use quorate_model::state::reply::Applied;
 use crate::membership::event::{AppliedState, MemberRecord, Observation};
 use crate::membership::process::Process;
 
-/// Number of entries between full validations of the state, which are expensive.
+/// Number of entries between calls to `validate`, which asserts all invariants of the state and is
+/// expensive.
 const VALIDATE_INTERVAL: u64 = 64;
 
 pub struct Observer {

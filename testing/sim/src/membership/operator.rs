@@ -30,6 +30,7 @@ pub struct Operator {
     /// The simulated process that runs `node`. Its `world` is the state shared by the whole run.
     process: Arc<Process>,
     node: CoreNode,
+    /// The status last reported, so that only changes are reported.
     last_status: Option<Observation>,
 }
 
@@ -50,6 +51,7 @@ impl Operator {
                 continue;
             }
             let goal = lock(&self.process.world.admin).goal(self.process.machine.id);
+            // `Phase::Member` refers to any cluster, and `is_member` to the target cluster only.
             match (self.node.phase(), goal) {
                 (Phase::Joining, _) => {
                     self.supervise_join().await;
@@ -75,6 +77,7 @@ impl Operator {
         let machine_id = self.process.machine.id;
         let membership = identity.membership();
         let mut admin = lock(&self.process.world.admin);
+        // With discovery, the first cluster seen is the target, and a second one is a violation.
         if self.process.world.plan.discovery.is_some()
             && let Some(cluster) = membership.map(|membership| membership.cluster)
             && *admin.target_cluster.get_or_insert(cluster) != cluster
@@ -87,7 +90,8 @@ impl Operator {
                 .world
                 .fail("bootstrap forms one cluster", detail);
         }
-        // The earlier stages are founding a cluster and waiting to become a voter.
+        // A node that is still founding a cluster or waiting to become a voter is not a full
+        // member.
         let full_membership =
             membership.filter(|membership| membership.stage == MemberStage::Member);
         if machine_id == 1 && admin.target_cluster.is_none() {
@@ -117,12 +121,12 @@ impl Operator {
         is_member
     }
 
-    /// Waits for a join in progress. Halfway to the timeout it suggests another core; at the
-    /// timeout it aborts the join and queues the node's removal, because the cluster may already
-    /// have admitted it.
+    /// Waits for a join in progress. If the node is still waiting to be admitted halfway to the
+    /// timeout, suggests another core. At the timeout, aborts the join and queues the node's
+    /// removal from the cluster, which may already have admitted the node.
     ///
-    /// The abort also covers an admitted node that reaches no core, because all the cores it knows
-    /// left while it was down.
+    /// Aborting also frees a node that was admitted but cannot reach any core, because all the
+    /// cores it knows left while it was down.
     async fn supervise_join(&self) {
         for poll in 0..MAX_OPERATION_POLLS {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -135,6 +139,7 @@ impl Operator {
             }
         }
         self.log(String::from("aborts its join"));
+        // Leaving is how a join is aborted.
         if self.node.leave().await.is_ok() {
             self.wait_for_operation().await;
             let machine = &self.process.machine;
@@ -244,6 +249,7 @@ impl Operator {
     }
 }
 
+/// Whether a join was refused because the cluster already has a member with this node's name.
 fn is_name_taken(error: &OperationError) -> bool {
     let OperationError::Join(JoinError::Admission(AdmissionError::Refused { refusal, .. })) = error
     else {

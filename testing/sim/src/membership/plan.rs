@@ -29,7 +29,9 @@ pub struct MembershipPlan {
     /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
     pub snapshots: SnapshotPolicy,
     pub actions: Vec<ScheduledAction>,
+    /// Crashes that are triggered by a protocol step.
     pub crash_points: Vec<CrashPoint>,
+    /// Process, network and disk faults that start and end at fixed times.
     pub faults: Vec<Fault>,
     /// If set, the machines bootstrap a cluster through discovery instead of being told to join.
     pub discovery: Option<DiscoveryPlan>,
@@ -113,7 +115,7 @@ impl MembershipPlan {
         };
         planner.plan_actions();
         planner.plan_faults();
-        // One seed in five.
+        // One seed in five also rotates the certificate authority (CA).
         let rotates_ca = seed % 5 == 2;
         if rotates_ca {
             planner.plan_rotation();
@@ -143,7 +145,8 @@ impl MembershipPlan {
         let mut rng = Rng::derive(seed, &[103]);
         let expected_cores = *rng.pick(&[2_u16, 3, 3]);
         let min_machines = u64::from(expected_cores);
-        // With fewer than twice the expected number of cores, no fault can produce two clusters.
+        // Forming a cluster takes the exclusive support of `expected_cores` cores. With fewer than
+        // twice that number, no fault can produce two clusters.
         let machines = rng.between(min_machines, 2 * min_machines - 1);
         let load_ms = rng.between(12_000, 20_000);
         let mut planner = Planner {
@@ -159,8 +162,8 @@ impl MembershipPlan {
         crash_points.extend(planner.plan_crash_points(&FaultPoint::MEMBERSHIP));
         planner.faults.sort_by_key(|fault| fault.from_ms);
         let mut rng = planner.rng;
-        // Partial discovery makes several machines each believe that they have the lowest name, and
-        // so should found the cluster.
+        // The core with the lowest name founds the cluster. Delay part of the discovery, so that
+        // several machines each believe that they are that core.
         let initially_known_percent = *rng.pick(&[50, 70, 70]);
         let discovery_time = |rng: &mut Rng| match rng.percent(initially_known_percent) {
             true => 0,
@@ -214,6 +217,7 @@ impl MembershipPlan {
     }
 }
 
+/// Draws the random actions, faults and crash points of a plan. Its methods only schedule them.
 struct Planner {
     rng: Rng,
     machines: u64,

@@ -113,6 +113,7 @@ impl Process {
         );
         // Load on the message log, which stores the messages of persistent MQTT sessions.
         LogWorkload::start(&self, &node, boot_count);
+        // `failed` resolves only when the node stops with a fatal error.
         let failure = node.failed().await;
         self.report_exit(&failure)
     }

@@ -55,6 +55,7 @@ pub fn node_settings(process: &Process) -> NodeSettings {
         shards: 1,
         timing: Timing::DEFAULT,
         transport: TransportConfig {
+            // The simulated network has no MTU.
             enable_mtu_discovery: false,
             ..TransportConfig::default()
         },

@@ -105,6 +105,7 @@ impl AsyncUdpSocket for SimSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // If the receive task has ended, as after a crash, the datagram is silently lost.
         let Some(socket) = self.socket.upgrade() else {
             return Ok(());
         };

@@ -1,7 +1,8 @@
 //! Simulates new cores (Raft nodes) that start under faults. They must never form two clusters, and
 //! must all end up in one. Each seed determines a plan: the nodes and faults of one run.
 //!
-//! Each core gives a durable *promise* to support only one founder of the cluster. The second test
+//! Each core gives a durable *promise* to support only one *founder*, the core that creates the
+//! cluster. Promises are released when a founder backs off in favour of a rival. The second test
 //! checks that the scenario detects deliberate bugs (mutants) in that protocol.
 
 use quorate_faults::scale;

@@ -35,8 +35,8 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     // A node forgets which batches of forwarded messages it has received.
     (Mutant::ForgetBatches, &["no duplicates"]),
     (
-        // This mutant sends SUBACK before other nodes have applied the subscription. It also skips
-        // the wait for all nodes to learn that a client has moved from another node.
+        // A node sends SUBACK before the other nodes have applied the subscription. When a client
+        // moves to it from another node, it also does not wait for all nodes to learn of the move.
         Mutant::SubackAtCommit,
         &["subscriber delivery", "acked delivery", "single owner"],
     ),
@@ -47,7 +47,9 @@ const EXPECTED_VIOLATIONS: [(Mutant, &[&str]); 21] = [
     (Mutant::SharedPerNode, &["shared delivery", "no duplicates"]),
     (Mutant::WillTwice, &["will delivery", "no duplicates"]),
     (Mutant::WillNever, &["will delivery"]),
+    // The leader never expires the lease of an unresponsive node.
     (Mutant::NoLeaseExpiry, &["failure detection"]),
+    // A publish is acknowledged before the message is in the message log.
     (Mutant::AckBeforeLogged, &["acked delivery"]),
     // A session's saved position in the message log (its cursor) skips unsent messages.
     (Mutant::EarlyCheckpoint, &["acked delivery"]),

@@ -56,7 +56,7 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
 /// Seeds that failed in the past:
 /// - 3, 8, 39: the response to a joining node was lost.
 /// - 19, 165, 265: the core that a node joined through restarted at another address (19) or left.
-/// - 25: calls failed in hash map iteration order.
+/// - 25: the run was not deterministic, because calls failed in hash map iteration order.
 /// - 121, 590: a removed node never learnt of its removal, or knew no node that could report it.
 /// - 466: QUIC held a port for longer than a join waited for it.
 #[test]
@@ -65,7 +65,7 @@ fn regression_seeds_pass_and_are_deterministic() {
         // `false`: do not record a timeline of the run.
         let first = runner::run_membership(&MembershipPlan::new(seed), false);
         assert_eq!(first.violation, None, "{}", MembershipPlan::new(seed));
-        // Only seed 25 is a determinism regression.
+        // A quick run repeats only seed 25, the one that exposed non-determinism.
         if seed != 25 && !scale::is_full() {
             continue;
         }

@@ -23,11 +23,11 @@ const UNEXPECTED_STOP: &str = "nodes stop only on disk failure";
 /// The invariants that may detect `mutant`. Liveness is excluded, as a stalled run proves little.
 fn expected_violations(mutant: Mutant) -> &'static [&'static str] {
     match mutant {
-        // A write is acknowledged before it is synced. openraft asserts that a follower's log never
-        // shrinks.
+        // A write is acknowledged before it is synced. This can cause a panic, because openraft
+        // asserts that a follower's log never shrinks.
         Mutant::AckBeforeSync => &["log matching", "durability", NO_PANICS],
-        // A vote is never written to disk. The store rejects a vote that is older than its log, and
-        // openraft asserts the same for a leader.
+        // A vote is never written to disk. The node may stop or panic: the store rejects a vote
+        // that is older than its log, and openraft asserts the same for a leader.
         Mutant::ForgetVote => &["election safety", NO_PANICS, UNEXPECTED_STOP],
         Mutant::StaleRead => &["linearizability"],
         Mutant::NondeterministicApply => &["state machine safety"],

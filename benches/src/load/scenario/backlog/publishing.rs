@@ -18,8 +18,8 @@ use crate::load::scenario::client_group::{POLL_TIMEOUT, Watchdog};
 use crate::load::template::PublishTemplate;
 use crate::load::traffic::Counters;
 
-/// The messages to publish. Of `messages` in total, `matching` go to the topic of the offline
-/// sessions that the scenario later resumes.
+/// The messages to publish. `messages` is their total number, and `matching` is how many of them
+/// match the subscription of the offline sessions that the scenario later resumes.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
     /// The topic for the matching messages, then the topic for all others.
@@ -41,6 +41,7 @@ pub(super) struct BacklogPublishers {
     published: u32,
     acknowledged: u32,
     puback_latency: Histogram,
+    /// Used only to record connections that close unexpectedly.
     counters: Counters,
 }
 
@@ -95,7 +96,8 @@ impl BacklogPublishers {
     }
 
     pub(super) fn connect(&mut self, pool: &mut ConnectionPool) -> Result<()> {
-        // Fails the run if the count passed to `check` stops growing.
+        // The watchdog fails the run if a connection closes unexpectedly, or if the count passed to
+        // `check` stops growing.
         let mut watchdog = Watchdog::start();
         (0..self.publishers.len()).try_for_each(|client| pool.open(client))?;
         while self.connected < self.publishers.len() {
@@ -163,6 +165,7 @@ impl BacklogPublishers {
             return Err(CloseCause::MessageRefused(puback.reason));
         }
         let (publisher, id) = (&mut self.publishers[client], puback.packet_id);
+        // Release the packet ID. This fails if the ID was not awaiting a PUBACK.
         publisher
             .packet_ids
             .advance(id, AckState::PubAck, AckState::Free)?;

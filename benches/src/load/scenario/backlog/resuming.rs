@@ -18,6 +18,7 @@ use crate::load::traffic::{Counters, write_ack};
 /// Clients that resume their sessions and receive their backlog.
 #[derive(Debug)]
 pub(super) struct ResumingClients {
+    /// The broker under test and the options for connecting to it.
     target: Target,
     /// The session expiry interval to request; MQTT 5 only.
     expiry_s: u32,
@@ -29,6 +30,7 @@ pub(super) struct ResumingClients {
     connack_latency: Histogram,
     first_message_latency: Histogram,
     last_message_latency: Histogram,
+    /// Records connection failures.
     counters: Counters,
 }
 
@@ -85,6 +87,7 @@ impl ResumingClients {
         // Fails the run if a connection fails or messages stop arriving.
         let mut watchdog = Watchdog::start();
         while self.received < expected * self.clients.len() as u64 {
+            // One iteration of the event loop, which calls the `ClientHandler` methods.
             pool.turn(self, Some(POLL_TIMEOUT))?;
             watchdog.check(self.received as usize, &self.counters)?;
         }

@@ -6,7 +6,8 @@ use crate::full_cluster::event::{ClientEvent, CloseReason};
 use crate::full_cluster::plan::Behaviour;
 
 const SESSION_EXPIRY_S: u32 = 60;
-/// Session expiry for clients that go offline. They sometimes stay offline for longer than this.
+/// Session expiry for clients that go offline. They stay offline for up to twice this time, so
+/// their sessions sometimes expire.
 const SHORT_SESSION_EXPIRY_S: u64 = 3;
 
 impl Client {
@@ -21,6 +22,7 @@ impl Client {
 
     pub(super) fn perform(&mut self, now_ms: u64, behaviour: Behaviour) {
         match behaviour {
+            // `disconnect` also schedules the next connection.
             Behaviour::Reconnect { .. } => {
                 let is_graceful = self.rng.percent(30);
                 let reason = if is_graceful {
@@ -48,6 +50,7 @@ impl Client {
                     return;
                 }
                 let subscription = self.rng.pick(&self.plan.subscriptions).clone();
+                // Report the event to the simulation's invariant checks.
                 self.observe(ClientEvent::UnsubscribeSent {
                     session: self.session.id,
                     filter: subscription.filter.clone(),

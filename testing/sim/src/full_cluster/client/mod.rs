@@ -35,7 +35,7 @@ const CONNECT_TIMEOUT_MS: u64 = 12_000;
 const IDS_PER_CLIENT: u32 = 1_000_000;
 
 /// Packet ID of the *probe*, a PUBLISH that tests whether a broker still serves a connection that
-/// the client has replaced. Normal traffic never reaches this ID.
+/// the client has replaced. Other packets take the lowest free ID, so they never get this one.
 const PROBE_PACKET_ID: u16 = 60_001;
 
 /// The stage of the run, which determines what clients do.
@@ -50,15 +50,19 @@ pub enum Stage {
 }
 
 pub struct Client {
+    /// What this client does. `plan.machine` is where it connects next, and changes during the run.
     plan: ClientPlan,
     /// The state shared by the whole run, including its seed and the oracle.
     world: Arc<World>,
     machines: Vec<Arc<Machine>>,
     rng: Rng,
     connection: Option<Connection>,
-    /// Connections that the client left open when it connected again. The cluster must close them.
+    /// Connections that the client deliberately left open when it connected again, to provoke a
+    /// session takeover. The cluster must close them.
     old_connections: Vec<Connection>,
     session: ClientSession,
+    /// The last ID given to a connection, session or message. These IDs are unique within the run
+    /// and are unrelated to MQTT packet IDs.
     last_id: u32,
     next_connect_ms: u64,
     next_publish_ms: u64,
@@ -160,8 +164,8 @@ impl Client {
         );
     }
 
-    /// Connects to the currently preferred machine, or picks another for next time if it is not
-    /// listening.
+    /// Connects to `plan.machine`. If that machine is not listening, picks a random one for the
+    /// next attempt.
     fn connect(&mut self, now_ms: u64) {
         self.next_connect_ms = now_ms + self.rng.between(50, 400);
         let preferred = self.plan.machine;
@@ -242,7 +246,8 @@ impl Client {
             reason,
         });
         self.next_connect_ms = now_ms + self.rng.between(10, 500);
-        // A node that closed the connection or never answered may be down or unable to serve.
+        // A node that closed the connection or never answered may be down or unable to serve, so
+        // pick a machine afresh. Otherwise do so only sometimes, to move sessions between nodes.
         if matches!(reason, CloseReason::ByBroker(_))
             || !connection.is_established
             || self.rng.percent(30)
@@ -251,7 +256,8 @@ impl Client {
         }
     }
 
-    /// Reports anything that a broker should no longer send on a replaced connection.
+    /// Reads the replaced connections. Tells the oracle when one closes, or when a broker still
+    /// serves one by accepting the probe or delivering a stored message.
     fn poll_old_connections(&mut self) {
         for mut connection in std::mem::take(&mut self.old_connections) {
             let is_open = connection.socket.read();
@@ -269,9 +275,9 @@ impl Client {
                             packet_type,
                         });
                     }
-                    // Only the QoS 1 and 2 messages of a persistent session, which the cluster
-                    // stores, count. Others may keep arriving until the old node learns that the
-                    // client has connected again.
+                    // Report only the messages that the cluster stores: those at QoS 1 or 2 for a
+                    // persistent session. Other messages may keep arriving until the old node
+                    // learns that the client has connected again.
                     Packet::Publish(publish)
                         if self.plan.is_persistent && publish.qos != QoS::AtMostOnce =>
                     {
@@ -369,7 +375,8 @@ impl Client {
                 }
             }
             Packet::UnsubAck(unsuback) => {
-                // Subscribe to the same filter again.
+                // The client unsubscribes only as the first half of its resubscribe action, so
+                // subscribe to the same filter again.
                 let unsubscribed = self.session.on_unsuback(unsuback.packet_id);
                 if let Some(subscription) = unsubscribed {
                     self.session.subscribe(socket, &[subscription]);
@@ -464,6 +471,8 @@ impl Client {
         self.observe(ClientEvent::Received(delivery));
     }
 
+    /// Publishes a message and performs the plan's periodic action (`behaviour`), each if it is
+    /// due.
     fn generate_load(&mut self, now_ms: u64) {
         if let Some(publishing) = self.plan.publishing.clone()
             && now_ms >= self.next_publish_ms

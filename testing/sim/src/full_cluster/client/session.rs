@@ -138,7 +138,8 @@ impl ClientSession {
                 }
             }
         }
-        // Requests from the old connection will never be acknowledged, so subscribe again.
+        // A SUBSCRIBE or UNSUBSCRIBE from the old connection will never be acknowledged. Subscribe
+        // again in both cases, because this client always resubscribes after an UNSUBACK.
         let pending_subscribes = mem::take(&mut self.pending_subscribes)
             .into_values()
             .flatten();

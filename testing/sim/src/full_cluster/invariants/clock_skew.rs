@@ -21,6 +21,7 @@ impl Invariant for ClockSkewTolerance {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
+        // The machines whose node crashed, was marked down or had to rejoin the cluster.
         let failed = history.failed_machines();
         // Disruptions are all faults other than clock jumps.
         if summary.disruptions().next().is_none() && !failed.is_empty() {

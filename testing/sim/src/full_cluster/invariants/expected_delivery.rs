@@ -10,8 +10,9 @@ use crate::full_cluster::history::{History, Message, Micros, Session, Subscripti
 /// Checks every active non-shared subscription of the sessions connected at the end against the
 /// matching messages published after its SUBACK.
 ///
-/// `is_expected` receives a message and the time of the SUBACK, and decides whether the message
-/// must be delivered.
+/// A message must have been delivered if both `is_delivery_guaranteed` and `is_expected` hold.
+/// `is_expected` is the calling invariant's own condition; it receives the message and the time of
+/// the SUBACK.
 pub(super) fn check(
     history: &History,
     is_expected: impl Fn(&Message, Micros) -> bool,
@@ -48,12 +49,14 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Whether the subscriber's side guarantees delivery. It does in any of these cases:
+/// Whether the subscriber must receive the message despite any faults on its own node or
+/// connection. *Acknowledged* means that the publisher got a successful PUBACK or PUBREC
+/// (`was_accepted`). Delivery is guaranteed in any of these cases:
 ///
 /// - The message was published after the cluster had recovered from all faults.
 /// - The session is persistent and the message was acknowledged and is deliverable at QoS 1 or 2.
-/// - The subscriber's node never failed, and either the client stayed connected or the QoS is 1 or
-///   2.
+/// - The subscriber's node has not failed since the SUBACK, and either the client stayed connected
+///   or the QoS is 1 or 2.
 /// - The client stayed connected and the message was acknowledged and is deliverable at QoS 1 or 2.
 ///   This holds even if the Raft leader declared the node down, because a node that may have missed
 ///   messages must disconnect its clients.

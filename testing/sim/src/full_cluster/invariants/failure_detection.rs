@@ -1,8 +1,10 @@
-//! Full-cluster simulation invariant: within a bounded time after a node crashes, no core (Raft
-//! node) holds subscription routes of the crashed incarnation (one run of that node).
+//! Full-cluster simulation invariant: crashes are detected in time, and short outages are not
+//! mistaken for crashes.
 //!
-//! Conversely, a short outage never gets a node marked down. Each node keeps renewing a *lease*
-//! with the leader, which marks the node down when that lease expires.
+//! Each node runs on its own simulated *machine* and keeps renewing a *lease* with the Raft leader.
+//! When the lease expires, the leader marks the node down and removes its *routes*, the records of
+//! the topic filters that its clients subscribe to. Within a bounded time after a crash, no core
+//! (Raft node) may hold routes of the crashed *incarnation* (one run of that node).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,9 +17,9 @@ use crate::full_cluster::history::{History, Micros};
 /// Maximum time from a crash until the node's routes are removed. A lease takes 6 s to expire, the
 /// leader checks leases twice a second, and a renewal relayed by another core may be a second old.
 const MAX_DETECTION_TIME: Micros = 8_000_000;
-/// A node must not be marked down after a shorter outage. This is the lease minus up to 2 s for
-/// reconnecting: a request to a core that has lost the connection must fail before the node
-/// redials.
+/// The shortest outage after which a node may be marked down. This is the 6 s lease minus up to 2 s
+/// for reconnecting, because a node redials a core only after a request on the lost connection has
+/// failed.
 const MIN_OUTAGE: Micros = 4_000_000;
 
 #[derive(Debug, Default)]
@@ -53,6 +55,7 @@ impl Invariant for FailureDetection {
                     }
                 }
             }
+            // A node applied a state change; `members` are the cluster members that it updated.
             Observation::Applied(AppliedState { members, .. }) => {
                 // Incarnation 0 is a member that was admitted but has not come up yet.
                 for member in members
@@ -77,8 +80,8 @@ impl Invariant for FailureDetection {
             .map(|(period, _)| period.start..period.end + MAX_DETECTION_TIME)
             .collect();
         for (at, core, machine) in &self.stale_routes {
-            // A fault on a core can cause an election, and a new leader grants every node a full
-            // lease.
+            // Stale routes are excused during and just after a fault on a core: the fault can cause
+            // an election, and a new leader grants every node a full lease.
             if grace_periods.iter().all(|period| !period.contains(at)) {
                 return Err(format!(
                     "core {core} still has routes of machine {machine} at {:.3} s, more than {} s \
@@ -88,6 +91,8 @@ impl Invariant for FailureDetection {
                 ));
             }
         }
+        // Each time a node was marked down, there must have been enough faults shortly before. A
+        // fault on any machine counts.
         for ((machine, incarnation), at) in &self.marked_down_at {
             let outage = disrupted_time(summary, at.saturating_sub(MAX_DETECTION_TIME)..*at);
             if outage < MIN_OUTAGE {

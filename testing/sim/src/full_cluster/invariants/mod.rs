@@ -113,7 +113,8 @@ pub struct Route {
 }
 
 impl RunSummary {
-    /// The periods of all faults except clock jumps, which never excuse a violation.
+    /// The periods of the *disruptions*: the faults during which an invariant may relax its checks.
+    /// These are all faults except clock jumps.
     fn disruptions(&self) -> impl Iterator<Item = &Range<Micros>> {
         let faults = self.faults.iter();
         let disruptions = faults.filter(|(_, kind)| !matches!(kind, FaultKind::ClockJump { .. }));
@@ -133,6 +134,7 @@ impl RunSummary {
         })
     }
 
+    /// Whether the machine was suspended, as by SIGSTOP, at any time during `interval`.
     fn was_paused(&self, machine: u64, interval: &Range<Micros>) -> bool {
         self.faults.iter().any(|(period, kind)| {
             matches!(kind, FaultKind::Pause(paused) if paused.contains(&machine))

@@ -33,7 +33,8 @@ impl Invariant for NoDuplicates {
         else {
             return Ok(());
         };
-        // Retained messages are sent again for every new subscription.
+        // A retained message may repeat, because it is sent for every new subscription. Any other
+        // message needs an excuse only from its second delivery on.
         if delivery.is_retained
             || self
                 .received
@@ -45,8 +46,9 @@ impl Invariant for NoDuplicates {
         // Persistent sessions read from the replicated message log, which stores a message only
         // once.
         let is_from_log = history.is_from_log(delivery);
-        // A publisher's retransmission creates a second copy below QoS 2. At QoS 2 it does so only
-        // if it went to another node that did not know the message.
+        // A publisher's retransmission can create a second copy at QoS 1. At QoS 2 it can do so
+        // only if, after a fault, it went to another node that treated the message as new;
+        // `may_be_republished` says whether that is possible.
         let was_published_twice = |message: &Message| {
             let is_republished = !is_from_log && history.may_be_republished(message);
             message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished

@@ -45,13 +45,14 @@ impl Invariant for MessageOrdering {
         let is_new = self
             .received
             .insert((delivery.session, delivery.message_id));
-        // Retransmissions are exempt. At QoS 2 the broker deduplicates them, so the exemption
-        // applies only to a client that subscribed after the original was published: it receives
-        // just the retransmission, possibly after newer messages.
+        // A message that its publisher sent more than once may arrive after newer ones. At QoS 2
+        // the broker discards the repeat, so this is allowed only if the client subscribed after
+        // the original was published: that client may receive just the retransmission.
         let was_subscribed = history.was_subscribed_at(delivery, message.published_at);
         let may_be_retransmission =
             message.is_retransmitted && (message.qos != QoS::ExactlyOnce || !was_subscribed);
-        // A QoS 0 message may have travelled through the subscriber's previous node.
+        // If the subscriber has reconnected, a QoS 0 message may have travelled through its
+        // previous node and been overtaken by newer ones.
         let may_be_rerouted = delivery.qos == QoS::AtMostOnce
             && history.has_reconnected_since(delivery.session, message.published_at);
         // `is_for_group` identifies the topics that are used for shared subscriptions.

@@ -23,6 +23,8 @@ impl Invariant for RetainedConvergence {
         else {
             return Ok(());
         };
+        // The sessions of those new clients. Each must have received exactly `summary.retained`,
+        // which maps each topic to the ID of the message that the cluster state retains.
         let reader_sessions = history.sessions.values().filter(|session| {
             let first_connection = session.connections.first();
             let connected_at = first_connection
@@ -39,8 +41,7 @@ impl Invariant for RetainedConvergence {
                 ));
             }
         }
-        // `summary.retained` maps each topic to the ID of the message that the cluster state
-        // retains.
+        // Each retained message must also be the latest one of its topic.
         for (topic, message_id) in &summary.retained {
             let retained = history.messages.get(message_id);
             let retained =
@@ -66,8 +67,8 @@ fn received_retained(history: &History, session: &Session) -> BTreeMap<String, u
     by_topic.collect()
 }
 
-/// Finds an accepted retained message on the same topic that was published after `retained` had
-/// been acknowledged, and so should have replaced it.
+/// Finds a successfully acknowledged retained message on the same topic that was published after
+/// `retained` had been acknowledged, and so should have replaced `retained`.
 fn find_newer<'a>(history: &'a History, retained: &Message) -> Option<(&'a u32, &'a Message)> {
     let (acked_at, _) = retained.ack?;
     history.messages.iter().find(|(_, message)| {

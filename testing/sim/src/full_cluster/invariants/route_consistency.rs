@@ -51,8 +51,8 @@ impl Invariant for RouteConsistency {
                     && subscription.qos != QoS::AtMostOnce
                 {
                     // A persistent member of a shared subscription also needs routes into the
-                    // message log: one for the `$share/` filter and one for the same filter without
-                    // that prefix.
+                    // message log. The route for the `$share/` filter marks the group as served
+                    // from the log; the one without that prefix makes publishers write to it.
                     let filters = [subscription.filter.clone(), subscription.filter.unshared()];
                     expected_routes.extend(filters.map(|filter| Route {
                         target: RouteTarget::Log,

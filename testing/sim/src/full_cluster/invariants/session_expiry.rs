@@ -1,6 +1,7 @@
 //! Full-cluster simulation invariant: a client that reconnects before its session expires resumes
-//! it, under any fault. A client that reconnects well after expiry, with no fault in between, does not.
-//! Neither is checked if there were enough clock jumps to affect half of the Raft nodes.
+//! it, under any fault. A client that reconnects well after expiry, with no fault in between, gets
+//! a new session. Neither rule is checked if there were enough clock jumps to affect half of the
+//! Raft nodes.
 
 use std::collections::BTreeMap;
 
@@ -105,6 +106,7 @@ impl Invariant for SessionExpiry {
             } = reconnect;
             let is_before_expiry = reconnected_at + EXPIRY_MARGIN < disconnected_at + expiry;
             let is_fault_free = summary.is_fault_free_during(*disconnected_at..*reconnected_at);
+            // A fault can delay the cluster's learning of the disconnect, and hence the expiry.
             let is_after_expiry =
                 *reconnected_at > disconnected_at + expiry + EXPIRY_MARGIN && is_fault_free;
             let offline = reconnected_at - disconnected_at;

@@ -2,7 +2,9 @@
 //! member of the group. If that member's node fails, another member may receive it too. If a member
 //! has a persistent session, such a redelivery is marked with DUP and no message is lost.
 //!
-//! A *machine* is the simulated host of one node, identified by number.
+//! A run has at most one group; its *members* are the sessions with a shared subscription. A
+//! *machine* is the simulated host of one node, identified by number. A node *fails* when it
+//! crashes, is marked down or rejoins the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +26,10 @@ impl Invariant for SharedDelivery {
         if summary.settle_time.is_none() {
             return Ok(());
         }
-        // The `(client, machine)` of each first delivery, by message ID.
+        // The `(client, machine)` of each delivery that cannot be excused as a redelivery, by
+        // message ID.
         let mut receivers: BTreeMap<u32, Vec<(u32, u64)>> = BTreeMap::new();
+        // IDs of the messages with a delivery that is, or may be, a redelivery.
         let mut redelivered = BTreeSet::new();
         for session in history
             .sessions
@@ -58,10 +62,12 @@ impl Invariant for SharedDelivery {
                 continue;
             }
             let receivers = receivers.get(message_id).map_or(&[][..], Vec::as_slice);
+            // Whether a receiver's node has failed since the publish, which excuses a duplicate.
             let node_failed =
                 |(_, machine): &(u32, u64)| !history.is_up_since(*machine, message.published_at);
-            // The publisher's own retransmission may be delivered again: below QoS 2, or at any QoS
-            // if it went to another node that lacked the publisher's session state.
+            // If the publisher retransmitted the message, it may be delivered twice. At QoS 2, that
+            // is allowed only if a fault may have sent the retransmission to a node without the
+            // publisher's session state (`is_republished`).
             let is_republished = history.may_be_republished(message);
             let may_repeat =
                 message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished;
@@ -71,8 +77,9 @@ impl Invariant for SharedDelivery {
                 ));
             }
             let had_member = stable_member_since.is_some_and(|since| since <= message.published_at);
-            // The cluster stores the message for a persistent member, and some member is there to
-            // receive it.
+            // Whether the cluster must have stored the message for a persistent member, and a
+            // stable member exists to receive it. That member may have subscribed after the
+            // publish.
             let is_stored = message.qos != QoS::AtMostOnce
                 && stable_member_since.is_some()
                 && persistent_since.is_some_and(|since| since <= message.published_at);
@@ -113,8 +120,8 @@ fn persistent_since(history: &History) -> Option<Micros> {
         .min()
 }
 
-/// The earliest subscription time among members that are connected at the end and whose node has
-/// not failed since.
+/// The earliest subscription time of a *stable* member: one that is connected at the end of the
+/// run, and whose node has not failed since it subscribed.
 fn stable_member_since(history: &History) -> Option<Micros> {
     let members = history
         .connected_sessions()

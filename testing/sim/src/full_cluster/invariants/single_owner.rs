@@ -2,7 +2,8 @@
 //! a client has connected, no node accepts its publishes or delivers its stored messages on an
 //! older connection, and all older connections are eventually closed.
 //!
-//! A *stored message* is a QoS 1 or 2 message for a persistent session.
+//! A *stored message* is a QoS 1 or 2 message for a persistent session. Other messages may keep
+//! arriving on the old connection until its node learns of the new one.
 
 use std::collections::BTreeMap;
 

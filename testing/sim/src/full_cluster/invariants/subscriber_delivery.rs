@@ -30,7 +30,8 @@ impl Invariant for SubscriberDelivery {
         // acknowledged it with a success code.
         expected_delivery::check(history, |message, subscribed_at| {
             let reached_broker = !message.is_will && was_read_by_broker(history, summary, message);
-            // An unacknowledged QoS 2 message may be dropped if its publisher loses its session.
+            // A message that was not accepted may be lost if the publisher's node failed. At QoS 2,
+            // it may also be dropped if its publisher loses its session.
             reached_broker
                 && (is_publisher_node_stable(history, message, subscribed_at)
                     || message.was_accepted())

@@ -33,12 +33,14 @@ impl Invariant for WillDelivery {
             };
             // Whether the will must be published; `None` if either outcome is allowed.
             let is_due = match connection.closed {
+                // The connection is still open.
                 None => Some(false),
-                // The client reconnected to a node that dropped it before the CONNACK. That node
-                // may have taken over the will and then crashed.
+                // The client reconnected to a node that closed the socket before sending a CONNACK.
+                // That node may have taken over the will and then crashed.
                 Some(_) if history.reconnected_to_failing_node(will) => None,
-                // During a fault, the DISCONNECT may reach the cluster only after the client has
-                // connected to another node, or never. The will then counts as due.
+                // A DISCONNECT cancels the will. During a fault, however, the cluster may learn of
+                // the DISCONNECT only after the client has connected to another node, or never, and
+                // may then publish the will.
                 Some((closed_at, CloseReason::Graceful)) => {
                     let is_fault_free = summary.is_fault_free_at(closed_at)
                         && summary.is_fault_free_at(closed_at + DISCONNECT_COMMIT_DELAY);
@@ -51,9 +53,9 @@ impl Invariant for WillDelivery {
                     check_delivered_once(history, *message_id, will, closed_at)?;
                     Some(true)
                 }
-                // The broker's side closed without a reason code, as in a crash. The will is
-                // required only if no other node fails: it can be lost with the node that publishes
-                // it on behalf of the crashed one.
+                // The broker closed the socket without a reason code, and its node had just failed.
+                // Another node publishes the will instead, and could lose it by failing too. The
+                // will is therefore required only if no other node failed then or later.
                 Some((closed_at, CloseReason::ByBroker(None)))
                     if history.is_only_failure(will.machine, closed_at) =>
                 {

@@ -58,8 +58,7 @@ pub struct FinalState {
     pub revision: u64,
     /// A hash of the state, for comparing members.
     pub digest: u128,
-    /// Of the cluster settings that the workload wrote and had acknowledged, the keys that are
-    /// present on this member.
+    /// The keys of the workload's acknowledged writes (cluster settings) that this member holds.
     pub present_keys: BTreeSet<String>,
 }
 
