@@ -36,9 +36,8 @@ impl CoreSelector {
         let preferred = self.best(cores, |core| !self.has_failed(core));
         // If all have failed, the one that failed first has had the most time to recover.
         let by_failure_time = || self.failed.iter().map(|(core, _)| *core);
-        let chosen = preferred.or_else(|| by_failure_time().find(|core| cores.contains(core)));
-        // `chosen` is `None` only if `cores` is empty, so this fallback never finds a core.
-        let chosen = chosen.or_else(|| cores.first().copied())?;
+        let chosen = preferred.or_else(|| by_failure_time().find(|core| cores.contains(core)))?;
+
         // Stay on a working core for at least `min_stay`, even if a better one is available.
         if let Some((current, since)) = self.current
             && current != chosen

@@ -307,7 +307,7 @@ impl Inner {
             after,
             chain_hash,
             offset,
-            applied: self.processed(),
+            processed: self.processed(),
             watermark: *self.watermark.borrow(),
             poll_seq: lock(&self.lease).record_poll(Instant::now()),
         })

@@ -151,9 +151,9 @@ impl FeedServer {
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
     /// `LONG_POLL_TIMEOUT`.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
-        // `poll.after` is the revision of the replicant's view. `poll.applied` is the revision up
+        // `poll.after` is the revision of the replicant's view. `poll.processed` is the revision up
         // to which the replicant has also acted on the changes.
-        let processed = Some(poll.applied);
+        let processed = Some(poll.processed);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
         // A replicant that polls no longer needs its snapshot.

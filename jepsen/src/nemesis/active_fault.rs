@@ -38,7 +38,7 @@ pub(crate) struct ActiveFault {
     /// The network's packet counters before the fault, as a baseline for evidence.
     packets_before: PacketCounts,
     /// How many of the target's disk writes and syncs had been affected by earlier faults.
-    disk_faults_before: u64,
+    faulted_disk_calls_before: u64,
     /// Node index and term of the leader, if the fault must cause an election.
     leader_to_depose: Option<(usize, u64)>,
     recorder: Recorder,
@@ -77,7 +77,7 @@ impl ActiveFault {
             kind: fault.kind.clone(),
             nodes,
             packets_before: cluster.network.packet_counts()?,
-            disk_faults_before: 0,
+            faulted_disk_calls_before: 0,
             leader_to_depose: None,
             recorder: recorder.clone(),
             evidence: None,
@@ -198,7 +198,7 @@ impl ActiveFault {
                 }
                 FaultKind::Disk { mode, .. } => {
                     let machine = &mut node.machine;
-                    self.disk_faults_before = machine.faulted_disk_calls();
+                    self.faulted_disk_calls_before = machine.faulted_disk_calls();
                     // The second argument of `set_disk_fault` says whether the fault can make the
                     // node exit.
                     match mode {
@@ -283,7 +283,7 @@ impl ActiveFault {
             // The only remaining disk fault is `Slow`.
             FaultKind::Disk { .. } => {
                 let total: u64 = nodes.map(|node| node.machine.faulted_disk_calls()).sum();
-                let delayed_syncs = total - self.disk_faults_before;
+                let delayed_syncs = total - self.faulted_disk_calls_before;
                 (delayed_syncs > 0).then(|| format!("{delayed_syncs} syncs were delayed"))
             }
             FaultKind::Clock { offset_s, .. } => nodes.next().and_then(|node| {

@@ -161,7 +161,7 @@ impl ShardState {
                 // reused. Ignore a former owner's release: the ID may belong to a new message by
                 // now.
                 for id in ids {
-                    if self.observe_epoch(*id) {
+                    if self.accept_epoch(*id) {
                         self.unreleased.remove(&id.unreleased);
                     }
                 }
@@ -209,12 +209,12 @@ impl ShardState {
 
     /// Records a QoS 2 message. Returns `false` if it is a duplicate or comes from a former owner.
     fn register_publish(&mut self, id: PublishId) -> bool {
-        self.observe_epoch(id) && self.unreleased.insert(id.unreleased, ()).is_none()
+        self.accept_epoch(id) && self.unreleased.insert(id.unreleased, ()).is_none()
     }
 
     /// Records the epoch of `id` if it is the session's highest so far. Returns `false` if a higher
     /// epoch has been seen, which means that `id` comes from a former owner.
-    fn observe_epoch(&mut self, id: PublishId) -> bool {
+    fn accept_epoch(&mut self, id: PublishId) -> bool {
         let session = id.unreleased.session;
         match self.publishers.get(&session) {
             Some(latest) if id.epoch <= *latest => id.epoch == *latest,

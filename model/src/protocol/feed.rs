@@ -56,7 +56,7 @@ pub struct FeedPoll {
     pub offset: u64,
     /// The revision up to which the replicant has also acted on the changes, beyond applying them
     /// to its view. It may lag behind `after`.
-    pub applied: Revision,
+    pub processed: Revision,
     /// The highest `FeedUpdate::watermark` that the replicant has received.
     pub watermark: Revision,
     /// Identifies this poll. The core echoes it in `FeedUpdate::leased_poll_seq`, so that the

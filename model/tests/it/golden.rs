@@ -343,7 +343,7 @@ fn feed_v1() {
         // Bytes already received of an entry too large for one response.
         offset: 3,
         // The poller has acted on the changes up to this revision.
-        applied: Revision::new(16),
+        processed: Revision::new(16),
         // Every node that serves clients is known to have applied this revision.
         watermark: Revision::new(12),
         poll_seq: 99,

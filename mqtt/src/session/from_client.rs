@@ -478,7 +478,7 @@ impl Session {
         }
         if !self
             .negotiated
-            .fits_suback(subscribe.requests.iter().count())
+            .fits_suback_or_unsuback(subscribe.requests.iter().count())
         {
             return self.close_with_error(
                 ReasonCode::PacketTooLarge,
@@ -506,7 +506,7 @@ impl Session {
         }
         if !self
             .negotiated
-            .fits_suback(unsubscribe.filters.iter().count())
+            .fits_suback_or_unsuback(unsubscribe.filters.iter().count())
         {
             return self.close_with_error(
                 ReasonCode::PacketTooLarge,

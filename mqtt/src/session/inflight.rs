@@ -78,7 +78,7 @@ impl Inflight {
     }
 
     /// Whether every entry left by an earlier connection has been retransmitted.
-    pub(super) fn is_fully_sent(&self) -> bool {
+    pub(super) fn is_fully_retransmitted(&self) -> bool {
         self.sent_count == self.entries.len()
     }
 
@@ -118,7 +118,7 @@ impl Inflight {
         outbound: OutboundMessage,
     ) {
         assert!(
-            self.is_fully_sent(),
+            self.is_fully_retransmitted(),
             "new message sent before all retransmissions"
         );
         self.entries.push_back(Entry {

@@ -48,7 +48,7 @@ impl NegotiatedLimits {
 
     /// Whether a SUBACK or UNSUBACK for `filter_count` filters fits the client's Maximum Packet
     /// Size.
-    pub(super) fn fits_suback(&self, filter_count: usize) -> bool {
+    pub(super) fn fits_suback_or_unsuback(&self, filter_count: usize) -> bool {
         min_suback_bytes(filter_count) <= self.max_packet_bytes as usize
     }
 }

@@ -42,7 +42,7 @@ use crate::time::MonotonicTime;
 #[derive(Debug)]
 pub(super) struct Outbound {
     /// QoS 1 and 2 messages that await an ack. After a reconnect they count as *unsent* until they
-    /// are retransmitted, and `is_fully_sent` is false until all of them have been.
+    /// are retransmitted, and `is_fully_retransmitted` is false until all of them have been.
     inflight: Inflight,
     queue: Queue,
     /// The topic aliases assigned on the current connection.
@@ -103,7 +103,7 @@ impl Outbound {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
                 // messages or pending retransmissions.
                 let is_next_in_order = match delivery.log_position {
-                    Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_sent(),
+                    Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_retransmitted(),
                     None => !self.queue.has_unreliable(),
                 };
                 is_next_in_order && sender.outbox.has_room()
@@ -285,7 +285,9 @@ impl Outbound {
     /// accumulate more with every reconnect.
     fn may_send_new(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
         let quota = usize::from(sender.negotiated.send_quota.get());
-        self.inflight.is_fully_sent() && self.inflight.len() < quota && sender.outbox.has_room()
+        self.inflight.is_fully_retransmitted()
+            && self.inflight.len() < quota
+            && sender.outbox.has_room()
     }
 
     fn may_retransmit(&self, sender: &SendContext<'_, impl Outbox>) -> bool {
@@ -294,7 +296,7 @@ impl Outbound {
     }
 
     pub(super) fn has_unsent_messages(&self) -> bool {
-        self.queued_count() > 0 || !self.inflight.is_fully_sent()
+        self.queued_count() > 0 || !self.inflight.is_fully_retransmitted()
     }
 
     /// Sends as much as the outbox and the send quota allow: retransmissions first, then queued

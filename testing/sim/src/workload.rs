@@ -108,7 +108,7 @@ impl Client {
         let load = self.world.plan.load;
         let roll = self.rng.below(100);
         if roll < load.claim_percent {
-            return self.choose_claim();
+            return self.choose_ownership_action();
         }
         let object = self.choose_object();
         if roll < load.claim_percent + load.read_percent {
@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// Picks a read, release or claim of one of the current window's MQTT client IDs.
-    fn choose_claim(&mut self) -> Action {
+    fn choose_ownership_action(&mut self) -> Action {
         let slot = self.rng.below(CLIENT_IDS_PER_WINDOW);
         let client = self.object_number(slot);
         let known_epoch = self.epochs.get(&client).copied().flatten();

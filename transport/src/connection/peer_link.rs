@@ -50,7 +50,7 @@ struct State {
     /// Why the latest dial failed. Cleared when a connection is added or a new dial task starts.
     last_failure: Option<DialFailure>,
     /// Since when every dial has been refused (see `DialFailure`), not always for the same reason.
-    refusing_since: Option<Instant>,
+    refused_since: Option<Instant>,
     /// The failure reasons already logged as warnings since the last successful connection.
     warned_reasons: BTreeSet<String>,
 }
@@ -204,7 +204,7 @@ impl PeerLink {
         }
         state.is_dialing = true;
         state.last_failure = None;
-        state.refusing_since = None;
+        state.refused_since = None;
         let (link, inner) = (Arc::clone(self), Arc::clone(transport));
         transport
             .tasks
@@ -262,7 +262,7 @@ impl PeerLink {
     /// still joining refuses briefly too.
     fn record_failure(&self, state: &mut State, failure: &DialFailure) {
         let now = Instant::now();
-        let since = state.refusing_since.filter(|_| failure.is_persistent);
+        let since = state.refused_since.filter(|_| failure.is_persistent);
         let persists = now.duration_since(since.unwrap_or(now)) >= REFUSAL_WARN_DELAY;
         let is_new_reason = state.warned_reasons.len() < MAX_WARNINGS
             && !state.warned_reasons.contains(&failure.detail);
@@ -272,7 +272,7 @@ impl PeerLink {
         } else {
             tracing::debug!(node = %self.node, detail = failure.detail, "cannot connect to peer");
         }
-        state.refusing_since = failure.is_persistent.then_some(since.unwrap_or(now));
+        state.refused_since = failure.is_persistent.then_some(since.unwrap_or(now));
         state.last_failure = Some(failure.clone());
     }
 
@@ -283,7 +283,7 @@ impl PeerLink {
             let mut state = self.lock();
             state.backoff.reset();
             state.last_failure = None;
-            state.refusing_since = None;
+            state.refused_since = None;
             state.warned_reasons.clear();
             let incarnation = connection.peer.incarnation;
             for older in state

@@ -13,7 +13,7 @@
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
 use crate::ids::{Epoch, NodeId};
-use crate::limits::{MAX_HANDOVER_BYTES, MAX_WILL_BYTES};
+use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
@@ -69,7 +69,7 @@ impl Execution<'_> {
 
     /// Checks that the claim expects the current epoch and stays within the size limits.
     ///
-    /// The claims of one request may together take over `MAX_HANDOVER_BYTES` of existing wills and
+    /// The claims of one request may together take over `MAX_CLAIM_BYTES` of existing wills and
     /// subscriptions; `claimed_bytes` is the total so far. The first claim that takes over anything
     /// may exceed this budget, so that every claim can eventually succeed. Subscriptions count only
     /// if `touches_subscriptions` is set, meaning that the claim returns them in its reply, moves
@@ -99,7 +99,7 @@ impl Execution<'_> {
         };
         if claim_bytes > 0
             && self.claimed_bytes > 0
-            && self.claimed_bytes + claim_bytes > MAX_HANDOVER_BYTES
+            && self.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES
         {
             // Over budget: reject with the current epoch, so that the node retries in its next
             // request.
@@ -186,7 +186,7 @@ impl Execution<'_> {
                 break;
             };
             let size = stored.size(&client);
-            if bytes > 0 && bytes + size > MAX_HANDOVER_BYTES {
+            if bytes > 0 && bytes + size > MAX_CLAIM_BYTES {
                 break;
             }
             bytes += size;

@@ -140,7 +140,7 @@ impl Execution<'_> {
 
     /// Called before the expired session of `client` is deleted. If it is a group's session and the
     /// group still has non-persistent members, postpones the expiry and returns `true`.
-    pub(in crate::state) fn extend_group_if_active(&mut self, client: &ClientId) -> bool {
+    pub(in crate::state) fn postpone_group_expiry_if_active(&mut self, client: &ClientId) -> bool {
         let Some(filter) = client.to_group() else {
             return false;
         };

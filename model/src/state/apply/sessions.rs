@@ -143,7 +143,7 @@ impl Execution<'_> {
             .is_some_and(|resumed| resumed.expires.is_none());
         // The client is still connected to another node, so the handover was skipped or timed out.
         // Unlike `request.force_takeover`, this is false if the handover has completed.
-        let is_forced_takeover =
+        let skipped_handover =
             was_connected && previous_reader.is_some_and(|reader| reader != self.origin.node);
         let mut session = resumed.unwrap_or_else(|| {
             *self.sessions_created += 1;
@@ -163,7 +163,7 @@ impl Execution<'_> {
         });
         // Without a final checkpoint, any message up to now may already have been sent.
         // `mark_owner_lost` records that in the cursors and in `sent_until`.
-        if is_forced_takeover {
+        if skipped_handover {
             session.mark_owner_lost(self.time);
         }
         (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
@@ -437,7 +437,7 @@ impl Execution<'_> {
         {
             // A group's session expires when its last persistent subscriber leaves, but the expiry
             // is postponed for as long as the group has non-persistent subscribers.
-            if self.extend_group_if_active(&client) {
+            if self.postpone_group_expiry_if_active(&client) {
                 rows += 1;
                 continue;
             }

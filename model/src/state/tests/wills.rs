@@ -19,7 +19,7 @@
 use super::harness::{TestCluster, claim, client, member_down, member_up};
 use super::*;
 use crate::ids::Epoch;
-use crate::limits::MAX_HANDOVER_BYTES;
+use crate::limits::MAX_CLAIM_BYTES;
 use crate::retained::{Message, QoS};
 use crate::samples::member;
 use crate::session::will::Will;
@@ -191,8 +191,8 @@ fn reconnect_within_will_delay_returns_the_will() {
 #[test]
 fn inherited_will_bytes_per_request_are_limited() {
     let mut cluster = serving_cluster();
-    // One request may inherit at most `MAX_HANDOVER_BYTES` of wills, so two of these do not fit.
-    let large_will = || will(&"x".repeat(MAX_HANDOVER_BYTES / 2), 0);
+    // One request may inherit at most `MAX_CLAIM_BYTES` of wills, so two of these do not fit.
+    let large_will = || will(&"x".repeat(MAX_CLAIM_BYTES / 2), 0);
     let names = ["a", "b", "c"];
     let claims = names
         .map(|name| claim_with_will(name, None, large_will()))

@@ -46,7 +46,7 @@ pub(super) struct Oracle {
     /// each.
     inbound_qos2: BTreeMap<u16, bool>,
     /// The IDs in `inbound_qos2` whose message reached connected subscribers but could not be
-    /// stored for persistent sessions. A retransmission is passed to the broker again, only to be
+    /// stored as a retained message. A retransmission is passed to the broker again, only to be
     /// stored.
     delivered_not_stored: BTreeSet<u16>,
     /// The QoS and packet ID of every PUBLISH from the client on the current connection.
@@ -172,7 +172,7 @@ impl Oracle {
     }
 
     /// Records that the broker delivered the client's PUBLISH to connected subscribers but could
-    /// not store it for persistent sessions. The client either gets an error PUBREC or retransmits.
+    /// not store it as a retained message. The client either gets an error PUBREC or retransmits.
     pub(super) fn on_delivered_not_stored(&mut self, qos: QoS, id: u16) {
         if qos == QoS::ExactlyOnce {
             self.delivered_not_stored.insert(id);

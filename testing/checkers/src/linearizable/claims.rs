@@ -101,7 +101,7 @@ impl Specification for Claims {
             ClaimsStep::Read(observed) => match observed {
                 None => state.is_none().then_some(None),
                 Some(ownership) => self
-                    .observe_epoch(*state, Some(ownership.epoch))
+                    .accept_epoch(*state, Some(ownership.epoch))
                     .filter(|state| state.is_some_and(|current| current.owner == ownership.owner)),
             },
             // Always possible. The owner is kept unless it is an earlier incarnation of this node.
@@ -128,7 +128,7 @@ impl Claims {
             Some(ClaimResponse::Conflict(current)) => {
                 // A conflict is possible only if the epoch that it reports is current and is not
                 // the expected one.
-                (current != expected).then(|| self.observe_epoch(state, current))?
+                (current != expected).then(|| self.accept_epoch(state, current))?
             }
             // Without a response, the state alone decides the outcome. If the claim succeeds, its
             // epoch stays unknown until a later operation observes it.
@@ -149,7 +149,7 @@ impl Claims {
         match response {
             Some(ReleaseResponse::Released) => succeeds.then_some(None),
             Some(ReleaseResponse::Conflict(current)) => {
-                (!succeeds).then(|| self.observe_epoch(state, current))?
+                (!succeeds).then(|| self.accept_epoch(state, current))?
             }
             None if succeeds => Some(None),
             None => Some(state),
@@ -157,7 +157,7 @@ impl Claims {
     }
 
     /// Returns the state after observing that `epoch` is current, or `None` if that is impossible.
-    fn observe_epoch(&self, state: State, epoch: Option<u64>) -> Option<State> {
+    fn accept_epoch(&self, state: State, epoch: Option<u64>) -> Option<State> {
         match (state, epoch) {
             (None, None) => Some(None),
             (Some(current), Some(observed)) => match current.epoch {

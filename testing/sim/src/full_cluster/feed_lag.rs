@@ -163,7 +163,7 @@ struct LagTracker {
     first_revision: u64,
     /// When each revision was first applied by any core, starting with `first_revision`. This
     /// stands in for the time at which the leader applied it.
-    leader_applied_at: Vec<Duration>,
+    core_applied_at: Vec<Duration>,
     /// The last revision that each replicant was seen to have applied, by machine index.
     last_applied: Vec<u64>,
     lags: Vec<Duration>,
@@ -178,7 +178,7 @@ impl LagTracker {
         Self {
             machines: machines.to_vec(),
             first_revision: applied + 1,
-            leader_applied_at: Vec::new(),
+            core_applied_at: Vec::new(),
             last_applied: vec![applied; machines.len()],
             lags: Vec::new(),
         }
@@ -193,14 +193,12 @@ impl LagTracker {
         let newest_revision = cores.iter().map(|(_, applied)| *applied).max();
         let revision_count =
             newest_revision.map_or(0, |newest| (newest + 1).saturating_sub(self.first_revision));
-        self.leader_applied_at.resize(
-            self.leader_applied_at.len().max(revision_count as usize),
-            now,
-        );
+        self.core_applied_at
+            .resize(self.core_applied_at.len().max(revision_count as usize), now);
         for (index, applied) in replicants {
             let new_revisions = self.last_applied[index] + 1..=applied;
             let leader_times = new_revisions
-                .map(|revision| self.leader_applied_at[(revision - self.first_revision) as usize]);
+                .map(|revision| self.core_applied_at[(revision - self.first_revision) as usize]);
             self.lags
                 .extend(leader_times.map(|applied_at| now - applied_at));
             self.last_applied[index] = applied;

@@ -155,7 +155,7 @@ impl History {
     /// session state from moving to the node to which it reconnects. That node then treats a
     /// retransmission as a new message, so subscribers may receive it twice, unless they read it
     /// from the message log, which stores it only once.
-    pub fn may_be_republished(&self, message: &Message) -> bool {
+    pub fn may_have_been_republished(&self, message: &Message) -> bool {
         let is_acked_before = |at: Micros| message.ack.is_some_and(|(acked_at, _)| acked_at < at);
         let had_fault = self.first_fault_at.is_some_and(|at| !is_acked_before(at));
         let published_after_recovery = self.settled_at.is_some_and(|at| at <= message.published_at);

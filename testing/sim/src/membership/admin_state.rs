@@ -107,7 +107,7 @@ impl AdminState {
 
     /// Handles a "name taken" refusal: if the machine aborted an earlier join, that attempt holds
     /// the name, so its removal is queued.
-    pub fn release_name(&mut self, machine: u64, name: NodeName) {
+    pub fn handle_name_taken(&mut self, machine: u64, name: NodeName) {
         if self.aborted_joins.contains(&machine) && !self.pending_removals.contains(&name) {
             self.pending_removals.push(name);
         }

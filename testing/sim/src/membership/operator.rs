@@ -236,7 +236,7 @@ impl Operator {
             if outcome.as_ref().is_err_and(is_name_taken) {
                 // An earlier, aborted join of this machine may hold the name; queue its removal.
                 let machine = &self.process.machine;
-                lock(&self.process.world.admin).release_name(machine.id, machine.name());
+                lock(&self.process.world.admin).handle_name_taken(machine.id, machine.name());
             }
             let outcome = outcome.unwrap_or_else(|error| format!("operation failed: {error}"));
             self.log(outcome);

@@ -48,9 +48,9 @@ impl Invariant for NoDuplicates {
         let is_from_log = history.is_from_log(delivery);
         // A publisher's retransmission can create a second copy at QoS 1. At QoS 2 it can do so
         // only if, after a fault, it went to another node that treated the message as new;
-        // `may_be_republished` says whether that is possible.
+        // `may_have_been_republished` says whether that is possible.
         let was_published_twice = |message: &Message| {
-            let is_republished = !is_from_log && history.may_be_republished(message);
+            let is_republished = !is_from_log && history.may_have_been_republished(message);
             message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished
         };
         let is_marked_redelivery = delivery.is_duplicate && delivery.qos == QoS::AtLeastOnce;

@@ -68,7 +68,7 @@ impl Invariant for SharedDelivery {
             // If the publisher retransmitted the message, it may be delivered twice. At QoS 2, that
             // is allowed only if a fault may have sent the retransmission to a node without the
             // publisher's session state (`is_republished`).
-            let is_republished = history.may_be_republished(message);
+            let is_republished = history.may_have_been_republished(message);
             let may_repeat =
                 message.is_retransmitted && message.qos != QoS::ExactlyOnce || is_republished;
             if receivers.len() > 1 && !may_repeat && !receivers.iter().any(node_failed) {
@@ -76,7 +76,8 @@ impl Invariant for SharedDelivery {
                     "message {message_id} reached several members {receivers:?}: {message:?}"
                 ));
             }
-            let had_member = stable_member_since.is_some_and(|since| since <= message.published_at);
+            let had_stable_member =
+                stable_member_since.is_some_and(|since| since <= message.published_at);
             // Whether the cluster must have stored the message for a persistent member, and a
             // stable member exists to receive it. That member may have subscribed after the
             // publish.
@@ -84,7 +85,8 @@ impl Invariant for SharedDelivery {
                 && stable_member_since.is_some()
                 && persistent_since.is_some_and(|since| since <= message.published_at);
             // Unless the message is stored, it can be lost with a node that has just accepted it.
-            let is_expected = is_stored || had_member && !history.node_failed_in_flight(message);
+            let is_expected =
+                is_stored || had_stable_member && !history.node_failed_in_flight(message);
             let was_delivered = !receivers.is_empty() || redelivered.contains(message_id);
             if !was_delivered && is_expected && message.was_accepted() {
                 return Err(format!(
