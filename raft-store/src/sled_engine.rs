@@ -42,9 +42,8 @@ const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 const MAX_UNSYNCED_BYTES: i64 = SEGMENT_BYTES as i64 / 2;
 
 /// Interval of sled's flush thread, which must run because nothing else frees segments. The thread
-/// compacts segments for half of the interval and then syncs. The interval is short enough that it
-/// cannot fill two segments in that time, after which sled could overwrite data whose copy is not
-/// yet durable.
+/// compacts segments for half of the interval and then syncs. It would have to fill two segments in
+/// that time for sled to overwrite data whose copy is not yet durable.
 const FLUSH_INTERVAL_MS: u64 = 100;
 
 /// Tuning options for a sled database.

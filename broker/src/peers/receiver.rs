@@ -98,9 +98,8 @@ impl PeerReceiver {
             return BatchStatus::StaleLink;
         }
         // Accept any sequence number for a lane's first batch. Numbering starts at 1, but this
-        // receiver can be newer than the link: a node gets a new node ID whenever it joins a
-        // cluster. If either node has done so, the peer continues numbering after the batches that
-        // were acknowledged under the old ID.
+        // receiver can be newer than the link: receivers are kept by node ID and only for current
+        // members, and a node gets a new ID whenever it joins a cluster.
         let last_received = state
             .last_received
             .entry(lane)

@@ -12,7 +12,8 @@ pub enum ServingLease {
     /// Valid until this instant. The deadline is compared with the clock, so that a process that
     /// was suspended notices the expiry as soon as it resumes.
     Until(Instant),
-    /// Never expires. Used when there is no other node that could take over the clients.
+    /// Never expires. Used when no other node could take over the clients, or when the node is
+    /// configured to keep serving while it is isolated.
     #[default]
     Unlimited,
 }

@@ -258,8 +258,8 @@ impl Reactor {
                 continue;
             }
             // A fetch made for a joining session is *urgent*: the core responds at once instead of
-            // waiting for messages. An empty response to it therefore does not prove that the
-            // session is at the tail.
+            // waiting for messages. That core may lag behind the others, so an empty response does
+            // not prove that the session is at the tail.
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
                 // `maybe_sent` is the offset below which another node may have sent messages to the

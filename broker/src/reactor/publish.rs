@@ -38,7 +38,6 @@ use crate::session_table::SessionKey;
 pub(super) const MAX_MEMBER_ATTEMPTS: u8 = 16;
 
 impl Reactor {
-    /// Handles a PUBLISH that a session has received from its client.
     pub(super) fn on_inbound_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
         let publish = &inbound.publish;
         let limits = &self.shared.config.limits;
@@ -367,7 +366,7 @@ impl Reactor {
             return self.redispatch_to_group(message, group);
         };
         // The chosen member is offline, so look for a connected one. If there is none, the message
-        // is queued in the offline session.
+        // is normally queued in the offline session.
         if entry.connection.is_none() && target.attempts < MAX_MEMBER_ATTEMPTS {
             let attempts = target.attempts + 1;
             if self.deliver_to_fallback_member(

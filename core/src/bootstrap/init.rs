@@ -156,8 +156,8 @@ impl NodeInner {
 }
 
 /// Initialises the Raft group and commits the cluster's first entry, retrying failed proposals.
-/// Other errors go to `inner.fail`, which is fatal to the node. `inner` is the node's long-lived
-/// state, and `active` its running Raft member and transport.
+/// Other errors are fatal to the node. `inner` is the node's long-lived state, and `active` its
+/// running Raft member and transport.
 pub(crate) async fn run(
     inner: Arc<NodeInner>,
     active: Arc<ActiveMember>,

@@ -180,8 +180,8 @@ async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]
     let peers = active.core.read_stale(|state| {
         let members = state.view().members();
         let peers = members.filter(|member| member.id != active.node);
-        // A replicant that is down need not be waited for: it requests admission again when it
-        // returns, and so gets new credentials.
+        // A replicant that is down need not be waited for: if it cannot connect when it returns,
+        // it requests admission again and so gets new credentials.
         let required = peers.filter(|member| member.roles.is_core() || member.is_up());
         required.map(|member| member.id).collect::<Vec<_>>()
     });

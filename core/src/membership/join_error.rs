@@ -70,8 +70,7 @@ impl JoinError {
         may_have_been_admitted: bool,
         saw_transient_error: bool,
     ) -> RetryDecision {
-        // Any other error comes from this node rather than from the admission request, and is not
-        // retried automatically.
+        // Only errors from the admission request are retried automatically.
         let Self::Admission(error) = self else {
             return match may_have_been_admitted {
                 true => RetryDecision::WaitForOperator,

@@ -178,9 +178,8 @@ async fn collect_leader_reports(control: &ControlService) -> Vec<Vec<ShardLeader
     reports
 }
 
-/// Opens the shards and starts their background tasks. The failure of a shard is fatal:
-/// `inner.fail` stops the whole node. Runs until `active`, the node's current run as a cluster
-/// member, shuts down.
+/// Opens the shards and starts their background tasks. The failure of a shard is fatal to the whole
+/// node. Runs until `active`, the node's current run as a cluster member, shuts down.
 pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
     // Wait until the local copy of the cluster state holds the layout: the number of shards and the
     // founder. The layout never changes, so a stale read is safe.

@@ -75,7 +75,6 @@ pub enum NodeError {
          restored from an older backup"
     )]
     Superseded,
-    /// Any other failure, described by its message.
     #[error("{0}")]
     Failed(String),
 }

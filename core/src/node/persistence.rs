@@ -152,8 +152,8 @@ impl NodeInner {
     }
 
     /// Persists the other cores' addresses on each membership change, for use at the next start. A
-    /// failed write is fatal to the node (`self.fail`). `active` holds the services that run while
-    /// this node is a cluster member.
+    /// failed write is fatal to the node. `active` holds the services that run while this node is a
+    /// cluster member.
     pub(crate) async fn persist_peer_hints(self: Arc<Self>, active: Arc<ActiveMember>) {
         // `peer_sync` follows the replicated member table and signals each change.
         let mut changed = active.peer_sync.subscribe();

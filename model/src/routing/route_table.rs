@@ -19,7 +19,7 @@ const ROUTE_BYTES: usize = 192;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RouteTable {
     partitions: BTreeMap<NodeId, Partition>,
-    /// The sum of the partitions' digests. `with` adds one to it and `without` subtracts one.
+    /// The sum of the partitions' digests. `with` adds a digest and `without` subtracts it.
     digest: Digest,
     bytes: usize,
 }

@@ -410,7 +410,6 @@ impl ClusterView {
         }
     }
 
-    /// Returns the route index, building it on first use.
     fn route_index(&self) -> &RouteIndex {
         self.route_index.get_or_init(|| {
             let mut index = RouteIndex::new(self.hash_seed);

@@ -170,7 +170,7 @@ fn state_label(client: &ClientInfo) -> (&'static str, Tone) {
     }
 }
 
-/// Renders one `name value` line per field, then the client's topic filters. `one_line` removes
+/// Renders one `name value` line per field, then the client's topic filters. `one_line` replaces
 /// control characters, so that a client cannot inject terminal escape sequences.
 fn render_details(client: &ClientInfo) -> String {
     let mut lines = vec![

@@ -19,8 +19,8 @@ pub(super) async fn run(
         };
     }
     let (is_ready, report) = client.readiness().await?;
-    // The report has one line per health check. `one_line` strips control characters, because a
-    // line may quote an error from an external server (such as etcd) used to discover other nodes.
+    // The report has one line per health check. `one_line` blanks out control characters, because
+    // a line may quote an error from an external discovery server, such as etcd.
     report
         .lines()
         .try_for_each(|line| output.line(&one_line(line)))?;

@@ -1,7 +1,7 @@
 //! The CLI prints everything through `Output`: results to stdout, and errors, warnings, notes and
 //! hints to stderr.
 //!
-//! Messages may contain text from other nodes, so `one_line` strips their control characters to
+//! Messages may contain text from other nodes, so `one_line` replaces control characters to
 //! keep escape sequences from reaching the terminal.
 
 use std::io::{self, IsTerminal, Write};

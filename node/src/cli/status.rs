@@ -1,7 +1,7 @@
 //! `quorate cluster status`: renders the cluster summary, the node table and the state of the
 //! responding node. The quorum counts only cores, the nodes that are Raft members.
 //!
-//! Text received from nodes goes through `one_line`, which strips control characters.
+//! Text received from nodes goes through `one_line`, which blanks out control characters.
 
 use quorate_admin::AdminClient;
 use quorate_admin::api::{ClusterStatus, NodeState, NodeStatus, Phase};

@@ -228,8 +228,8 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
     }
     let (exit_status, stderr) = dev.interrupt();
     assert!(exit_status.success(), "{exit_status}: {stderr}");
-    // In a cluster without replicants, the last suggested command removes a node. That removal is
-    // all that may be reported.
+    // With several cores and no replicants, the last suggested command removes a node. That removal
+    // is all that may be reported.
     for line in stderr.lines() {
         assert!(line.contains("was removed from"), "{stderr}");
     }

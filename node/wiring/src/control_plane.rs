@@ -39,8 +39,8 @@ use crate::handle::{ClusterHandle, unavailable};
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
 /// time and batches the rest itself.
 const PROPOSAL_QUEUE_CAPACITY: usize = 256;
-/// The most commands and bytes that are merged into one batch. Both limits are well below what the
-/// cores accept in one request. A single proposal that exceeds them is sent on its own.
+/// The most commands and bytes that are merged into one batch. Neither limit exceeds what the
+/// cores accept in one request. A single proposal that is larger is sent on its own.
 const MAX_BATCH_COMMANDS: usize = 16_384;
 const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of group fetches in flight; further ones queue in order. The RPC channel to a

@@ -1,3 +1,7 @@
+//! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
+//! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
+//! *upstream*).
+//!
 //! Besides the cluster state, the handle gives access to the *message log*, which stores messages
 //! for persistent sessions in *shards* that are each a Raft group.
 //!

@@ -63,7 +63,6 @@ pub fn run(plan: &Plan, mutant: ActiveMutant, record_timeline: bool) -> RunOutco
     }
     let mut oracle = lock(&world.oracle);
     if oracle.violation().is_none() {
-        // Run the end-of-run checks.
         oracle.finish(&final_states, recovery);
     }
     let operations = oracle.history.operations();

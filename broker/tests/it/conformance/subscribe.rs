@@ -5,8 +5,7 @@
 //! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane instead of Raft, so a
 //! test can delay or fail commits to the cluster state.
 //!
-//! `VERSIONS` is MQTT 3.1, 3.1.1 and 5.0. Tests that delay or refuse a subscription leave out 3.1,
-//! whose SUBACK has no failure code. `expect_nothing_pending` sends a PINGREQ and expects the
+//! `VERSIONS` is MQTT 3.1, 3.1.1 and 5.0. `expect_nothing_pending` sends a PINGREQ and expects the
 //! PINGRESP to be the next packet.
 //!
 //! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a

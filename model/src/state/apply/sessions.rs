@@ -19,7 +19,8 @@
 //!   log. Subscriptions with the same filter share these routes, which are reference-counted.
 //! - *Logged for a group* (`is_logged_for_group`): shared, with QoS above 0. It needs the
 //!   `NodeId::LOG` route but no reader route, because the *group* of subscribers reads the log as a
-//!   whole. The group has a session of its own, with its `$share/` filter as the client ID.
+//!   whole. The group has a session of its own, with its `$share/` filter as the client ID. The
+//!   owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 //!
 //! In the handlers, `self.origin` is the node that sent the command, `self.view` holds the tables

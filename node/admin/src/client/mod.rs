@@ -108,7 +108,7 @@ impl AdminClient {
         self.post("/api/v1/node/leave", &EmptyBody {}).await
     }
 
-    /// Returns the running or most recent `init`, `join` or `leave`, if any.
+    /// Returns the running or most recent `join` or `leave`, if any.
     pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
         self.get("/api/v1/node/operation").await
     }

@@ -2,7 +2,7 @@
 //! or stops responding, they reconnect to the next node and resume the session as MQTT 5.0
 //! specifies.
 //!
-//! A test runs two publishers, one at QoS 1 and one at QoS 2. Each payload is a sequence number,
+//! Most tests run two publishers, one at QoS 1 and one at QoS 2. Each payload is a sequence number,
 //! which the subscribers record so that the test can look for lost, duplicated or reordered
 //! messages.
 

@@ -200,7 +200,7 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
     const DEPARTING_MEMBERS: usize = 6;
     let mut remaining_member = connect_v5(cluster.address(0), "stays");
     remaining_member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
-    // Connect enough members that each of the node's broker threads serves at least one.
+    // Connect several members, so that they are likely to be spread over the node's broker threads.
     let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
         .map(|number| {
             let mut member = connect_v5(cluster.address(2), &format!("departing{number}"));

@@ -47,8 +47,8 @@ pub struct Connection {
     pub closed: Option<(Micros, CloseReason)>,
 }
 
-#[derive(Debug, Clone)]
 /// An MQTT session, which may span several connections of one client.
+#[derive(Debug, Clone)]
 pub struct Session {
     pub client: u32,
     /// The machine of its latest connection.
@@ -98,11 +98,9 @@ impl History {
             Observation::Applied(state) => {
                 for member in &state.members {
                     let latest = self.incarnations.entry(member.machine).or_default();
-                    // The first kind of failure: a new incarnation replaced the known one. Both
-                    // checks exclude incarnation 0, a member that was admitted but has not come up
-                    // yet.
+                    // Both checks exclude incarnation 0, a member that was admitted but has not
+                    // come up yet.
                     let is_superseded = *latest < member.incarnation && *latest > 0;
-                    // The second kind of failure: the current incarnation was marked down.
                     let is_down = *latest == member.incarnation && !member.is_up && *latest > 0;
                     *latest = member.incarnation.max(*latest);
                     if is_superseded || is_down {
