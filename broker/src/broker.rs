@@ -112,7 +112,7 @@ impl Broker {
         }
         let mut reactors = Vec::new();
         for (index, poll) in polls.into_iter().enumerate() {
-            // The first reactor accepts TCP connections on behalf of all.
+            // The first reactor takes all TCP listeners and accepts connections for every reactor.
             let listeners = std::mem::take(&mut tcp_listeners);
             let reactor_number = ReactorNumber::new(index);
             reactors.push(Reactor::new(
@@ -131,7 +131,8 @@ impl Broker {
                 QuicListener::start(socket, &shared, listener_index)?,
             ));
         }
-        // `peers` was created before the broker; from now on it can deliver to it.
+        // `peers` was created before the broker; connect the two, so that messages from other nodes
+        // reach the reactors.
         peers.attach(&shared);
         let reactor_threads = reactors.into_iter().map(Reactor::spawn);
         let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
@@ -217,8 +218,9 @@ impl Broker {
         for thread in self.reactor_threads {
             result = result.and(join(thread));
         }
-        // Commit the cluster commands that the reactors left queued, then wait briefly for
-        // outstanding messages to be forwarded and stored.
+        // Propose to Raft the changes to the cluster state that the reactors left queued, such as
+        // retained messages. Then wait briefly for outstanding messages to be forwarded to other
+        // nodes and stored for persistent sessions.
         self.shared.flush_proposals();
         self.shared.flush_messages();
         // Signal all QUIC listeners before joining any, so that they shut down in parallel.

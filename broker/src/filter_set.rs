@@ -6,7 +6,7 @@ use std::ops::Bound;
 use quorate_model::topic::filter::TopicFilter;
 
 /// Above this many filters the set switches to a B-tree, for fast insertion. The tree needs about
-/// 50% more memory, because nodes filled in order stay half empty.
+/// 50% more memory than the vector, because inserting in sorted order leaves its nodes half empty.
 const MAX_VEC_LEN: usize = 1_024;
 /// A full vector grows by its length divided by this number. The default doubling would leave up to
 /// half of the vector unused.
@@ -17,7 +17,7 @@ const SHARE_PREFIX: &str = "$share/";
 #[derive(Debug)]
 pub(crate) struct FilterSet {
     filters: Filters,
-    /// The total length of all filters.
+    /// The total length of all filters, in bytes.
     bytes: usize,
 }
 

@@ -4,8 +4,9 @@
 //! A push never blocks or fails. Instead, the mailbox reports when it is congested, and senders of
 //! messages pause until the reactor has drained it.
 //!
-//! In the events, an `epoch` identifies one node's period of owning a client ID, and "the log" is
-//! the sharded message log that stores messages for persistent sessions.
+//! In the events, an `epoch` identifies one node's period of owning a client ID. "The log" is the
+//! replicated message log from which persistent sessions read; it is divided into *shards*. A
+//! *group* is a shared subscription, and its *members* are the subscribed sessions.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -34,15 +35,16 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(crate) enum ReactorEvent {
-    /// The outcomes of commands that this reactor proposed to the cluster.
+    /// The outcomes of the commands (changes to the cluster state) that this reactor proposed.
     ProposalResults(Vec<ProposalResult>),
-    /// The cluster returned the wrong number of replies to a proposal. Fatal.
+    /// The cluster did not return exactly one reply per proposed command. The reactor panics.
     ReplyCountMismatch { commands: usize, replies: usize },
     /// Messages from another reactor, for sessions on this one.
     Dispatches(Vec<Dispatch>),
     /// A connection moved here because its client ID hashes to this reactor.
     MigratedConnection(Box<Connection>),
-    /// The queue of commands to propose to the cluster, or a mailbox, is no longer congested.
+    /// The queue of commands to propose, or a reactor's mailbox, is no longer congested, so paused
+    /// reads can resume.
     CapacityAvailable,
     /// The result of a password check. `user` is `None` if the password was wrong.
     PasswordChecked {
@@ -53,12 +55,15 @@ pub(crate) enum ReactorEvent {
     NewSocket(AcceptedSocket),
     /// A batch of messages forwarded by another node.
     PeerBatch(ReceivedBatch),
-    /// Another node has acknowledged the batches for which these publishes were waiting.
+    /// Another node has acknowledged forwarded batches. The IDs identify the publishes that were
+    /// waiting for that acknowledgement.
     PeerAcked(Vec<PendingAckId>),
-    /// Batches that a node had not acknowledged when it went down.
+    /// Batches that this reactor forwarded to a node that went down before acknowledging them.
+    /// Their group messages are passed to other members.
     UnackedBatches(Vec<UnackedBatch>),
     /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
     LogWriteDone {
+        /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.
         waiters: Vec<LogWaiter>,
         is_written: bool,
     },
@@ -97,9 +102,11 @@ pub(crate) enum ReactorEvent {
         epoch: Epoch,
         will: Will,
     },
-    /// An operator has asked to disconnect the client that is served under `epoch`.
+    /// Disconnect the client that is served under `epoch`, because an operator has asked for it or
+    /// the session has expired.
     Kicked { client: ClientId, epoch: Epoch },
-    /// The client has connected to another node, which waits for this one to give up the session.
+    /// The client has connected to another node, which waits for this node to save the state of the
+    /// persistent session and give it up.
     HandoverRequested { client: ClientId, epoch: Epoch },
     /// The previous node has given up the session of a client that is connecting here.
     HandoverDone(ClientId),
@@ -147,7 +154,8 @@ pub(crate) enum Recipient {
     GroupMember {
         /// The member's session and the options with which to deliver the message.
         target: Target,
-        /// Detects whether the session has been removed or replaced in the meantime.
+        /// Identifies the session that was chosen, so that the receiving reactor can detect whether
+        /// it has since been removed or replaced.
         session_number: SessionNumber,
     },
 }
@@ -172,6 +180,7 @@ pub(crate) struct Mailbox {
 #[derive(Debug, Default)]
 struct Contents {
     events: VecDeque<ReactorEvent>,
+    /// The total size of the messages in `events`.
     message_bytes: usize,
 }
 
@@ -225,6 +234,7 @@ impl Mailbox {
         self.lock().is_congested()
     }
 
+    /// Removes and returns all queued events.
     pub(crate) fn take(&self) -> MailboxBatch {
         let contents = std::mem::take(&mut *self.lock());
         MailboxBatch {

@@ -6,6 +6,9 @@
 //! topic's previous message. An existing subscriber has received the new message and must not get
 //! the previous one after it; a new subscriber waits until the view has caught up.
 //!
+//! A forwarded message is *pending* until it is *resolved*, which means that the view shows it or
+//! that the wait for it has timed out.
+//!
 //! The `control` arguments are the broker's interface to the cluster, used here to read the view.
 
 use std::collections::BTreeMap;
@@ -25,7 +28,8 @@ use crate::control_plane::ControlPlane;
 /// How long to wait for a message to appear in the view. It may never appear, if the cluster
 /// rejected or overwrote it. Longer than a leader election.
 const MAX_WAIT_MS: u64 = 2_000;
-/// The shorter wait for a message that probably exceeds the quota of retained messages.
+/// The shorter wait for a message that probably exceeds the quota of retained messages, and that
+/// the cluster will therefore probably reject.
 const OVER_QUOTA_WAIT_MS: u64 = 200;
 /// How many pending topics are matched against a filter in one call. If there are more, the
 /// subscriber waits for the first topic beyond the limit, whether or not it matches.
@@ -57,7 +61,7 @@ struct PendingMessage {
     /// `None` for an empty payload, which deletes the retained message.
     payload_hash: Option<u64>,
     /// The revision (Raft index) of the retained message that the view held for the topic when this
-    /// message arrived.
+    /// message arrived. It tells this message apart from a previous one with the same payload.
     prev_revision: Option<Revision>,
     /// When to stop waiting for the message to appear in the view.
     deadline: MonotonicTime,
@@ -125,7 +129,8 @@ impl PendingRetained {
     }
 
     /// Records a retained message from a local client, but only if its topic already has a pending
-    /// message. The new message supersedes that one, which may now never appear in the view.
+    /// message. The pending message may now never appear in the view, so subscribers must wait for
+    /// the new one instead.
     pub(crate) fn record_local(
         &self,
         message: &MessageRef<'_>,
@@ -141,6 +146,7 @@ impl PendingRetained {
         }
     }
 
+    /// Returns the newest sequence number. A new subscriber waits only for messages up to this one.
     pub(crate) fn last_seq(&self) -> u64 {
         self.last_seq.load(Ordering::SeqCst)
     }
@@ -170,9 +176,9 @@ impl PendingRetained {
         u64::MAX
     }
 
-    /// Returns the sequence number, at most `up_to_seq`, of a pending message that may match
-    /// `filter`. A scan for retained messages must wait until that message is resolved (it is in
-    /// the view or has timed out), then call this again.
+    /// Looks among the messages numbered up to `up_to_seq` for a pending one that may match
+    /// `filter`, and returns its sequence number. Before it sends the retained messages for
+    /// `filter`, the caller must wait until that message is resolved, then call this again.
     pub(crate) fn find_blocking(
         &self,
         filter: &TopicFilter,
@@ -201,7 +207,7 @@ impl PendingRetained {
             .or(first_unscanned)
     }
 
-    /// Returns whether the view still lacks the message with this sequence number.
+    /// Returns whether the message with this sequence number is still pending.
     pub(crate) fn is_seq_pending(
         &self,
         seq: u64,
@@ -218,7 +224,7 @@ impl PendingRetained {
         })
     }
 
-    /// Returns whether the view lacks a message on `topic` that arrived after `after_seq`.
+    /// Returns whether `topic` has a pending message that arrived after message `after_seq`.
     pub(crate) fn has_newer_pending(
         &self,
         topic: &TopicName,
@@ -232,6 +238,8 @@ impl PendingRetained {
         })
     }
 
+    /// Returns whether a message is recorded for `topic`. Does not read the view, so the message
+    /// may already be resolved.
     pub(crate) fn contains_topic(&self, topic: &TopicName) -> bool {
         self.pending_count.load(Ordering::SeqCst) > 0 && self.lock().by_topic.contains_key(topic)
     }

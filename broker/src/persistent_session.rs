@@ -6,6 +6,10 @@
 //! to the cluster state), and which messages a previous node may already have sent to the client.
 //! The *tail* is a shard's newest messages, which each reactor (broker thread) dispatches to its
 //! up-to-date sessions.
+//!
+//! A checkpoint holds one `Cursor` per shard. The client has consumed all messages before the
+//! cursor's `next` offset, and may already have been sent those from `next` up to `sent`. If a node
+//! failed while it served the session, `sent` is unknown and is stored as `Offset::MAX`.
 
 use std::collections::BTreeSet;
 
@@ -24,45 +28,49 @@ const MAX_CLOCK_SKEW_MS: u64 = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct PersistentSession {
+    /// Distinguishes this session from earlier and later ones with the same client ID.
     pub(crate) id: SessionId,
     /// The read position in each shard of the message log.
     pub(crate) read_states: Vec<ReadState>,
-    /// Per shard, the offset below which another node may have sent messages to the client. When
-    /// the session reaches the tail, this offset is capped at the end of the shard, as reported by
-    /// the core node that served the read, because later messages cannot have been sent yet.
+    /// Per shard, the offset below which a previous node may have sent messages to the client. It
+    /// starts as the cursor's `sent`. When the session reaches the tail, the reactor caps it at the
+    /// end of the shard, because later messages cannot have been sent yet. That end is reported by
+    /// the core node that served the read, and is too low if that node lags behind the others.
     pub(crate) maybe_sent: Vec<Offset>,
-    /// The initial value of `maybe_sent`, from the checkpoint in the cluster state. It is never
-    /// lowered.
+    /// The initial value of `maybe_sent`. It is never lowered, so it serves as a fallback if
+    /// `maybe_sent` has been capped too low.
     checkpointed_sent: Vec<Offset>,
     /// No previous node has sent the client a message published after this time.
     last_served_at: Timestamp,
-    /// Packet IDs of the client's QoS 2 publishes that may be in the log, where they stay reserved
-    /// for deduplication until the client's PUBREL releases them.
+    /// Packet IDs of the client's QoS 2 publishes that may be in the log. The log remembers each ID
+    /// in order to discard duplicates, until the client's PUBREL *releases* it.
     pub(crate) unreleased: BTreeSet<PacketId>,
-    /// Present after a reconnect, while offline messages from several shards are collected to be
-    /// sorted by timestamp.
+    /// Present after a reconnect, while the messages that arrived when the client was offline are
+    /// collected from the shards, so that they can be delivered in timestamp order.
     pub(crate) resume_merge: Option<Box<ResumeMerge>>,
     /// The client has disconnected, but the cluster has not been notified yet.
     pub(crate) is_going_offline: bool,
     /// The session is on its reactor's list of sessions to checkpoint.
     pub(crate) is_checkpoint_scheduled: bool,
-    /// The checkpoint most recently sent to the cluster.
+    /// The checkpoint most recently sent to the cluster. It may not have committed yet.
     pub(crate) last_checkpoint: SessionCheckpoint,
     /// The sequence number of `last_checkpoint`, by which a `PendingPubcomp` refers to it.
     pub(crate) last_checkpoint_seq: u32,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
-    /// this node claims ownership of the client ID again, because they must carry the new claim's
-    /// epoch (its fencing token).
+    /// this node claims ownership of the client ID again, for example after rejoining the cluster,
+    /// because they must carry the new claim's epoch (its fencing token).
     pub(crate) deferred_commands: Vec<(Command, Continuation)>,
     /// PUBCOMPs that wait for a checkpoint to commit.
     pub(crate) pending_pubcomps: Vec<PendingPubcomp>,
 }
 
-/// The response to a PUBREL, withheld until the release is recorded in a checkpoint.
+/// The response to a PUBREL, withheld until a checkpoint records that the packet ID is released.
+/// Otherwise the client could reuse the ID on another node that still considers it in use.
 #[derive(Debug)]
 pub(crate) struct PendingPubcomp {
     /// The checkpoint that records the release.
     pub(crate) checkpoint_seq: u32,
+    /// Identifies the packet to acknowledge.
     pub(crate) ack_token: AckToken,
     pub(crate) reason: ReasonCode,
 }
@@ -74,8 +82,9 @@ pub(crate) enum ReadState {
     Tailing,
     /// Has all messages before this offset and is about to start tailing.
     JoiningTail(Offset),
-    /// Behind the tail at offset `next`. `is_queued` is set while the session is in the catch-up
-    /// queue; otherwise it is offline or its outbound queue is full.
+    /// Behind the tail at offset `next`, so it needs separate reads of older messages. `is_queued`
+    /// is set while the session waits for such a read. Otherwise reading is paused, because the
+    /// client is offline or the session's outbound queue is full.
     CatchingUp { next: Offset, is_queued: bool },
 }
 
@@ -96,6 +105,7 @@ impl ReadState {
 }
 
 impl PersistentSession {
+    /// Resumes from the stored `checkpoint`. `shards` is the number of shards in the log.
     pub(crate) fn new(
         id: SessionId,
         checkpoint: SessionCheckpoint,
@@ -139,16 +149,16 @@ impl PersistentSession {
             let maybe_sent = maybe_sent.get(usize::from(position.shard));
             maybe_sent.is_some_and(|maybe_sent| position.offset < *maybe_sent)
         };
-        // A lagging core node may have lowered `maybe_sent` too far, so a message below
-        // `checkpointed_sent` counts too, but only if its timestamp is early enough without any
-        // allowance for clock skew.
+        // A message counts if it is below `maybe_sent` and was published by `last_served_at`,
+        // allowing for clock skew. Because `maybe_sent` may have been capped too low, a message
+        // below `checkpointed_sent` counts too, but without the allowance for skew.
         is_before(&self.checkpointed_sent) && published_at <= self.last_served_at
             || is_before(&self.maybe_sent)
                 && published_at <= self.last_served_at.plus_millis(MAX_CLOCK_SKEW_MS)
     }
 
-    /// Raises `sent` in the cursors (per-shard read positions) of a new checkpoint, so that the
-    /// next node to serve the session also learns what earlier nodes may have sent.
+    /// Raises `sent` to `maybe_sent` in the cursors of a new checkpoint, so that the next node to
+    /// serve the session also learns what earlier nodes may have sent.
     pub(crate) fn carry_over_sent_offsets(&self, cursors: &mut [Cursor]) {
         for (cursor, maybe_sent) in cursors.iter_mut().zip(&self.maybe_sent) {
             // Once the client has consumed everything below `maybe_sent`, none of it is resent.
@@ -169,7 +179,7 @@ impl PersistentSession {
 }
 
 /// Returns the log positions of the QoS 2 messages for which the client sent PUBREC to a previous
-/// node.
+/// node. `shards` is the number of shards in the log.
 pub(crate) fn received_qos2_positions(cursors: &[Cursor], shards: u8) -> Vec<LogPosition> {
     let positions = cursors.iter().flat_map(|cursor| {
         let shard = cursor.shard;

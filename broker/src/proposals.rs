@@ -3,10 +3,15 @@
 //! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
 //! the next proposal, in order of arrival. When the queue is full, clients are paused.
 //!
-//! A *claim* makes this node the owner of a client ID. A *route* tells the cluster where to send
-//! messages that match a filter: to a node, or to the *message log*, the replicated store of
-//! messages for persistent sessions. A *resync* registers all claims and routes again, for example
-//! after the node has rejoined.
+//! A *claim* makes this node the owner of a client ID, and a *release* gives the ID up, which
+//! deletes the client's persistent session. A *route* tells the cluster where to send messages that
+//! match a filter: to a node, or to the *message log*, the replicated store of messages for
+//! persistent sessions. A *resync* registers all claims and routes again, for example after the
+//! node has rejoined.
+//!
+//! A `SessionKey` locates a session in its reactor's table and is reused after the session ends. It
+//! is therefore stored with the `SessionNumber`, which is never reused and shows whether the key
+//! still refers to the same session when the reply arrives.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -37,7 +42,8 @@ use crate::session_table::SessionKey;
 /// enough that commands accumulate into batches.
 const MAX_IN_FLIGHT: usize = 2;
 /// The limits of one proposal, unless a single command is larger. They are below the request limits
-/// of the core nodes, which run Raft.
+/// of the core nodes, which run Raft. A command counts towards `MAX_BYTES` with its size plus a
+/// *surcharge* if it is expensive to apply.
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
@@ -46,15 +52,17 @@ const QUEUE_FULL_BYTES: usize = 2 * MAX_BYTES;
 /// Once this much is queued, retained publishes are refused.
 const QUEUE_HARD_LIMIT_BYTES: usize = 256 * 1024 * 1024;
 
-/// Charged against `MAX_BYTES` for each persistent subscription that a command adds or deletes,
-/// which limits a proposal to a few thousand of them.
+/// The surcharge for each persistent subscription that a command adds or deletes. It limits a
+/// proposal to a few thousand such subscriptions.
 const SUBSCRIPTION_COST: usize = 1024;
-/// Charged against `MAX_BYTES` for the claim of a persistent session. The core nodes defer claims
-/// beyond their budget, so larger batches would mostly be rejected and sent again.
+/// The surcharge for claiming a persistent session. The cluster limits the total size of the
+/// existing subscriptions and wills that the claims in one proposal may take over. It rejects the
+/// claims beyond that limit, so most of a larger batch would have to be sent again.
 const SESSION_CLAIM_COST: usize = 8 * 1024;
 
-/// The cost of deleting a persistent session with `filters` filters totalling `bytes`. The bytes
-/// count twice: each filter has a route to the message log and one to the node that reads it.
+/// The surcharge for a release that deletes a persistent session with `filters` filters totalling
+/// `bytes`. The bytes count twice because each filter can have two routes: one that sends messages
+/// into the message log, and one that passes them from there to the node that owns the session.
 pub(crate) const fn release_cost(filters: usize, bytes: usize) -> usize {
     filters * SUBSCRIPTION_COST + 2 * bytes
 }
@@ -68,9 +76,9 @@ pub(crate) struct Proposals {
     is_full: AtomicBool,
     /// Topics with an uncommitted command that sets or clears their retained message.
     pending_retains: InFlightCommands<TopicName>,
-    /// Routes that have been requested and whose reply the requester has not yet handled. They are
-    /// stored as hashes because there can be very many; a collision only causes a harmless repeated
-    /// request.
+    /// The filters of the `AddRoute` commands whose reply the proposing reactor has not yet
+    /// handled. They are stored as hashes because there can be very many; a collision only causes a
+    /// harmless extra `AddRoute`.
     pending_routes: InFlightCommands<RouteHash>,
     hasher: RandomState,
 }
@@ -87,8 +95,9 @@ struct Queue {
 #[derive(Debug)]
 struct QueuedCommand {
     command: Command,
+    /// The command's size, which counts towards the limits of the queue.
     bytes: usize,
-    /// `bytes` plus the estimated work of applying the command.
+    /// `bytes` plus the command's surcharge, which together count towards `MAX_BYTES`.
     cost: usize,
     waiter: Waiter,
 }
@@ -110,21 +119,26 @@ pub(crate) enum Continuation {
     Claim {
         connection: ConnectionKey,
         client: ClientId,
-        /// Another node may currently own the client ID.
+        /// The claim expects to replace another node as the owner of the client ID.
         takes_over: bool,
     },
-    /// The client ID of an existing local session is claimed again.
+    /// The client ID of an existing local session is claimed again: during a resync, or because the
+    /// claim of a failed connection attempt with the same ID has replaced the session's claim.
     Reclaim {
         session: SessionKey,
         session_number: SessionNumber,
-        /// Whether this node had stored a will for the client in the cluster before this claim.
+        /// Whether this node had stored a will for the client in the cluster before this claim. If
+        /// that will turns out to be gone, the cluster has published it.
         had_stored_will: bool,
-        /// Whether the cluster had dropped this node's previous claim.
+        /// Whether the cluster had dropped this node's previous claim. The routes were then dropped
+        /// too, so the client may have missed messages.
         was_lost: bool,
         /// Held until the reply is handled; a resync completes when all its senders are dropped.
+        /// `None` if no resync waits for this claim.
         done: Option<mpsc::Sender<()>>,
     },
-    /// A will message to publish, unless another node has already taken it.
+    /// A will that is due is removed from the cluster state. Only the node whose command removes
+    /// the will may publish it, so that it is not published twice.
     Will(Box<DueWill>),
     /// An existing route is registered again during a resync.
     ResyncRoute {
@@ -147,17 +161,20 @@ pub(crate) enum Continuation {
     },
     /// A persistent session removes a subscription.
     Unsubscription(Box<Unsubscription>),
-    /// A persistent session commits its read positions in the message log.
+    /// A persistent session commits a *checkpoint*, from which another node can resume it: its
+    /// position in each shard (partition) of the message log, and its unfinished QoS 2 exchanges.
     Checkpoint {
         session: SessionKey,
         session_number: SessionNumber,
-        /// Identifies this checkpoint among the session's. A PUBCOMP can be held back until a
-        /// particular checkpoint has committed.
+        /// Identifies this checkpoint among the session's. A PUBCOMP may wait for the checkpoint
+        /// that records its PUBREL, because the client could then reuse the packet ID on another
+        /// node.
         checkpoint_seq: u32,
     },
     /// A retained message is set or cleared.
     Retain {
-        /// The message's slot among the pending appends to the message log, if it is also logged.
+        /// Present if the message also goes to the message log. Identifies that append, which is
+        /// held back until this command has completed.
         append_slot: Option<AppendSlot>,
         /// Present if the publisher waits for an acknowledgement.
         publisher: Option<Publisher>,
@@ -171,7 +188,8 @@ pub(crate) enum Continuation {
 #[derive(Debug)]
 pub(crate) struct ForwardedTo {
     pub(crate) topic: TopicName,
-    /// `None` if the message clears the topic's retained message.
+    /// Used after the commit to check that no other message has replaced this one. `None` if the
+    /// message clears the topic's retained message.
     pub(crate) payload_hash: Option<u64>,
     pub(crate) nodes: Box<[NodeId]>,
 }
@@ -181,6 +199,7 @@ pub(crate) struct ForwardedTo {
 pub(crate) struct Publisher {
     pub(crate) session: SessionKey,
     pub(crate) session_number: SessionNumber,
+    /// Identifies the PUBLISH to acknowledge.
     pub(crate) ack_token: AckToken,
     /// Whether the message matched any subscriber.
     pub(crate) is_matched: bool,
@@ -200,9 +219,10 @@ impl Continuation {
                 is_logged: true, ..
             } => Some(VisibilityWait::UntilLeaseExpiry),
             Self::Route { .. } | Self::Subscription { .. } => Some(VisibilityWait::Brief),
+            // Give the previous owner time to disconnect its client before the CONNACK is sent.
             Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
-            // After the acknowledgement, a new subscriber on any node must not get an older
-            // message.
+            // After the acknowledgement, a new subscriber on any node must not get the topic's
+            // previous retained message.
             Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
             Self::Nothing
             | Self::Reclaim { .. }
@@ -225,6 +245,7 @@ pub(crate) struct ProposalResult {
 }
 
 impl Proposals {
+    /// Queues a command with the standard surcharge for its type.
     pub(crate) fn add(&self, command: Command, reactor: ReactorNumber, continuation: Continuation) {
         let cost = match command {
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => SUBSCRIPTION_COST,
@@ -234,7 +255,7 @@ impl Proposals {
         self.add_with_cost(command, cost, reactor, continuation);
     }
 
-    /// Queues a command that takes `cost` bytes of a proposal's budget in addition to its size.
+    /// Queues a command with the surcharge `cost`.
     pub(crate) fn add_with_cost(
         &self,
         command: Command,
@@ -353,6 +374,7 @@ impl Queue {
         self.commands.len() >= QUEUE_FULL_COMMANDS || self.bytes >= QUEUE_FULL_BYTES
     }
 
+    /// Removes as many of the oldest commands as fit into one proposal.
     fn take_batch(&mut self) -> (Vec<Command>, Vec<Waiter>) {
         let (mut commands, mut waiters) = (Vec::new(), Vec::new());
         let mut cost = 0;
@@ -479,12 +501,14 @@ mod tests {
         }
     }
 
+    /// When many persistent sessions expire at once, each is deleted by a release.
     #[test]
     fn mass_expiry_is_spread_over_proposals() {
         let proposals = Proposals::default();
         for number in 0..5_000 {
             let release = Command::Release {
                 client: ClientId::new(format!("c{number}").as_str()).unwrap(),
+                // The epoch identifies the claim to give up; its value does not matter here.
                 epoch: quorate_model::ids::Epoch::new(Revision::new(1)),
             };
             let cost = release_cost(50, 5_000);

@@ -3,6 +3,11 @@
 //! Retained messages are not copied into the session's queue. Each subscription has a cursor that
 //! scans the node's view (its local copy of the cluster state) as fast as the client receives, so
 //! even a subscription to `#` needs little memory.
+//!
+//! A retained message can reach a node twice: forwarded by the publisher's node for *live* delivery
+//! (normal routing to subscribers), and replicated into the view. A message that has arrived but is
+//! not yet in the view is *pending*. A scan must not repeat a message that the client received
+//! live, or follow it with an older one.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -14,7 +19,8 @@ use quorate_model::topic::name::TopicName;
 
 use crate::pending_retained::content_hash;
 
-/// The limit on topics in `DeliveredLive`. Beyond it, a client may receive a message twice.
+/// The most topics that `DeliveredLive` tracks. On further topics, a client may receive a message
+/// both live and from the scan.
 const MAX_TRACKED_TOPICS: usize = 1_000;
 
 /// One subscription's options and its progress through the matching retained messages.
@@ -24,16 +30,15 @@ pub(crate) struct RetainedCursor {
     pub(crate) subscription_id: Option<NonZeroU32>,
     /// The last topic scanned; the scan resumes after it.
     pub(crate) last_topic: Option<TopicName>,
-    /// The scan first waits until the view contains the retained messages that other nodes have
-    /// already forwarded to this one. Each gets a sequence number on arrival, and this is the
-    /// highest number to wait for.
+    /// The node numbers pending messages as they arrive. The scan waits until those that may match
+    /// its filter, up to this number, have reached the view. Unrelated to `live_seq_at_start`.
     pub(crate) wait_for_seq: u64,
-    /// For a persistent session, QoS 1 and 2 messages published after this revision (Raft log
-    /// index) are delivered from the message log, the cluster's store of messages for such
-    /// sessions. Zero for other subscriptions.
+    /// A persistent session reads QoS 1 and 2 messages from the message log, the cluster's store of
+    /// messages for such sessions. This is the revision (Raft index of the cluster state) after
+    /// which that applies to this subscription, or zero if it does not use the log.
     pub(crate) logged_since: Revision,
-    /// Topics that the scan skipped because this node had received a newer retained message than
-    /// the one in the view. They are sent last.
+    /// Topics that the scan skipped because a newer message was pending. They are sent last, once
+    /// the view has caught up.
     pub(crate) deferred_topics: Vec<TopicName>,
     /// The scan has reached its end, and only `deferred_topics` remain to be sent.
     pub(crate) is_scan_done: bool,
@@ -52,8 +57,8 @@ impl RetainedCursor {
     }
 }
 
-/// Messages with the RETAIN flag that the client received live (by normal routing) while a scan was
-/// in progress. The scan skips them to avoid duplicates.
+/// Messages with the RETAIN flag that the client received live while a scan was in progress. The
+/// scan skips them to avoid duplicates.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveredLive {
     /// The sequence number of the latest delivery recorded here.
@@ -102,6 +107,8 @@ impl DeliveredLive {
         self.hash_delivered_since(topic, cursor).is_some()
     }
 
+    /// Returns the payload hash of the latest live delivery on `topic`, if it happened after
+    /// `cursor` was added.
     fn hash_delivered_since(&self, topic: &TopicName, cursor: &RetainedCursor) -> Option<u64> {
         let entry = self
             .by_topic_hash
@@ -118,6 +125,7 @@ pub(crate) struct RetainedCursors {
     /// The scan in progress. Kept outside the map because most sessions have only one, for which a
     /// B-tree node would take many times the memory.
     current: Option<(TopicFilter, RetainedCursor)>,
+    /// The scans that have not started. Empty whenever `current` is `None`.
     queued: BTreeMap<TopicFilter, RetainedCursor>,
     pub(crate) delivered_live: DeliveredLive,
     /// The event loop has already queued this session to continue its scan.
@@ -125,6 +133,7 @@ pub(crate) struct RetainedCursors {
 }
 
 impl RetainedCursors {
+    /// Adds a scan for `filter`, replacing any unfinished one.
     pub(crate) fn insert(&mut self, filter: TopicFilter, mut cursor: RetainedCursor) {
         cursor.live_seq_at_start = self.delivered_live.last_seq;
         match &mut self.current {

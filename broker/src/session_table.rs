@@ -1,5 +1,8 @@
 //! The sessions owned by one reactor (broker thread), indexed by key and by client ID. A client ID
 //! has at most one session.
+//!
+//! To serve a client, a node *claims* its client ID in the Raft-replicated cluster state. It claims
+//! the ID again (*reclaims* it) after rejoining the cluster or restoring a snapshot.
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -19,16 +22,19 @@ use crate::persistent_session::PersistentSession;
 use crate::retained_cursor::RetainedCursors;
 use crate::slab::Slab;
 
-/// The furthest ahead that a session's timer is set.
+/// The furthest ahead that a session's timer is set; `arm_timer` explains why.
 const MAX_TIMER_DELAY_S: u32 = 600;
 
 /// A session's index in the table. It is reused after the session is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct SessionKey(u32);
 
+/// A session together with what the reactor tracks about it.
 #[derive(Debug)]
 pub(crate) struct SessionEntry {
+    /// The MQTT protocol state machine.
     pub(crate) session: Session,
+    /// `None` while the client is offline.
     pub(crate) connection: Option<ConnectionKey>,
     /// The sequence number of the session's latest CONNECT, used to order racing connections.
     pub(crate) connect_seq: u64,
@@ -46,17 +52,19 @@ pub(crate) struct SessionEntry {
     pub(crate) has_stored_will: bool,
     /// Present if the session is stored in the cluster state.
     pub(crate) persistent: Option<Box<PersistentSession>>,
-    /// Set while shared subscription messages are queued for this session, so that other members of
-    /// the group are preferred. Holds roughly when the client last consumed such a message.
+    /// Set when a shared subscription's message has to be queued for this session, and cleared when
+    /// the queue is empty. Meanwhile, other members of the group are preferred. The time is
+    /// refreshed periodically while the client keeps acknowledging messages.
     pub(crate) backlogged_since: Option<MonotonicTime>,
-    /// The filters under which the session is registered in the router.
+    /// The filters under which the session is registered in the node's subscription table.
     pub(crate) filters: FilterSet,
-    /// Retained messages that are still to be sent, by filter.
+    /// For each new subscription, how far the sending of retained messages has progressed.
     pub(crate) retained_cursors: Option<Box<RetainedCursors>>,
-    /// The deadline of the session's earliest pending timer.
+    /// The deadline of the session's earliest pending timer. The reactor resets it to `NEVER` when
+    /// a timer fires.
     pub(crate) next_timer: MonotonicTime,
-    /// Identifies the last message that matched this session. It is used to merge overlapping
-    /// subscriptions into one delivery.
+    /// The *stamp* (a number assigned to each routed message) of the last message that matched this
+    /// session. It reveals a second match, so that overlapping subscriptions yield one delivery.
     match_stamp: u32,
     /// This session's position in that message's list of recipients.
     target_index: u32,
@@ -81,8 +89,10 @@ impl SessionEntry {
 
 pub(crate) struct SessionTable {
     entries: Slab<SessionEntry>,
+    /// The keys of `entries`, hashed by client ID. The IDs are stored only in the entries.
     by_client: HashTable<SessionKey>,
     hasher: FixedState,
+    /// The stamp that `next_match_stamp` last returned. Zero is never a message's stamp.
     last_match_stamp: u32,
 }
 
@@ -205,9 +215,10 @@ impl SessionTable {
 }
 
 impl SessionEntry {
-    /// Returns the deadline for a new timer, or `None` if there is no timeout or an earlier timer
-    /// is pending. The delay is capped because timers cannot be cancelled: a removed session's
-    /// timer stays queued until it fires.
+    /// Returns the deadline of a timer that the caller must set for the session's next timeout,
+    /// such as its keep-alive. Returns `None` if there is no timeout or a pending timer fires soon
+    /// enough. The delay is capped because timers cannot be cancelled: a removed session's timer
+    /// stays queued until it fires.
     pub(crate) fn arm_timer(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         let timeout = self.session.next_timeout();
         if timeout == MonotonicTime::NEVER {

@@ -45,15 +45,15 @@ const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Shared {
     pub(crate) config: BrokerConfig,
-    /// In configuration order.
+    /// The listeners for MQTT clients, in configuration order.
     pub(crate) listeners: Vec<Listener>,
     /// The broker's interface to the cluster state: reads it and proposes commands.
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) authenticator: Authenticator,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
-    /// Limits how often the warning about messages refused by the retained quota is logged. The
-    /// other throttles do the same for their warnings.
+    /// Each throttle limits how often one warning is logged. This one is for messages that the
+    /// quota on retained messages has refused.
     pub(crate) not_retained_throttle: LogThrottle,
     /// For connections closed because incomplete packets use too much memory.
     pub(crate) partial_packet_throttle: LogThrottle,
@@ -78,13 +78,14 @@ pub(crate) struct Shared {
     /// Bytes of partial packets buffered for connected clients.
     pub(crate) connected_partial_bytes: Arc<AtomicUsize>,
     router: RwLock<Router>,
-    /// When this node's lease to serve clients expires, in monotonic milliseconds.
+    /// When this node's lease to serve clients expires, in monotonic milliseconds. It is
+    /// `MonotonicTime::NEVER` while the lease is unlimited.
     lease_expiry_ms: AtomicU64,
     /// How many reactors have disconnected their clients during shutdown.
     pub(crate) drained_reactors: AtomicUsize,
-    /// Identifies the next session on this node. Numbers are never reused.
+    /// The number for the next session created on this node. Numbers are never reused.
     next_session_number: AtomicU64,
-    /// Numbers the fetches from the message log for shared subscriptions.
+    /// The next sequence number for a fetch from the message log for a shared subscription.
     pub(crate) group_fetch_seq: AtomicU64,
     random: SystemRandom,
 }
@@ -122,11 +123,13 @@ struct VisibilityBarrier {
     /// How long to wait for nodes that lag behind.
     wait: VisibilityWait,
     required_revision: Revision,
-    /// The revision has only just been committed, so some nodes may not have applied it yet.
+    /// `required_revision` is the one that this proposal has just committed, rather than an older
+    /// one that most nodes will already have applied.
     is_new: bool,
 }
 
 impl VisibilityBarrier {
+    /// `commit_revision` is the revision at which the proposal committed.
     fn new(wait: VisibilityWait, required_revision: Revision, commit_revision: Revision) -> Self {
         Self {
             wait,
@@ -205,7 +208,7 @@ impl Shared {
         let now = self.clock.now();
         let (was_valid, is_valid) = (now.millis() < previous_ms, now < expiry);
         // Also notify if the lease had already run out and is now set to a different past expiry:
-        // an idle reactor does not check the clock, so it may not have noticed.
+        // an idle reactor does not check the clock, so it may not have noticed the first expiry.
         let is_newly_expired = !is_valid && previous_ms != expiry.millis();
         if was_valid != is_valid || is_newly_expired {
             for mailbox in &self.mailboxes {
@@ -238,7 +241,8 @@ impl Shared {
         }
     }
 
-    /// Returns the reactor that owns all sessions with this client ID.
+    /// Returns the reactor that owns all sessions with this client ID. Shared subscriptions are
+    /// assigned to reactors in the same way, by their filter.
     #[allow(
         clippy::disallowed_methods,
         reason = "the hash never leaves this process"
@@ -307,8 +311,8 @@ impl Shared {
     }
 
     /// Waits briefly for outstanding messages to be forwarded to other nodes and appended to the
-    /// message log. Some were redirected to shared subscribers on other nodes after their
-    /// publishers had been acknowledged, and would otherwise be lost.
+    /// message log. Some of these messages were redirected to shared subscribers on other nodes
+    /// after their publishers had received an acknowledgement, and would otherwise be lost.
     pub(crate) fn flush_messages(&self) {
         let deadline = Instant::now() + SHUTDOWN_FLUSH_TIMEOUT;
         let is_done = || self.peers.is_flushed() && self.log.is_flushed();
@@ -362,7 +366,8 @@ impl Shared {
         {
             let reply = replies.next();
             // Only a command that took effect has a change to wait for. `HandoverPending` means
-            // that it has not yet: another node must first release the client's session.
+            // that a claim of a client's session has not taken effect yet, because another node
+            // must first hand the session over.
             let is_granted = !matches!(
                 reply,
                 None | Some(Reply::Rejected(_) | Reply::HandoverPending)
@@ -386,6 +391,8 @@ impl Shared {
                 reply,
                 revision: revision.unwrap_or_default(),
             };
+            // A result without a barrier is sent at once. The others are grouped so that each group
+            // shares one wait, for the highest revision that any of its results requires.
             let Some(barrier) = barrier else {
                 immediate.add(reactor, result);
                 continue;
@@ -401,13 +408,15 @@ impl Shared {
             results.add(reactor, result);
         }
         if immediate.is_empty() && !deferred.is_empty() {
-            // Wake a reactor to propose the commands queued in the meantime.
+            // No result will wake a reactor now, so send an empty list: a reactor has to propose
+            // the commands queued in the meantime.
             self.mailboxes[0].push(ReactorEvent::ProposalResults(Vec::new()));
         }
         for (barrier, results) in deferred {
             let shared = Arc::clone(self);
             let on_visible = move |is_visible: bool| {
                 if !is_visible {
+                    // The wait timed out. Count that, and respond to the clients anyway.
                     let timeouts = &shared.metrics.visibility_timeouts;
                     timeouts.fetch_add(1, Ordering::Relaxed);
                 }

@@ -158,7 +158,8 @@ mod tests {
         }
     }
 
-    /// Uncommenting every key must give a valid configuration.
+    /// Uncommenting every key must give a configuration that is valid except that the files it
+    /// refers to do not exist here. Loading therefore fails, but only with "cannot read" errors.
     #[test]
     fn uncommented_example_is_valid() {
         let lines = example(ExampleKind::Single).lines().map(|line| {
@@ -173,7 +174,6 @@ mod tests {
         let text = lines.collect::<Vec<_>>().join("\n");
         let error = load_text(&text).unwrap_err();
         for problem in error.problems() {
-            // The files that the example refers to do not exist here.
             assert!(problem.message().contains("cannot read "), "{problem}");
         }
     }

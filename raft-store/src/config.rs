@@ -6,9 +6,9 @@ use quorate_model::mutant::ActiveMutant;
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// Maximum number of recent log entries cached in memory, so that replication to up-to-date
-    /// followers never reads the disk. This limit applies first when entries are small.
+    /// followers never reads the disk. This limit is reached first when entries are small.
     pub cache_entries: usize,
-    /// Maximum total size of the cached entries. This limit applies first under load, when one
+    /// Maximum total size of the cached entries. This limit is reached first under load, when one
     /// entry holds thousands of requests.
     pub cache_bytes: usize,
     /// Capacity of the job queue of the I/O worker, which performs all of the store's disk writes
@@ -19,7 +19,7 @@ pub struct StoreConfig {
     pub snapshot_sync_bytes: usize,
     /// Where snapshots are encoded and restored.
     pub offload: Offload,
-    /// The deliberate bug to inject for mutation testing, if any.
+    /// The built-in deliberate bug, if any, that is enabled to verify that the tests detect it.
     pub mutant: ActiveMutant,
 }
 

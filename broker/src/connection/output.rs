@@ -17,7 +17,8 @@ use quorate_mqtt::version::Version;
 const LARGE_PAYLOAD_BYTES: usize = 1024;
 /// A connection with this many unsent bytes accepts no more messages.
 const MAX_PENDING_BYTES: usize = 256 * 1024;
-/// Buffers with a larger capacity are freed instead of returned to the pool.
+/// Buffers with a larger capacity are freed instead of returned to the pool. Also the smallest sent
+/// prefix that `compact` drops.
 const MAX_POOLED_BYTES: usize = 64 * 1024;
 const MAX_POOLED_OUTPUTS: usize = 1024;
 /// Maximum number of slices in one vectored write.
@@ -31,9 +32,9 @@ pub(crate) struct Output {
     sent: usize,
     /// Messages with large payloads, each with the offset in `bytes` at which its payload belongs.
     payloads: VecDeque<(usize, Arc<Message>)>,
-    /// Bytes of the first payload that have been sent.
+    /// How many bytes of the first payload in `payloads` have been sent.
     payload_sent: usize,
-    /// Total size of the queued payloads.
+    /// Total size of the payloads in `payloads`, including the part counted by `payload_sent`.
     payload_bytes: usize,
 }
 
@@ -54,6 +55,7 @@ impl Output {
         self.pending_bytes() == 0
     }
 
+    /// Queues a PUBLISH. `head` is the packet without its payload.
     fn push_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>) {
         head.write(&mut self.bytes);
         if message.payload.len() < LARGE_PAYLOAD_BYTES {
@@ -82,7 +84,8 @@ impl Output {
             self.advance(sent);
             if is_short && self.payloads.is_empty() {
                 // A short write means that the socket is full; it will signal when it is writable
-                // again. While payloads remain, the cause may be `MAX_SLICES` instead.
+                // again. While payloads remain, the write may instead have been limited by
+                // `MAX_SLICES`, so the loop continues.
                 self.compact();
                 return Ok(WriteStatus::Blocked);
             }
@@ -117,7 +120,7 @@ impl Output {
         }
     }
 
-    /// Fills `slices` with the next `limit` unsent bytes at most, and returns the number of slices
+    /// Fills `slices` with up to `limit` unsent bytes, in order, and returns the number of slices
     /// used.
     fn gather<'a>(&'a self, slices: &mut [IoSlice<'a>], limit: usize) -> usize {
         let mut count = 0;
@@ -132,7 +135,8 @@ impl Output {
         };
         let mut start = self.sent;
         let mut skip = self.payload_sent;
-        // Each payload takes two slices: the buffered bytes before it, and the payload itself.
+        // Each payload takes two slices: the buffered bytes before it, and the payload itself. Two
+        // slices are reserved for the caller's prefix and the bytes after the last payload.
         for (offset, message) in self.payloads.iter().take(MAX_SLICES / 2 - 1) {
             push_slice(&self.bytes[start..*offset]);
             push_slice(&message.payload()[skip..]);
@@ -188,7 +192,8 @@ impl Output {
     }
 }
 
-/// Returns whether a connection accepts more messages. `None` means that it has nothing to send.
+/// Returns whether a connection accepts more messages. `output` is `None` if the connection has
+/// nothing to send.
 pub(super) fn has_capacity(output: Option<&Output>) -> bool {
     output.is_none_or(|output| output.pending_bytes() < MAX_PENDING_BYTES)
 }
@@ -218,6 +223,7 @@ impl OutputPool {
 /// The `Outbox` through which a session encodes packets into its connection's output.
 pub(crate) struct ConnectionOutbox<'a> {
     pub(crate) version: Version,
+    /// The client's Maximum Packet Size.
     pub(crate) max_packet_bytes: u32,
     pub(crate) output: &'a mut Option<Box<Output>>,
     /// Supplies an output if the connection has none.
@@ -238,8 +244,9 @@ impl Outbox for ConnectionOutbox<'_> {
     fn send(&mut self, packet: &Packet<'_>) {
         let (version, limit) = (self.version, self.max_packet_bytes as usize);
         let bytes = &mut self.output().bytes;
-        // The packet cannot exceed `limit`: clients whose maximum packet size is too small for an
-        // acknowledgement are refused at CONNECT, and the caller checks larger packets.
+        // Ignore the error for a packet that exceeds `limit`, which cannot occur: clients whose
+        // Maximum Packet Size is too small for an acknowledgement are refused at CONNECT, and the
+        // caller checks the size of larger packets.
         let _ = encode_within(version, packet, limit, bytes);
     }
 

@@ -9,9 +9,14 @@
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
 //! | any other | the backlog |
 //!
+//! The waits make packets take effect in the order in which the client sent them, even though
+//! subscribing and publishing complete asynchronously. The acknowledgements in the second column
+//! are those that the broker has yet to send. No wait depends on further input from the client, so
+//! pausing reads cannot deadlock.
+//!
 //! The *lease* is the time-limited permission to serve clients that a node gets from the cluster's
-//! leader. A node whose lease may have expired is *fenced*. No wait depends on further input from
-//! the client, so pausing reads cannot deadlock.
+//! leader. A node whose lease may have expired is *fenced*. A *change* is a SUBSCRIBE or
+//! UNSUBSCRIBE.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -32,11 +37,12 @@ pub(crate) struct BacklogBudget(usize);
 /// State outside the connection that packets may have to wait for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Barriers {
-    /// This node's lease to serve clients has expired, so another node may own the session. A QoS 2
-    /// message accepted now could be delivered twice.
+    /// This node's lease may have expired, so another node may own the session. A QoS 2 message
+    /// accepted now could be delivered twice.
     pub(crate) is_fenced: bool,
-    /// The session is persistent, and some of its publishes have not yet been written to the
-    /// replicated message log.
+    /// The session is persistent, and some of its publishes are unacknowledged, so they may not be
+    /// in the message log yet. That log is the replicated store from which persistent sessions
+    /// read. A subscription change handled now could take effect before those publishes.
     pub(crate) has_unlogged_publishes: bool,
     /// The session has published to its own subscription and not yet read the message back from the
     /// log. An UNSUBSCRIBE handled now would take effect before that PUBLISH.
@@ -63,19 +69,23 @@ impl QueuedPacket {
 pub(crate) struct Sequencer {
     /// `None` while empty, to keep idle connections small.
     backlog: Option<Box<Backlog>>,
-    /// SUBSCRIBE and UNSUBSCRIBE packets that were started and are not answered yet.
+    /// Number of SUBSCRIBE and UNSUBSCRIBE packets that are being processed and have not been
+    /// answered yet. Those still in the backlog are counted in `Backlog::changes`.
     pending_changes: u32,
     /// The client has disconnected. The connection ends once the backlog has drained.
     is_closed: bool,
-    /// The connection is ending, so packets no longer wait for earlier ones to be answered.
+    /// The connection is ending and its backlog is being *flushed*: queued packets are released in
+    /// order, without waiting for acknowledgements or `Barriers`.
     is_flushing: bool,
-    /// Reads are paused at a packet that must wait and could not be queued.
+    /// Reads are paused at a packet that must wait and could not be queued. The reactor pauses and
+    /// resumes the reads; this flag only records the reason.
     is_stalled: bool,
 }
 
 #[derive(Debug, Default)]
 struct Backlog {
     packets: VecDeque<QueuedPacket>,
+    /// Total `cost` of `packets`, which is also charged to the `BacklogBudget`.
     bytes: usize,
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets in `packets`.
     changes: usize,
@@ -135,6 +145,7 @@ impl Sequencer {
         self.backlog.is_some()
     }
 
+    /// Whether any packet is waiting, either in the backlog or because it could not be queued.
     pub(crate) const fn is_waiting(&self) -> bool {
         self.has_backlog() || self.is_stalled
     }
@@ -226,6 +237,7 @@ impl Sequencer {
         self.is_closed
     }
 
+    /// Records that the client has disconnected. The backlog is kept, so that it can still drain.
     pub(crate) const fn close(&mut self) {
         self.is_closed = true;
     }
@@ -235,6 +247,7 @@ impl Sequencer {
     }
 }
 
+/// The bytes that a queued packet counts against the backlog limits.
 const fn cost(frame: Frame<'_>) -> usize {
     frame.body.len() + PACKET_OVERHEAD
 }

@@ -1,11 +1,14 @@
 //! Batches the reads of persistent sessions that lag behind the newest messages.
 //!
 //! Messages for persistent sessions are stored in the replicated *message log*, which is split into
-//! *shards*. A reactor (broker thread) has at most one catch-up read in flight per shard, however
-//! many sessions lag. A read starts at one session's offset and includes the sessions ahead of it,
-//! so that they share one scan of the log. Reads alternate between two starting points:
+//! *shards*. An *offset* is a position in a shard. A lagging session fetches the messages that it
+//! has missed with *catch-up reads*, which are requests to a node that stores the shard.
 //!
-//! - the lowest offset, which merges sessions into ever larger batches;
+//! A reactor (broker thread) has at most one such read in flight per shard, however many sessions
+//! lag. A read starts at one session's offset and includes the sessions at higher offsets, so that
+//! they share one scan of the log. Reads alternate between two starting points:
+//!
+//! - the lowest offset, so that the sessions furthest behind join the reads of the others;
 //! - the session that has waited longest, so that a deep backlog cannot starve the others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +33,7 @@ pub(crate) struct CatchUpCursor {
     pub(crate) claim_revision: Revision,
 }
 
-/// Numbers the entries in order of arrival.
+/// Numbers the entries in order of arrival, so the lowest ID has waited longest.
 type EntryId = u64;
 
 /// The lagging sessions of one reactor in one shard: at most one entry per session key `K`.
@@ -112,8 +115,9 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
     }
 
     /// Completes the read in flight; `response` is `None` if it failed. Removes and returns the
-    /// sessions that the response advances, each with the offset at which it was queued. The other
-    /// sessions keep their place in the queue.
+    /// sessions that the response *advances*, meaning that it covers the session and scanned past
+    /// its offset. Each is returned with the offset at which it was queued, and the caller queues
+    /// it again if it still lags. The other sessions keep their place in the queue.
     pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
         let mut advanced = BTreeMap::new();
         // `response.next` is the offset at which the scan stopped. `response.skipped` lists the

@@ -2,10 +2,15 @@
 //! from one shard of the message log, the replicated store of messages for persistent sessions.
 //! Each shard is a Raft group, and an offset is a message's position in it.
 //!
-//! The *dispatcher* on the shard's leader assigns messages to nodes. This node leases each assigned
-//! message to a member, which either acks the message or returns it by dropping the lease. The next
-//! fetch reports the acks and asks for more. Acks are remembered until the cluster has committed
-//! them, so that they can be repeated to a new dispatcher.
+//! The *dispatcher* on the shard's leader assigns messages to nodes. This node *leases* each
+//! assigned message to a member, which reserves the message for that member. The member either acks
+//! the message or *returns* it by dropping the lease without an ack. The next fetch reports the
+//! acks and asks for more. Its list of leased messages omits the returned ones, so the dispatcher
+//! assigns those again.
+//!
+//! An ack is *committed* once the group's progress, as saved in the replicated cluster state, has
+//! passed its offset. Until then this node remembers the ack, so that it can repeat it to a new
+//! dispatcher after a change of leader.
 //!
 //! ```text
 //! fetch ──> dispatcher ──> assignment: each message leased to a member
@@ -37,9 +42,11 @@ const RECALL_THRESHOLD: usize = 250_000;
 /// Whether the group's members on this node can take messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberStatus {
-    /// No member is connected.
+    /// No member is connected, or this node must not fetch for another reason, such as having lost
+    /// contact with the cluster.
     Offline,
-    /// Every connected member has messages queued.
+    /// Every connected member has messages queued. Also used whenever the group ties messages to
+    /// particular members, because an idle member may then be unable to take the next one.
     Busy,
     /// At least one connected member has an empty queue.
     Ready,
@@ -48,9 +55,12 @@ pub(crate) enum MemberStatus {
 /// This node's delivery progress for one group and one shard.
 #[derive(Debug)]
 pub(crate) struct GroupConsumer {
-    /// The Raft term of the dispatcher that responded last; 0 if unknown.
+    /// The Raft term of the dispatcher that responded last; 0 if unknown. A dispatcher assigns
+    /// messages only if the fetch carries its own term, because it may otherwise be missing acks.
     leader_term: u64,
+    /// A fetch is awaiting its response.
     is_fetching: bool,
+    /// Messages that members hold and have neither acked nor returned.
     leased: BTreeSet<Offset>,
     /// Acked messages that the cluster may not have committed yet.
     acked: BTreeSet<Offset>,
@@ -138,9 +148,11 @@ impl GroupConsumer {
         let capacity = self.window.saturating_sub(self.leased.len());
         let capacity = match members {
             MemberStatus::Offline => 0,
-            // Let other nodes have the returned messages first.
+            // Members have recently returned messages, which shrank the window. Only report this
+            // time, so that other nodes can have those messages first.
             MemberStatus::Busy if self.needs_report && self.window < MAX_WINDOW => 0,
-            // One member may be holding the whole window while another could take a message.
+            // Ask for at least one message: one member may be holding the whole of a shrunken
+            // window while another has room.
             MemberStatus::Busy if self.leased.len() < MAX_WINDOW => capacity.max(1),
             MemberStatus::Busy => 0,
             MemberStatus::Ready if self.leased.len() < MAX_LEASED => {
@@ -163,7 +175,7 @@ impl GroupConsumer {
             in_flight: self.leased.iter().copied().collect(),
             capacity: capacity as u32,
             affinity: affinity.filter(|_| members != MemberStatus::Offline),
-            // Assigned when the fetch is sent.
+            // Lets the dispatcher reject superseded fetches. Filled in when the fetch is sent.
             sequence: 0,
         })
     }
@@ -199,8 +211,9 @@ impl GroupConsumer {
     }
 
     /// Creates the delivery lease for an assigned message. `is_redelivery` says that another member
-    /// may already have received it. Returns `None` if the message is already leased or acked. If
-    /// it is acked, the dispatcher has missed the ack, so the next fetch repeats it.
+    /// may already have received the message. Returns `None` if the message is already leased or
+    /// acked. An acked message is assigned only if the dispatcher has missed the ack, so the next
+    /// fetch repeats the ack.
     pub(crate) fn lease(
         &mut self,
         offset: Offset,

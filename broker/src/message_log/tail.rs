@@ -2,9 +2,9 @@
 //!
 //! The message log stores messages for persistent sessions. It is split into shards and kept on the
 //! *cores*, the nodes that run Raft. Up-to-date (*tailing*) sessions share one sequence of fetches.
-//! A session that is behind first reads its older messages separately, then *joins* the tailing
-//! sessions once a fetch covers its offset. Sessions are spread over the *reactors*, the broker's
-//! event-loop threads.
+//! A session that is behind first reads its older messages separately, then asks to *join* the
+//! tailing sessions. A fetch for such a *joiner* starts at the joiner's offset instead of at the
+//! tail. Sessions are spread over the *reactors*, the broker's event-loop threads.
 //!
 //! ```text
 //! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get
@@ -13,8 +13,10 @@
 //!      `───────────── when all reactors are done <───────────'
 //! ```
 //!
-//! A fetch is a long poll: the core holds it until there is a message for some session here. The
-//! next fetch is sent only after every reactor has dispatched the batch, so batches cannot pile up.
+//! A fetch is normally a long poll: the core holds it until there is a message for a session on
+//! this node or the poll times out. When a joiner is waiting, the fetch is *urgent* instead: the
+//! core responds at once. The next fetch is sent only after every reactor has *dispatched* the
+//! batch (delivered the messages to its sessions), so batches cannot pile up.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -27,6 +29,7 @@ const MAX_JOIN_LAG: u64 = 1_024;
 /// supersedes the current long poll with a fetch that includes it.
 const MAX_IN_FLIGHT: usize = 8;
 
+/// Decides which fetch to send next for one shard; the caller sends it. Shared by all reactors.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(Mutex<State>);
 
@@ -35,10 +38,11 @@ struct State {
     /// The tail: the offset up to which the shard has been fetched. `None` until the shard's end is
     /// known.
     next: Option<Offset>,
-    /// The revision (Raft index) of the cluster state that the core must have applied to know this
-    /// node's sessions.
+    /// The revision (Raft index) of the cluster state that a core must have applied before it
+    /// serves a fetch, so that it knows this node's sessions: the highest `claim_revision` passed
+    /// to `join`.
     min_revision: Revision,
-    /// The lowest offset needed by the sessions waiting to join.
+    /// The lowest offset needed by the joiners for which no fetch has been sent yet.
     join_from: Option<Offset>,
     /// The sequence number of the latest fetch. Responses to earlier ones are discarded.
     seq: u64,
@@ -53,9 +57,11 @@ struct State {
     last_was_for_joiners: bool,
 }
 
+/// A fetch for the caller to send to a core. `seq` and `min_revision` are copied from `State`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FetchRequest {
     seq: u64,
+    /// The first offset to read, or `LogRead::END` to ask only for the shard's end offset.
     pub(crate) from: Offset,
     pub(crate) min_revision: Revision,
     /// A joining session is waiting, so the core must respond at once, even with no messages.
@@ -67,8 +73,10 @@ pub(crate) struct FetchRequest {
 pub(crate) struct TailBatch {
     pub(crate) shard: u8,
     request: FetchRequest,
+    /// The messages. `batch.next` is the offset at which the core stopped reading.
     pub(crate) batch: MessageBatch,
-    /// After this batch, tailing sessions have all messages before this offset.
+    /// After this batch, tailing sessions have all messages before this offset. It is greater than
+    /// `batch.next` if the batch was fetched for joiners and did not reach the tail.
     pub(crate) tail_offset: Offset,
 }
 
@@ -80,8 +88,8 @@ pub(crate) enum FetchOutcome {
     /// A newer fetch has replaced this one, but joining sessions were waiting for the number of
     /// outstanding fetches to fall: send this request.
     Refetch(FetchRequest),
-    /// The initial request for the shard's end has completed: notify the reactors and send this
-    /// request.
+    /// The fetch asked only for the shard's end offset. Notify the reactors, which need that offset
+    /// to start new sessions, and send this request.
     EndOffset(FetchRequest),
     /// Pass this batch to every reactor.
     Batch(TailBatch),
@@ -90,7 +98,7 @@ pub(crate) enum FetchOutcome {
 impl TailBatch {
     /// Returns whether the batch has no gap for a session that is at offset `next` and that this
     /// node has owned since revision `claim_revision`. A core returns only messages for this node's
-    /// sessions, so one that had not applied that revision may have left some out.
+    /// sessions, so a core that had not applied that revision may have left some out.
     pub(crate) fn covers(&self, next: Offset, claim_revision: Revision) -> bool {
         self.request.from <= next && self.request.min_revision >= claim_revision
     }
@@ -150,12 +158,15 @@ impl Tail {
         let mut state = self.lock();
         state.in_flight -= 1;
         if request.seq != state.seq {
+            // The response is discarded, but it frees a slot for joiners that `join` could not
+            // serve because `MAX_IN_FLIGHT` was reached.
             return match state.is_long_polling() && state.join_from.is_some() {
                 true => FetchOutcome::Refetch(state.next_fetch()),
                 false => FetchOutcome::Superseded,
             };
         }
         state.is_urgent = false;
+        // Treat a failure as an empty batch, which does not move the tail.
         let batch = batch.unwrap_or_else(|| MessageBatch::empty(request.from));
         // A fetch from `LogRead::END` asks only for the shard's end offset.
         if request.from == LogRead::END {
@@ -191,15 +202,15 @@ impl Tail {
 }
 
 impl State {
-    /// Moves the tail forward and returns it. A batch for lagging sessions never moves it back.
+    /// Moves the tail forward and returns it. A batch for joiners never moves it back.
     fn advance(&mut self, next: Offset) -> Offset {
         let next = self.next.map_or(next, |previous| previous.max(next));
         self.next = Some(next);
         next
     }
 
-    /// Returns whether the latest fetch is a long poll, which completes only when there are
-    /// messages.
+    /// Returns whether the latest fetch is a long poll that is still in flight. When no reactor is
+    /// dispatching a batch, the next fetch has always been sent.
     const fn is_long_polling(&self) -> bool {
         self.busy_reactors == 0 && !self.is_urgent
     }
@@ -208,11 +219,13 @@ impl State {
         self.join_from = Some(self.join_from.map_or(from, |join_from| join_from.min(from)));
     }
 
+    /// Creates a fetch from the tail, or from an earlier offset if joiners need one.
     fn next_fetch(&mut self) -> FetchRequest {
         let next = self.next.unwrap_or(LogRead::END);
         if std::mem::take(&mut self.last_was_for_joiners) {
             // Serve the tailing sessions before any further joiners. Otherwise a reconnect storm,
-            // during which some session is always joining, would starve them.
+            // during which some session is always joining, would starve them. If joiners are
+            // waiting, this fetch is urgent, so that their turn comes soon.
             return self.new_fetch(next, self.join_from.is_some());
         }
         let join_from = self.join_from.take();
@@ -241,10 +254,12 @@ mod tests {
         Offset::new(number)
     }
 
+    /// A successful response that has no messages and ends at offset `next`.
     fn response(next: u64) -> Option<MessageBatch> {
         Some(MessageBatch::empty(offset(next)))
     }
 
+    /// Returns a tail that knows that its shard ends at `end`, and its outstanding long poll.
     fn started_tail(end: u64) -> (Tail, FetchRequest) {
         let tail = Tail::default();
         let first = tail.start().unwrap();
@@ -328,6 +343,7 @@ mod tests {
     fn burst_of_joins_is_limited_to_max_in_flight() {
         let (tail, first) = started_tail(100);
         let join = || tail.join(offset(99), Revision::default());
+        // Each round leaves one more superseded long poll outstanding.
         while let Some(request) = join() {
             assert!(matches!(
                 tail.on_response(0, request, response(100), 1),

@@ -1,10 +1,11 @@
 //! Batches this node's writes to one shard (partition) of the *message log*, which stores messages
 //! for persistent sessions. One batch is in flight while the next ones accumulate.
 //!
-//! A write either appends a message or, after a PUBREL, *releases* the packet ID by which the log
-//! deduplicates a QoS 2 publish. Such an ID is a `PublishId`: the publisher's session and packet ID
-//! (`unreleased`), and the session's *epoch*, which increases whenever a node takes ownership of
-//! the session. The log ignores writes with an outdated epoch.
+//! A write either appends a message or *releases* the ID by which the log deduplicates a QoS 2
+//! publish, after a PUBREL or an error PUBREC. Such an ID is a `PublishId`. Its `unreleased` field
+//! holds the publisher's session and packet ID. Its `epoch` field holds the session's *epoch*,
+//! which increases whenever a node takes ownership of the session. Once the log has seen an epoch,
+//! it ignores that session's writes with an older one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -24,7 +25,7 @@ const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// Once this much is queued, clients that publish to the shard are paused.
 const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 
-/// The size charged for releasing one packet ID.
+/// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
 const RELEASE_BYTES: usize = 64;
 
 /// What a reactor (broker thread) has to complete once a write has finished.
@@ -34,8 +35,11 @@ pub(crate) enum LogWaiter {
     Message(PendingAckId),
     /// A PUBREL that waits for its PUBCOMP.
     Release {
+        /// The session's key in its reactor's table. Keys are reused after a session ends.
         session: SessionKey,
+        /// Never reused, so it shows whether `session` still refers to the same session.
         session_number: SessionNumber,
+        /// Identifies the PUBREL to answer.
         ack_token: AckToken,
     },
 }
@@ -56,12 +60,12 @@ struct Queue {
 /// The appends and releases that are written in one request.
 #[derive(Debug, Default)]
 pub(crate) struct LogBatch {
-    /// The highest revision (Raft index) of the cluster state against which any of the messages was
-    /// routed.
+    /// The highest `view_revision` passed to `append` for any of the messages.
     view_revision: Revision,
     released_ids: Vec<PublishId>,
+    /// The messages to append, already encoded.
     messages: MessageWriter,
-    /// The total size of the topics, contents and released IDs.
+    /// The total size of the messages' topics and bodies, plus `RELEASE_BYTES` per release.
     pub(crate) bytes: usize,
     /// Nothing more may be added, because the next message could conflict with a release in this
     /// batch.
@@ -72,8 +76,9 @@ pub(crate) struct LogBatch {
 }
 
 impl LogWriter {
-    /// Queues a message that was routed against the cluster state at `view_revision`. Returns
-    /// whether the queue is full, so that the publisher should be paused.
+    /// Queues a message. `view_revision` is the revision (Raft index) of the cluster state in which
+    /// this node looked up the message's subscribers; later subscriptions do not receive it.
+    /// Returns whether the queue is full, so that the publisher should be paused.
     pub(crate) fn append(
         &self,
         message: &StoredMessage<'_>,
@@ -110,8 +115,9 @@ impl LogWriter {
         batch.released_ids.push(id);
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
         batch.bytes += RELEASE_BYTES;
-        // A message that reuses the ID must go in a later batch, or it would be applied before the
-        // release and discarded as a duplicate.
+        // Without a waiter, the client may reuse the ID before this batch is written. Such a
+        // message must go in a later batch, or it would be applied before the release and discarded
+        // as a duplicate.
         batch.is_closed = waiter.is_none();
         batch.waiters.extend(waiter);
         queue.bytes += RELEASE_BYTES;
@@ -170,8 +176,8 @@ impl Queue {
 }
 
 impl LogBatch {
-    /// Converts the batch into commands for the shard. Releases go last: applied first, they would
-    /// invalidate messages with an older epoch.
+    /// Converts the batch into commands for the shard. Releases go last: if a release with a newer
+    /// epoch were applied first, the log would ignore the session's messages with an older epoch.
     pub(crate) fn into_commands(self) -> Vec<Command> {
         let mut commands = Vec::new();
         if !self.messages.is_empty() {

@@ -1,8 +1,12 @@
 //! The wire format for forwarding messages between brokers. It is encoded by hand because every
 //! forwarded message passes through it.
 //!
-//! A *link* is the ordered channel from one node to another; it has one *lane* per sending thread,
-//! and batches are numbered per lane. A node's later links have higher IDs.
+//! A *link* is the ordered channel from one node to another. It has one *lane* per sending thread,
+//! and the batches of a lane carry consecutive sequence numbers (`seq`). The sender keeps each
+//! batch until it is acknowledged, so a link can resume on a new connection. A link that replaces
+//! an earlier one has a higher ID.
+//!
+//! There are three kinds of frame, identified by their first byte:
 //!
 //! ```text
 //! open     0 | link ID: 8 | incarnation: 8
@@ -33,16 +37,19 @@ use thiserror::Error;
 const KIND_OPEN: u8 = 0;
 const KIND_BATCH: u8 = 1;
 const KIND_ACKS: u8 = 2;
+/// The size of a batch frame's header: kind, lane and sequence number.
 pub(super) const HEADER_BYTES: usize = 10;
+/// The position of the sequence number in that header.
 const SEQ_OFFSET: usize = 2;
 
 const QOS_MASK: u8 = 0b0011;
 const FLAG_RETAIN: u8 = 0b0100;
 const FLAG_EXPIRES: u8 = 0b1000;
 const FLAG_HAS_GROUPS: u8 = 0b1_0000;
-/// The top three flag bits count how often the message was passed on by a node that no longer had a
-/// member of its group.
+/// The top three flag bits hold the *hop count*: how many times the message was passed on by a node
+/// that had no connected member of the message's group.
 const HOPS_SHIFT: u32 = 5;
+/// The largest hop count that fits in those bits.
 pub(crate) const MAX_HOPS: u8 = 0b111;
 
 /// A decoded frame from another node.
@@ -85,7 +92,8 @@ pub(crate) enum BatchError {
     EmptyTopic,
 }
 
-/// Encodes messages for one node into a batch.
+/// Encodes messages for one node into a batch. The buffer starts with space for the frame header,
+/// which `into_frame` fills in.
 #[derive(Default)]
 pub(crate) struct BatchWriter(Vec<u8>);
 
@@ -94,7 +102,7 @@ pub(crate) struct BatchWriter(Vec<u8>);
 pub(crate) struct ReceivedMessage<'a> {
     pub(crate) message: MessageRef<'a>,
     pub(crate) groups: Vec<&'a str>,
-    /// How often the message was passed on by a node that no longer had a member of its group.
+    /// How many times the message was passed on by a node with no connected member of its group.
     pub(crate) hops: u8,
 }
 
@@ -116,12 +124,14 @@ impl BatchAcks {
 }
 
 impl BatchWriter {
+    /// The size of the frame so far in bytes, or 0 if no message has been added.
     pub(crate) const fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Appends a message. Its expiry is encoded relative to `now`, because nodes do not share a
-    /// clock. `hops` is as in `ReceivedMessage`.
+    /// clock. `groups` are the filters of the shared subscriptions that the message is for, and
+    /// `hops` is its hop count.
     pub(crate) fn add<'g>(
         &mut self,
         message: &MessageRef<'_>,
@@ -232,7 +242,8 @@ impl Frame {
     }
 }
 
-/// Decodes the messages of a batch and calls `on_message` with each.
+/// Decodes the messages of a batch and calls `on_message` with each. Their expiry times are counted
+/// from `now`.
 pub(crate) fn read_messages(
     bytes: &[u8],
     now: MonotonicTime,

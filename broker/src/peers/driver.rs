@@ -6,8 +6,9 @@
 //! The send loop reconnects with backoff and resends unacknowledged batches. If the peer cannot be
 //! reached directly, it relays through a core node (Raft member).
 //!
-//! `PeersInner` holds the state of all links, and `Shared` the local broker's state that its
-//! reactors share.
+//! `PeersInner` holds the state of all links. For each peer, a `PeerSender` queues the outgoing
+//! batches and acks, and a `PeerReceiver` tracks the batches received. `Shared` is the state that
+//! the local broker's reactors share.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,8 @@ use crate::metrics::RelayGuard;
 use crate::shared::Shared;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often to check that a peer is still acknowledging batches, or that a mailbox is still
-/// congested.
+/// How often to check that a peer is still acknowledging batches. Also how often to check whether a
+/// congested mailbox has drained.
 const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 /// How often to retry the direct route while relaying.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -96,6 +97,8 @@ fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
 async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
+        // A probe is due if the peer has been marked as suspect, or if batches are in flight and no
+        // ack has arrived since the previous check.
         if sender.take_probe_due() && !probe(sender.peer.node, transport).await {
             return tracing::debug!(node = %sender.peer.node, "peer is unresponsive");
         }
@@ -245,6 +248,7 @@ async fn handle_frame(
                 }
                 mailbox.push_with_size(event, size);
             });
+            // Only the `ForgetBatches` mutant sets `duplicate`. Normally a resent batch is ignored.
             if status == BatchStatus::Duplicate
                 && let Some(messages) = duplicate
             {
@@ -270,6 +274,8 @@ async fn handle_frame(
         }
         Frame::Acks(acks) => {
             if let Some(sender) = inner.sender(receiver.node) {
+                // Free the acknowledged batches, and tell the reactors whose publishers wait for
+                // them.
                 inner.notify_reactors(sender.handle_acks(&acks));
             }
         }
@@ -285,9 +291,9 @@ fn push_delayed(broker: Arc<Shared>, lane: u8, event: ReactorEvent) {
     });
 }
 
-/// Waits until no reactor's mailbox is congested, then returns the broker, or `None` if it has
-/// stopped. All mailboxes count, because a batch may hold messages for any reactor's clients. The
-/// broker is not held while waiting, so that it can be dropped.
+/// Waits until no reactor's mailbox is congested, then returns the broker, or `None` if the broker
+/// has stopped. All mailboxes count, because a batch may hold messages for any reactor's clients.
+/// No reference to the broker is held while waiting, so that it can be dropped.
 async fn wait_for_capacity(inner: &PeersInner) -> Option<Arc<Shared>> {
     loop {
         let mut capacity_available = std::pin::pin!(inner.capacity_available.notified());

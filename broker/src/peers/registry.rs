@@ -36,8 +36,8 @@ use crate::ban_set::BanSet;
 use crate::mailbox::ReactorEvent;
 use crate::shared::Shared;
 
-/// How long to wait for the reactors to handle a notice. A reactor that is shutting down never
-/// does.
+/// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
+/// that is shutting down never handles them.
 pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheaply cloneable handle to the links to other nodes. It is created before the broker and
@@ -49,7 +49,7 @@ pub struct Peers {
 
 #[derive(Default)]
 pub(super) struct PeersInner {
-    /// The other nodes that are up and serve clients, each with its incarnation (restart counter).
+    /// The peers: the other nodes that are up and serve clients, each with its incarnation.
     members: Mutex<BTreeMap<NodeId, Incarnation>>,
     /// The other core nodes (Raft members), which can act as relays.
     cores: Mutex<Vec<NodeId>>,
@@ -87,14 +87,15 @@ impl Peers {
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
         *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
-        // Once the cluster stores messages for persistent sessions in its message log, the broker
-        // must check each publish against their subscriptions.
+        // The message log is the cluster's store of messages for persistent sessions. Once it is in
+        // use, the broker must check each publish against those sessions' subscriptions.
         if view.is_log_used()
             && let Some(broker) = self.inner.broker()
         {
             broker.log.mark_used();
         }
-        // Keep the receiver of a node that is only down, so that its link can resume.
+        // Drop the receivers of nodes that have been removed from the cluster. A node that is
+        // merely down keeps its receiver, so that its link can resume.
         lock(&self.inner.receivers).retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
     }
@@ -170,7 +171,7 @@ impl Peers {
         async move { while all_done.recv().await.is_some() {} }.boxed()
     }
 
-    /// Sets the lease, which says for how long the broker may serve clients.
+    /// Stores the latest lease and passes it on if the broker has started.
     pub fn set_lease(&self, lease: ServingLease) {
         *lock(&self.inner.lease) = lease;
         if let Some(broker) = self.inner.broker() {
@@ -192,12 +193,12 @@ impl Peers {
         lock(&self.inner.lease).is_expired()
     }
 
-    /// Connects this handle to the newly started broker, and passes on the state that arrived
-    /// earlier.
+    /// Connects this handle to the newly started broker, and tells the broker what it has missed:
+    /// the current lease, and whether the message log is in use.
     pub(crate) fn attach(&self, broker: &Arc<Shared>) {
         // A process has at most one broker, so a second call is ignored.
         let _ = self.inner.broker.set(Arc::downgrade(broker));
-        // As in `members_changed`, which may have run before the broker existed.
+        // `members_changed` makes the same check, but may have run before the broker existed.
         broker.control.view(&mut |view| {
             if view.is_log_used() {
                 broker.log.mark_used();
@@ -240,6 +241,7 @@ impl Peers {
         }
     }
 
+    /// Wakes the tasks that stopped reading from peers because a reactor's mailbox was congested.
     pub(crate) fn notify_capacity_available(&self) {
         self.inner.capacity_available.notify_waiters();
     }
@@ -254,8 +256,8 @@ impl Peers {
                 .senders
                 .write()
                 .unwrap_or_else(PoisonError::into_inner);
-            // Read `members` only under the lock, or a concurrent call's newer result could be
-            // undone.
+            // Read `members` while holding the `senders` lock. Otherwise this call could apply an
+            // outdated copy after a concurrent call has applied a newer one.
             let members = lock(&inner.members).clone();
             senders.retain(|node, sender| {
                 let is_current = members.get(node) == Some(&sender.peer.incarnation);
@@ -268,6 +270,7 @@ impl Peers {
                 if let Some((transport, runtime)) = &network
                     && !senders.contains_key(&node)
                 {
+                    // An `Origin` names one incarnation of a node.
                     let peer = Origin { node, incarnation };
                     let sender = inner.new_sender(transport.incarnation(), peer);
                     // The caller may be outside the tokio runtime.
@@ -281,6 +284,7 @@ impl Peers {
                 .has_peers
                 .store(!senders.is_empty(), Ordering::Relaxed);
         }
+        // Closing a link returns its unacknowledged batches to the reactors that sent them.
         for sender in closed {
             inner.notify_reactors(sender.close());
         }
@@ -324,6 +328,7 @@ impl PeersInner {
         senders.get(&node).cloned()
     }
 
+    /// Returns the receiving end of `node`'s link, creating it on first use.
     pub(super) fn receiver(&self, node: NodeId) -> Arc<PeerReceiver> {
         let mut receivers = lock(&self.receivers);
         let receiver = receivers
@@ -332,6 +337,7 @@ impl PeersInner {
         Arc::clone(receiver)
     }
 
+    /// Returns `None` before the broker has started and after it has been dropped.
     pub(super) fn broker(&self) -> Option<Arc<Shared>> {
         self.broker.get()?.upgrade()
     }
@@ -341,8 +347,8 @@ impl PeersInner {
         network.clone()
     }
 
-    /// Posts a link's acknowledgements, undelivered batches and changes in its load (backpressure
-    /// level) to the reactors.
+    /// Tells the reactors what has happened on a link: which publishes the peer has acknowledged,
+    /// which batches it never will, and whether the link's load (backpressure level) has changed.
     pub(super) fn notify_reactors(&self, events: PeerEvents) {
         let Some(broker) = self.broker() else {
             return;
@@ -365,6 +371,7 @@ impl PeersInner {
     }
 }
 
+// The node-to-node transport calls these methods.
 impl ForwardHandler for Peers {
     fn set_transport(&self, transport: &Transport) {
         {
@@ -382,7 +389,7 @@ impl ForwardHandler for Peers {
         stream: OneWayReceiver,
     ) -> BoxFuture<'static, ()> {
         // A relayed stream means that the peer cannot reach this node directly. The opposite
-        // direction may be broken too, so make this node's link probe the peer.
+        // direction may be broken too, so make this node's link check that the peer responds.
         if route == StreamRoute::Relayed
             && let Some(sender) = self.inner.sender(from.node)
         {

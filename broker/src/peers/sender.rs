@@ -1,10 +1,11 @@
 //! The sending end of a *link*: the channel that forwards messages to one incarnation (run) of
-//! another node.
+//! another node, the *peer*. This module only buffers; a separate task writes the frames to the
+//! peer, either directly or relayed through a third node. A link outlives its connections.
 //!
 //! Each reactor (broker thread) has its own *lane* of consecutively numbered batches. A batch stays
 //! buffered until the peer acknowledges it, so that it can be resent after a reconnect, and the
-//! buffer's size drives backpressure on publishers. The link also carries this node's acks for the
-//! peer's batches.
+//! buffer's size drives backpressure on publishers. Links are one-way: the peer sends its batches
+//! on a link of its own, and this link carries this node's acks for them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -25,8 +26,9 @@ const FULL_BYTES: usize = 256 * 1024 * 1024;
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
 
-/// Identifies a publish that waits for acknowledgements. `index` is its slot in the sending
-/// reactor's table of such publishes, and `generation` distinguishes successive uses of that slot.
+/// Identifies a client's publish whose PUBACK or PUBREC is held back, for example until a peer has
+/// acknowledged the message. `index` is its slot in the sending reactor's table of such publishes,
+/// and `generation` distinguishes successive uses of that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingAckId {
     pub(crate) index: u32,
@@ -39,8 +41,8 @@ pub(crate) enum Load {
     Normal,
     /// Publishers are paused.
     Congested,
-    /// Congested, and the peer is unreachable: QoS 0 messages are dropped instead of pausing their
-    /// publishers.
+    /// Congested, and the peer cannot be reached directly: QoS 0 messages are dropped instead of
+    /// pausing their publishers.
     CongestedUnreachable,
     /// The hard limit is reached: nothing more may be published to the peer.
     Full,
@@ -75,6 +77,7 @@ impl UnackedBatch {
     }
 }
 
+/// The sending end of one link, shared by the reactors and the task that writes to the peer.
 #[derive(Debug)]
 pub(crate) struct PeerSender {
     /// The destination node and its incarnation.
@@ -95,9 +98,11 @@ struct State {
     outgoing_acks: BatchAcks,
     /// The peer has sent an ack since the last call to `take_probe_due`.
     made_progress: bool,
-    /// The peer cannot reach this node directly, so the reverse route may be broken too.
+    /// The peer cannot reach this node directly, so the reverse route may be broken too. This only
+    /// prompts a probe; see `take_probe_due`.
     is_suspect: bool,
-    /// A direct connection has failed, and the peer has sent no ack since.
+    /// This node failed to reach the peer directly, and the peer has sent no ack since. Unlike
+    /// `is_suspect`, this affects the `Load`.
     is_unreachable: bool,
     is_closed: bool,
 }
@@ -158,7 +163,8 @@ impl PeerSender {
         Ok(load)
     }
 
-    /// Queues an ack for a batch that the peer sent on its own link `link_id`.
+    /// Queues an ack for a batch that the peer sent on its own link. `link_id` identifies that
+    /// link, not this one.
     pub(super) fn queue_ack(&self, link_id: u64, lane: u8, seq: u64) {
         self.lock().outgoing_acks.record(link_id, lane, seq);
         self.changed.notify_one();
@@ -177,9 +183,10 @@ impl PeerSender {
         self.lock().is_suspect = true;
     }
 
-    /// Returns whether to check that the peer is alive: it was marked suspect, or batches are in
-    /// flight and no ack has arrived since the previous call. Each call clears the suspect mark and
-    /// starts a new period of observation.
+    /// Returns whether to *probe* the peer, that is, to send it a request to check that it is
+    /// alive. A probe is due if the peer was marked suspect, or if batches are in flight and no ack
+    /// has arrived since the previous call. Called periodically; each call clears `is_suspect` and
+    /// `made_progress`.
     pub(super) fn take_probe_due(&self) -> bool {
         let mut state = self.lock();
         let made_progress = mem::take(&mut state.made_progress);
@@ -244,6 +251,7 @@ impl PeerSender {
                 .is_some_and(|oldest| oldest.seq <= *seq)
                 && let Some(batch) = lane.batches.pop_front()
             {
+                // `sent` may be 0 if the ack is for a batch that was sent before a `rewind`.
                 lane.sent = lane.sent.saturating_sub(1);
                 freed_bytes += batch.bytes.len();
                 if !batch.waiters.is_empty() {

@@ -1,8 +1,10 @@
 //! Bridges one client's QUIC streams to the Unix socket through which a reactor (MQTT event-loop
-//! thread) serves it. Holds the state shared by the uplink (client to reactor), downlink and data
-//! stream tasks.
+//! thread) serves the client as if it had connected over TCP.
 //!
-//! The client's first stream is the control stream; any further streams are data streams.
+//! The client's first stream is the *control stream*, which carries the CONNECT; any further
+//! streams are *data streams*. The *uplink* merges the packets of all streams into the socket. The
+//! *downlink* sends each packet from the reactor on the stream that a `Demux` chooses for it. This
+//! module starts those tasks and holds the state that they share.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -22,7 +24,8 @@ use super::stream_queues::{LazyStreamQueues, StreamReceiver};
 use super::uplink::{Uplink, UplinkClosed};
 use super::{data_stream, downlink, uplink};
 
-/// Time allowed for delivering the remaining output after the reactor releases the connection.
+/// Time allowed for delivering the remaining output after the reactor *releases* the connection,
+/// that is, drops its end of the bridge.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed after that for the client to close the connection itself.
 const CLIENT_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -37,8 +40,8 @@ pub(super) struct Bridge {
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
-    /// A single permit for buffering a large partial packet, so that only one stream does so at a
-    /// time.
+    /// A stream must hold this single permit while it buffers a large, incomplete packet. That
+    /// bounds the memory that a client can occupy by opening many streams.
     pub(super) large_packet_permit: Semaphore,
 }
 
@@ -56,10 +59,11 @@ pub(super) enum Stage {
     Connecting,
     /// The client is connected and has only the control stream.
     SingleStream,
-    /// A data stream was opened. Until now the control stream was relayed as plain bytes; each
-    /// direction switches to relaying whole packets once its current packet ends.
+    /// The first data stream has been opened. Until then the control stream was relayed as plain
+    /// bytes, so it may be in the middle of a packet. Each direction switches to relaying whole
+    /// packets once its current packet ends.
     Switching,
-    /// The control stream is relayed packet by packet, so packets from data streams can be
+    /// The uplink relays the control stream packet by packet, so packets from data streams can be
     /// interleaved.
     MultiStream,
     /// The reactor has sent its last bytes.
@@ -203,6 +207,8 @@ impl Bridge {
         let mut uplink = self.uplink.lock().await;
         let (consumed, error) = {
             let mut guard = self.lock_streams();
+            // `get` returns `None` only if the bridge has closed: packets are forwarded one by one
+            // only after the first data stream has allocated the queues.
             let queues = guard.get().ok_or(UplinkClosed)?;
             let result = split_packets(bytes, self.limits.max_packet_bytes, |frame, _| {
                 queues.demux.on_client_packet(source, frame)
@@ -214,8 +220,9 @@ impl Bridge {
         uplink.write(&bytes[..consumed]).await?;
         match error {
             None => Ok(consumed),
-            // The reactor knows nothing of streams, so it cannot detect a packet that the `Demux`
-            // refuses. Send it an illegal packet instead, which makes it disconnect the client.
+            // The packet broke a rule for streams, such as which packet types a data stream may
+            // carry. The reactor knows nothing of streams and cannot detect that, so send it an
+            // illegal packet instead, which makes it disconnect the client.
             Some(SplitError::Refused(violation)) => {
                 Err(uplink.inject_protocol_error(&violation).await)
             }

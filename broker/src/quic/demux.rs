@@ -4,6 +4,9 @@
 //! Responses go to the stream that sent the request, messages to the data stream that subscribed,
 //! and everything else to the control stream. Packets for a closed stream also go to the control
 //! stream.
+//!
+//! A *request* is a client packet that expects a response: a QoS 1 or 2 PUBLISH, a PUBREL, a
+//! SUBSCRIBE or an UNSUBSCRIBE. A *delivery* is a QoS 1 or 2 PUBLISH sent to the client.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -50,6 +53,7 @@ pub(super) struct Demux {
     /// The data stream of each unacknowledged outgoing message, by packet ID. Messages on the
     /// control stream are not tracked.
     deliveries: HashMap<u16, StreamKey>,
+    /// The data stream on which each topic filter was subscribed.
     subscriptions: Subscriptions,
 }
 
@@ -96,6 +100,7 @@ impl Demux {
             return Err(StreamViolation::ControlOnlyPacket(packet_type));
         }
         match packet_type {
+            // PUBLISH.
             3 => self.on_publish(source, frame),
             // PUBACK or PUBCOMP.
             4 | 7 => {
@@ -114,6 +119,7 @@ impl Demux {
                 }
                 Ok(())
             }
+            // SUBSCRIBE or UNSUBSCRIBE.
             8 | 10 => self.on_subscription_change(source, frame),
             _ => Ok(()),
         }
@@ -124,6 +130,8 @@ impl Demux {
         let Ok(Packet::Publish(publish)) = decode(self.version, frame) else {
             return Ok(());
         };
+        // Streams are not ordered relative to each other, so one stream could use an alias before
+        // another has defined it.
         if publish.topic_alias.is_some() && source != StreamRef::Control {
             return Err(StreamViolation::TopicAlias);
         }
@@ -197,6 +205,8 @@ impl Demux {
         .or_control_if_closed(&self.streams)
     }
 
+    /// Returns the stream for an outgoing PUBLISH, and tracks the delivery if it has a packet ID.
+    /// If several data streams have a matching subscription, the oldest subscription wins.
     fn route_message(&mut self, frame: Frame<'_>) -> StreamRef {
         let Some((topic, id)) = publish_topic_and_id(frame) else {
             return StreamRef::Control;
@@ -252,6 +262,8 @@ impl Demux {
         Ok(())
     }
 
+    /// Makes `target` the stream that awaits the response for `id`, replacing any earlier request
+    /// with that ID.
     fn set_request_stream(&mut self, id: u16, target: StreamRef) {
         let target = target.or_control_if_closed(&self.streams);
         self.complete_request(id);

@@ -2,8 +2,9 @@
 //! (one of the broker's event-loop threads) through a local socket. The other half is the *uplink*.
 //!
 //! The downlink reads MQTT bytes from that socket and writes them to the *control stream*, the
-//! first stream that the client opened. Once the client has opened further *data streams*, each
-//! packet goes to the stream that it belongs to.
+//! first stream that the client opened. Once the client has opened further *data streams*, a
+//! response goes to the stream that carried the request, and a PUBLISH and its PUBREL to the stream
+//! that subscribed. Everything else still goes to the control stream.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,11 +25,15 @@ use super::stream_queues::LazyStreamQueues;
 const READ_CHUNK_BYTES: usize = 16 * 1024;
 
 struct Downlink<'a> {
+    /// The state shared with the uplink and the data streams' tasks. It includes the connection's
+    /// `Stage`, which only moves forward: `Connecting`, `SingleStream`, `Switching`, `MultiStream`,
+    /// `Closed`.
     bridge: &'a Bridge,
     control: SendStream,
     mode: Mode,
 }
 
+/// How the downlink currently relays bytes. It moves through the modes in order.
 enum Mode {
     /// Bytes go to the control stream, and are scanned for a successful CONNACK, after which the
     /// bridge accepts data streams. Holds a partial packet.
@@ -40,7 +45,8 @@ enum Mode {
     MultiStream(BytesMut),
 }
 
-/// Returns once the reactor has closed its socket and all streams have delivered their output.
+/// Runs the downlink until the reactor has closed its socket and all streams have delivered their
+/// output. Each data stream holds a sender of `streams_done` until it finishes.
 pub(super) async fn run(
     bridge: &Bridge,
     mut from_reactor: OwnedReadHalf,
@@ -54,8 +60,8 @@ pub(super) async fn run(
     };
     if let Err(error) = downlink.relay_all(&mut from_reactor).await {
         tracing::debug!(%error, "QUIC control stream is no longer writable");
-        // The client's earlier packets may still be on their way to the reactor, which keeps
-        // reading only while its output is drained. Discard that output.
+        // The client's earlier packets may still be on their way to the reactor. The reactor stops
+        // reading them if its own output backs up, so keep reading that output and discard it.
         let shut_down_uplink = async {
             // The client has stopped reading the control stream (STOP_SENDING), which ends the MQTT
             // connection. Signal end of input to the reactor.
@@ -101,6 +107,8 @@ impl Downlink<'_> {
     /// Relays until the reactor closes its socket. Fails if the control stream can no longer be
     /// written.
     async fn relay_all(&mut self, from_reactor: &mut OwnedReadHalf) -> Result<(), WriteError> {
+        // Watch for the client stopping the stream, which a write would reveal only if the reactor
+        // had something to send.
         let mut stopped = pin!(self.control.stopped());
         loop {
             let bytes = tokio::select! {
@@ -134,6 +142,7 @@ impl Downlink<'_> {
                     Ok::<_, Infallible>(())
                 });
                 let packets = buffer.split_to(consumed).freeze();
+                // After a successful CONNACK, any partial packet is relayed in the next mode.
                 let rest = is_accepted.then(|| std::mem::take(buffer).freeze());
                 self.write_control(packets).await?;
                 if let Some(rest) = rest {
@@ -186,8 +195,8 @@ impl Downlink<'_> {
             return Ok(());
         };
         buffer.extend_from_slice(&bytes);
-        // Each batch is a run of packets for one stream. The data streams' output queues are gone
-        // once the bridge has closed.
+        // Each batch is a run of packets for one stream. `get` returns `None` once the bridge has
+        // closed and dropped the data streams' output queues.
         let (batches, consumed) = match self.bridge.lock_streams().get() {
             Some(queues) => queues.route_packets(buffer),
             None => return Ok(()),
@@ -203,8 +212,8 @@ impl Downlink<'_> {
             // of data streams that have closed.
             let for_control_stream = match batch.sender {
                 // `send` returns the bytes if the stream has closed. `has_responses` says whether
-                // the batch contains anything other than PUBLISH: if the client stops the stream
-                // before such a response is written, it is disconnected.
+                // the batch contains anything other than PUBLISH. The client is disconnected if it
+                // stops the stream before such a response is written.
                 Some(sender) => sender.send(bytes, batch.has_responses).await.err(),
                 None => Some(bytes),
             };

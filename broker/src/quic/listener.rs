@@ -41,7 +41,8 @@ pub(super) enum ListenerCommand {
 }
 
 impl QuicListener {
-    /// Starts the thread on a bound socket. `listener` is the index in the configuration.
+    /// Starts the thread on a bound socket. `listener` is this listener's index in the
+    /// configuration.
     pub(crate) fn start(
         socket: UdpSocket,
         shared: &Arc<Shared>,
@@ -83,6 +84,7 @@ impl QuicListener {
         Ok(())
     }
 
+    /// Returns whether the thread has exited. Before `shutdown`, that means that it has failed.
     pub(crate) fn is_finished(&self) -> bool {
         self.thread.is_finished()
     }
@@ -102,8 +104,10 @@ impl QuicListener {
 /// Runs on the listener thread: accepts connections and owns the tasks that serve them.
 struct Acceptor {
     endpoint: Endpoint,
+    /// Shared with the connection tasks.
     state: Arc<AcceptState>,
     commands: watch::Receiver<ListenerCommand>,
+    /// Limits the rate of new connections; each takes one token. `None` if there is no limit.
     connect_limiter: Option<TokenBucket>,
     connections: JoinSet<()>,
 }
@@ -157,7 +161,8 @@ impl Acceptor {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         let peer = incoming.remote_address();
-        // Under load, make the client validate its address with a QUIC Retry first.
+        // When many handshakes are in progress, make the client prove its address with a QUIC Retry
+        // first, so that spoofed addresses cause no handshake work.
         if self.state.requires_retry(&incoming) {
             if let Err(error) = incoming.retry() {
                 error.into_incoming().ignore();

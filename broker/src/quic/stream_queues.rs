@@ -13,13 +13,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use super::demux::{Demux, StreamKey, StreamRef};
 use super::split::split_packets;
 
-/// Queued bytes per stream. A stream that the client does not read blocks the other streams only
-/// once it has this much queued.
+/// The limit on queued bytes per stream. A stream that the client does not read blocks the other
+/// streams only once it has this much queued.
 const MAX_STREAM_BYTES: usize = 64 * 1024;
-/// Queued bytes across all streams of the connection.
+/// The limit on queued bytes across all streams of the connection.
 const MAX_TOTAL_BYTES: usize = 256 * 1024;
-/// Queued chunks per stream, however small.
+/// The limit on queued chunks per stream, however small they are.
 const MAX_STREAM_CHUNKS: usize = 256;
+/// The MQTT packet type of PUBLISH, found in the high four bits of a packet's first byte.
 const PUBLISH_TYPE: u8 = 3;
 
 /// The queues, allocated on first use because most clients open no data stream.
@@ -27,6 +28,8 @@ pub(super) enum LazyStreamQueues {
     /// No data stream has been opened. Holds what will become `StreamQueues::stream_guard`.
     Unused(mpsc::Sender<Infallible>),
     Active(Box<StreamQueues>),
+    /// The connection is closing. Its queues have been dropped, so each stream ends once it has
+    /// written what was queued.
     Closed,
 }
 
@@ -35,8 +38,8 @@ pub(super) struct StreamQueues {
     pub(super) demux: Demux,
     senders: HashMap<StreamKey, StreamSender>,
     total_budget: Arc<Semaphore>,
-    /// Cloned into each receiver. The channel closes when all clones are dropped, which signals
-    /// that every stream has finished.
+    /// Never used to send; a clone is held by each `StreamReceiver`. The channel closes when this
+    /// sender and all its clones are dropped, which signals that every stream has finished.
     stream_guard: mpsc::Sender<Infallible>,
 }
 
@@ -51,7 +54,7 @@ pub(super) struct StreamSender {
 /// One or more complete packets queued for a stream.
 pub(super) struct QueuedChunk {
     pub(super) bytes: Bytes,
-    /// Whether any of the packets is not a PUBLISH, and so answers a packet from the client. If the
+    /// Whether any of the packets is a response, meaning anything other than a PUBLISH. If the
     /// client stops reading the stream, this shows whether a response was lost.
     pub(super) has_responses: bool,
     /// The chunk's share of the stream's and the connection's byte budgets, released on drop.
@@ -65,10 +68,11 @@ pub(super) struct StreamReceiver {
 
 /// Consecutive packets for the same stream, as a range of the input.
 pub(super) struct Batch {
-    /// `None` for the control stream.
+    /// The queue of `target`, or `None` if the packets go to the control stream.
     pub(super) sender: Option<StreamSender>,
     pub(super) range: Range<usize>,
     pub(super) has_responses: bool,
+    /// The stream that `Demux` chose for the packets.
     target: StreamRef,
 }
 
@@ -149,6 +153,8 @@ impl StreamQueues {
     /// Returns the batches and the number of bytes that they cover.
     pub(super) fn route_packets(&mut self, bytes: &[u8]) -> (Vec<Batch>, usize) {
         let mut batches: Vec<Batch> = Vec::new();
+        // `usize::MAX` disables the limit on packet size. `frame` holds a packet's first byte and
+        // body, and `packet` all of its bytes.
         let (consumed, error) = split_packets(bytes, usize::MAX, |frame, packet| {
             let target = self.demux.route(frame);
             let is_response = frame.first_byte >> 4 != PUBLISH_TYPE;

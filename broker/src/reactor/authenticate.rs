@@ -1,7 +1,9 @@
 //! Authenticates a connecting client by certificate, password or MQTT 5 enhanced authentication (an
-//! exchange of AUTH packets). This runs on the reactor, the broker's event-loop thread, that owns
-//! the connection. On success, `claim_client` goes on to make this node the owner of the client ID
-//! in the cluster.
+//! exchange of AUTH packets). This runs on the reactor (event-loop thread) that owns the
+//! connection. A `PendingConnect` holds the client's CONNECT parameters in the meantime.
+//!
+//! On success, `claim_client` goes on to make this node the owner of the client ID in the cluster.
+//! On failure, `refuse_connect` sends an error CONNACK and closes the connection.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +34,7 @@ impl Reactor {
         let Some(connection) = self.connection(key) else {
             return;
         };
+        // The deadline for sending CONNECT also applies to authentication.
         let Phase::AwaitingConnect { deadline } = connection.phase else {
             panic!("CONNECT handled in an unexpected phase: {connection:?}");
         };
@@ -40,6 +43,8 @@ impl Reactor {
         self.connect_count += 1;
         let pending = Box::new(PendingConnect::new(params, self.connect_count, deadline));
         match self.shared.authenticator.decide(connect, has_certificate) {
+            // No credentials need checking: the client has a verified certificate, or anonymous
+            // access is allowed.
             AuthDecision::Accept => self.claim_client(key, pending),
             AuthDecision::Reject(reason) => {
                 tracing::debug!(%reason, "connect refused: authentication failed");
@@ -51,6 +56,7 @@ impl Reactor {
             } => {
                 self.start_password_check(key, pending, username, password);
             }
+            // The CONNECT names an enhanced authentication method, such as SCRAM.
             AuthDecision::Method {
                 name: method,
                 initial_data,
@@ -65,8 +71,9 @@ impl Reactor {
         }
     }
 
-    /// Queues the password for the password worker thread, which sends the result back to this
-    /// reactor's mailbox (event queue). Reads from the connection are paused until then.
+    /// Queues the password for a worker thread, because hashing it would stall the reactor. The
+    /// result arrives in this reactor's mailbox (event queue) and is passed to
+    /// `on_password_checked`. Reads from the connection are paused until then.
     fn start_password_check(
         &mut self,
         key: ConnectionKey,
@@ -126,6 +133,7 @@ impl Reactor {
         }
     }
 
+    /// Passes the client's response to a challenge to the authentication method.
     fn on_auth_response(&mut self, key: ConnectionKey, auth: &Auth<'_>) {
         let Some(Authenticating { pending, stage }) = self.take_authenticating(key) else {
             return;
@@ -210,7 +218,7 @@ impl Reactor {
     }
 
     /// Takes the authentication state out of the connection. The caller must then set a new phase
-    /// or close the connection.
+    /// or close the connection. Returns `None` if the connection is gone or is in another phase.
     fn take_authenticating(&mut self, key: ConnectionKey) -> Option<Authenticating> {
         let connection = self.connection(key)?;
         let phase = &mut connection.phase;
@@ -236,8 +244,8 @@ impl Reactor {
         }
     }
 
-    /// Refuses a client that sent an undecodable packet during authentication. Reason codes that a
-    /// CONNACK cannot carry become `MalformedPacket`.
+    /// Refuses a client that sent an undecodable packet during authentication. A CONNACK cannot
+    /// carry every decoding error's reason code, so all but two are reported as `MalformedPacket`.
     pub(super) fn refuse_undecodable_auth(&mut self, key: ConnectionKey, error: DecodeError) {
         let reason = match error.reason() {
             reason @ (ReasonCode::ProtocolError | ReasonCode::PacketTooLarge) => reason,

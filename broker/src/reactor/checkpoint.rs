@@ -4,15 +4,18 @@
 //!
 //! Persistent sessions read their messages from the replicated *message log*, which is split into
 //! *shards*. In each shard, a session's *read offset* is how far messages have been passed to it,
-//! and its *cursor* is how far the client has acknowledged them. Commands carry the session's
-//! *epoch*, which changes whenever a node claims the client ID.
+//! and its *cursor* is how far the client has acknowledged them. A node *claims* a client ID to
+//! become the session's owner under a new *epoch*. Commands carry that epoch, and the cluster
+//! rejects them if it is outdated.
 //!
 //! `self.log` is the reactor's state for the message log. Its `dispatched` field is the read
 //! offset, per shard, of the sessions that have caught up. Each command is proposed with a
 //! `Continuation`, which says how to handle its reply.
 //!
-//! A `SessionKey` can be reused after its session ends, so deferred work also records the session's
-//! number, which is never reused.
+//! `self.sessions` has an entry per session. An entry's `session` field is the MQTT state machine,
+//! and its `persistent` field tracks log reads and checkpoints. The `SessionKey` of an entry can be
+//! reused after its session ends, so deferred work also records the session's number, which is
+//! never reused.
 
 use quorate_model::mutant::Mutant;
 use quorate_model::session::{Cursor, SessionCheckpoint};
@@ -32,9 +35,11 @@ use crate::session_table::SessionKey;
 /// How often sessions with new progress are checkpointed. Messages delivered since the last
 /// checkpoint are delivered again if this node fails.
 const CHECKPOINT_INTERVAL_MS: u64 = 500;
+/// How often all sessions are checked against `MAX_IDLE_CURSOR_LAG`.
 const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
-/// A session that receives nothing is checkpointed once its committed cursor lags by this many
-/// messages, because the log cannot be trimmed past that cursor.
+/// A session that receives nothing is checkpointed once its committed cursor lags this many
+/// messages behind its read offset, which also advances past messages for other sessions. The log
+/// cannot be trimmed past the committed cursor.
 const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
 
 impl Reactor {
@@ -59,8 +64,8 @@ impl Reactor {
         }
     }
 
-    /// Checkpoints the session in this iteration of the event loop, because a response to its
-    /// client depends on it.
+    /// Checkpoints the session in this iteration of the event loop, because a PUBREL to its client
+    /// is held back until a checkpoint has recorded the client's PUBREC.
     pub(super) fn schedule_urgent_checkpoint(&mut self, session: SessionKey) {
         let session_number = self.sessions.session_number(session);
         self.log.urgent_checkpoints.push((session, session_number));
@@ -84,14 +89,16 @@ impl Reactor {
                 continue;
             };
             persistent.is_checkpoint_scheduled = false;
+            // While messages remain unacknowledged, checkpoint the session again in the next
+            // period.
             if self.checkpoint_session(session) {
                 self.schedule_checkpoint(session);
             }
         }
     }
 
-    /// Checkpoints sessions whose committed cursors are unknown or far behind, and sets the timer
-    /// for the next run.
+    /// Checkpoints sessions whose committed cursors are far behind, or unknown because a checkpoint
+    /// failed or the epoch changed. Also sets the timer for the next run.
     pub(super) fn checkpoint_idle_sessions(&mut self) {
         let deadline = self.now.plus_millis(IDLE_CHECKPOINT_INTERVAL_MS);
         self.deadlines.add(deadline, Timer::IdleCheckpoint);
@@ -122,8 +129,8 @@ impl Reactor {
         };
         let read_offsets = persistent.next_offsets(&self.log.dispatched);
         let (checkpoint_seq, mut cursors) = entry.session.checkpoint(&read_offsets);
-        // Keep the record of what earlier nodes may have sent, for the next node to serve the
-        // session.
+        // Each cursor also records how far messages may have been sent to the client. Include those
+        // that earlier nodes may have sent, so that the next node resends them with the DUP flag.
         persistent.carry_over_sent_offsets(&mut cursors);
         for (cursor, read_offset) in cursors.iter_mut().zip(&read_offsets) {
             // Mutants are deliberate bugs that tests enable.
@@ -160,8 +167,8 @@ impl Reactor {
         has_unacked
     }
 
-    /// Completes the PUBRELs that waited for this checkpoint, or schedules a new checkpoint if this
-    /// one failed. `reply` is `None` if the outcome is unknown.
+    /// Sends the PUBCOMPs and PUBRELs that waited for this checkpoint, or schedules a new
+    /// checkpoint if this one failed. `reply` is `None` if the outcome is unknown.
     pub(super) fn on_checkpoint_result(
         &mut self,
         session: SessionKey,
@@ -186,14 +193,15 @@ impl Reactor {
             .pending_pubcomps
             .extract_if(.., is_committed)
             .collect();
-        // In the other direction, the session now sends the PUBRELs that it held back until the
-        // client's PUBRECs were checkpointed.
+        // For QoS 2 messages going to the client, the session now sends the PUBRELs that it held
+        // back until the client's PUBRECs were checkpointed.
         let output = self.drive_session(session, Input::CheckpointCommitted(checkpoint_seq));
         self.on_session_output(session, output);
         for PendingPubcomp {
             ack_token, reason, ..
         } in released
         {
+            // Handling the session's output, or an earlier PUBCOMP, may have ended the session.
             let entry = self.sessions.get(session);
             if entry.is_some_and(|entry| entry.session.number() == session_number) {
                 self.release_in_log(session, ack_token, reason);
@@ -201,10 +209,14 @@ impl Reactor {
         }
     }
 
-    /// Handles a PUBREL, whose PUBCOMP is identified by `ack_token` and carries `reason`. If the
-    /// last checkpoint lists the packet ID, a new one must commit before the PUBCOMP is sent,
-    /// because the client could then reuse the ID on another node. `release_in_log` then removes
-    /// the ID from the log's duplicate detection and completes the PUBREL.
+    /// Handles a PUBREL, whose PUBCOMP is identified by `ack_token`.
+    ///
+    /// If the last checkpoint lists the packet ID as awaiting its PUBREL, a new checkpoint must
+    /// commit before the PUBCOMP is sent. Otherwise the client could reuse the ID on another node,
+    /// which would mistake the new message for a duplicate.
+    ///
+    /// The message log also detects duplicates by packet ID. As the last step, `release_in_log`
+    /// removes the ID there and then sends the PUBCOMP.
     pub(super) fn on_pubrel(
         &mut self,
         session: SessionKey,
@@ -234,9 +246,9 @@ impl Reactor {
         }
     }
 
-    /// Stops reading for a client that has disconnected, and checkpoints its session. `deferred`
-    /// holds, per shard, the first message that was removed unsent from the session's queue.
-    /// Reading will resume from there.
+    /// Stops reading the message log for a client that has disconnected, and checkpoints its
+    /// session. `deferred` holds, per shard, the first message that was removed unsent from the
+    /// session's queue. Reading will resume from there.
     pub(super) fn stop_log_reads(&mut self, session: SessionKey, deferred: &[LogPosition]) {
         let entry = &mut self.sessions[session];
         let Some(persistent) = &mut entry.persistent else {
@@ -252,15 +264,16 @@ impl Reactor {
         // Drop any messages that were being collected from several shards to be sorted after a
         // reconnect.
         persistent.resume_merge = None;
+        // Take the session out of the queue for reading older messages.
         self.log.cancel_catch_up(session);
         persistent.is_going_offline = true;
         self.checkpoint_session(session);
         self.mark_offline_if_settled(session);
     }
 
-    /// Marks a disconnected session as offline in the cluster, once every QoS 2 publish from its
-    /// client has been accepted or rejected. The next node to serve the session must know for each
-    /// of them whether it was delivered.
+    /// If the session has `is_going_offline` set and no connection, marks it as offline in the
+    /// cluster. Does nothing while a QoS 2 publish from its client has yet to be accepted or
+    /// rejected, because the next node to serve the session must know whether each was delivered.
     pub(super) fn mark_offline_if_settled(&mut self, session: SessionKey) {
         if let Some(entry) = self.sessions.get_mut(session)
             && entry.connection.is_none()
@@ -273,6 +286,8 @@ impl Reactor {
         }
     }
 
+    /// Tells the cluster that the client has disconnected, which starts the session's expiry
+    /// interval. This node remains the owner.
     fn propose_leave_session(&mut self, session: SessionKey) {
         let entry = &self.sessions[session];
         let leave = Command::LeaveSession {

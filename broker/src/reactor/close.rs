@@ -4,10 +4,16 @@
 //! Packets that must wait for earlier ones are queued in the connection's *backlog*, which its
 //! `sequencer` manages. A connection whose client has gone may stay until that backlog is handled.
 //!
+//! *Closing* a connection sends its remaining output first, whereas *aborting* it does not. Both
+//! *detach* the session from the connection, and both end in `drop_connection`.
+//!
 //! `drive_session` feeds an input to a session's state machine, and `on_session_output` acts on the
 //! result, which may close the connection or end the session. The `SessionKey` of a removed session
 //! can be reused, but its *session number* cannot. Code that may have ended a session compares the
 //! number before it uses the key again.
+//!
+//! A *persistent* session outlives its connection and its node. It is stored in the Raft-replicated
+//! *cluster state*, and reads its messages from the *message log*, a separate replicated store.
 
 use std::net::Shutdown;
 use std::sync::Arc;
@@ -52,6 +58,7 @@ impl Reactor {
         if let Some(layers) = &mut connection.layers {
             layers.close();
         }
+        // `input` has been freed, so stop charging it to the memory budget for incomplete packets.
         self.clear_partial_packet_usage(key);
         let sequencer = &mut self.connections[key.slot].sequencer;
         sequencer.clear(&mut self.backlog_budget);
@@ -81,12 +88,14 @@ impl Reactor {
         if !std::mem::replace(&mut connection.has_failed, true) {
             // Force EOF after the buffered input: some write errors leave the socket open.
             let _ = connection.socket.shutdown(Shutdown::Both);
+            // Schedule a read, and end the connection once the socket has no more input.
             connection.is_half_closed = true;
             self.readable.push(key);
             let deadline = self.now.plus_millis(FAILED_SOCKET_GRACE_MS);
             self.deadlines.add(deadline, Timer::FailedSocket(key));
         }
-        // If a full backlog has stopped reads, flush it so that the remaining input can be read.
+        // If a full backlog has stopped reads, handle its packets without further waiting, so that
+        // the remaining input can be read.
         self.unblock_failed_socket(key);
     }
 
@@ -141,6 +150,7 @@ impl Reactor {
         self.on_session_output(session, output);
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.session.number() == session_number) {
+            // The session outlives the connection, so schedule its next timeout, such as expiry.
             self.tick_session(session);
         }
     }
@@ -175,6 +185,7 @@ impl Reactor {
     /// Ensures that a timer fires no later than the session's next timeout.
     pub(super) fn arm_session_timer(&mut self, session: SessionKey) {
         let entry = &mut self.sessions[session];
+        // `arm_timer` returns `None` if there is no timeout or an early enough timer is pending.
         if let Some(deadline) = entry.arm_timer(self.now) {
             let session_number = entry.session.number();
             self.deadlines
@@ -187,11 +198,14 @@ impl Reactor {
             for timer in timers {
                 match timer {
                     Timer::Connection(key) => self.on_connection_timer(key),
-                    // Registers again the clients and filters that the cluster has not confirmed.
+                    // Retries registering the client IDs and filters that the cluster has not
+                    // confirmed.
                     Timer::ResyncRetry => self.on_resync_retry_timer(),
-                    // Stops waiting for the client's previous node to hand over its session.
+                    // Stops waiting for the client's previous node to hand over its session, and
+                    // takes ownership of the session regardless.
                     Timer::SessionHandover(key) => self.claim_after_handover(key),
-                    // Both checkpoint timers commit the delivery progress of persistent sessions.
+                    // Both checkpoint timers commit the delivery progress of persistent sessions:
+                    // the first for those that have received messages, the second for idle ones.
                     Timer::Checkpoint => self.on_checkpoint_timer(),
                     Timer::IdleCheckpoint => self.checkpoint_idle_sessions(),
                     // Polls for the stored messages of shared subscriptions.
@@ -201,10 +215,12 @@ impl Reactor {
                     // without waiting for the cluster, then close.
                     Timer::DeferredClose(key) => self.flush_backlog(key),
                     Timer::FailedSocket(key) => self.abort_connection(key),
+                    // Resumes accepting on a listener that exceeded its connection rate.
                     Timer::Listener(listener) => {
                         self.on_accept_timer(usize::from(listener));
                     }
-                    // Ends a resumed session's wait for its offline messages.
+                    // A resumed session collects its offline messages from all shards of the
+                    // message log and merges them before sending. This timer ends that wait.
                     Timer::ResumeMerge(key, _) => {
                         let entry = self.sessions.get(key);
                         let session_number = entry.map(|entry| entry.session.number());
@@ -218,7 +234,10 @@ impl Reactor {
                         let Some(entry) = self.sessions.get_mut(key) else {
                             continue;
                         };
+                        // The timer's second field is derived from the session number, so the
+                        // comparison fails if the key now belongs to another session.
                         if timer == Timer::session(key, entry.session.number()) {
+                            // Record that no timer is pending, so that a new one can be armed.
                             entry.next_timer = MonotonicTime::NEVER;
                             self.tick_session(key);
                         }
@@ -255,12 +274,12 @@ impl Reactor {
         }
     }
 
-    /// Removes an ended session and its subscriptions, and gives up this node's ownership of the
-    /// client ID. `will` is its will message, if one is due.
+    /// Removes an ended session and its subscriptions, and releases this node's *claim* (its
+    /// ownership of the client ID). `will` is the session's will message, if one is due.
     pub(super) fn remove_session(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
         let entry = &mut self.sessions[session];
-        // Deleting a persistent session from the cluster state takes more work the more filters it
-        // has.
+        // `cost` estimates the work of deleting the session from the cluster state, which grows
+        // with its filters. It limits how many such commands are proposed in one batch.
         let cost = match entry.persistent {
             Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
             None => 0,
@@ -277,8 +296,9 @@ impl Reactor {
         let sessions = &self.shared.metrics.sessions;
         sessions.fetch_sub(1, Ordering::Relaxed);
         self.release_claim(&entry, will, cost);
-        // Cluster commands that the session was holding back will never be sent now, so fail them.
-        // A `continuation` is what the reactor does with the reply to a command.
+        // The session may have held back cluster commands while its client ID was being claimed
+        // again. They will never be sent now, so fail them. A `continuation` is the operation that
+        // waits for a command's reply.
         let deferred_commands = entry
             .persistent
             .as_mut()
@@ -319,6 +339,7 @@ impl Reactor {
             let _ = self.poll.registry().deregister(&mut listener.socket);
         }
         self.disconnect_all(ReasonCode::ServerShuttingDown);
+        // Connected clients are now `Closing`; the others have not completed their CONNECT.
         let unestablished: Vec<ConnectionKey> = self
             .connections
             .iter()

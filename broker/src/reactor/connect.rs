@@ -3,9 +3,12 @@
 //!
 //! A *claim* is the cluster command that makes this node the owner of a client ID. Its *epoch* is
 //! the Raft index at which it committed, and the highest epoch wins. A successful CONNACK is sent
-//! only after the claim has been granted. A *session claim* also creates or resumes a persistent
-//! session, which is stored in the cluster and reads its messages from the replicated *message
-//! log*.
+//! only after the claim has been granted. The claim also stores the connection's will in the
+//! cluster, replacing that of the previous connection.
+//!
+//! A *session claim* also creates or resumes a persistent session, which is stored in the cluster
+//! and reads its messages from the replicated *message log*. The *local session* is the session,
+//! persistent or not, that this reactor holds in memory for a client ID.
 //!
 //! A node is *fenced* when its lease, a time-limited permission to serve clients, may have expired.
 //! It then refuses all clients.
@@ -61,7 +64,7 @@ impl ClaimGrant {
 }
 
 impl Reactor {
-    /// Validates a CONNECT and starts authentication, which continues in `claim_client`.
+    /// Validates a CONNECT and starts authentication. If that succeeds, `claim_client` is called.
     pub(super) fn on_connect(&mut self, key: ConnectionKey, connect: &Connect<'_>) {
         let max_packet_bytes = connect.maximum_packet_size.map_or(u32::MAX, Into::into);
         if max_packet_bytes < MIN_CONNACK_BYTES {
@@ -95,6 +98,7 @@ impl Reactor {
             &shared.config.limits,
             generate_client_id,
         ) {
+            // The user is not known yet (`None`), so `claim_client` checks the bans again.
             Ok(params) if self.is_banned(key, &params.client_id, None) => {
                 self.refuse_banned(key, connect.version);
             }
@@ -143,8 +147,9 @@ impl Reactor {
             return self.refuse_connect(key, version, ReasonCode::QuotaExceeded);
         }
         if self.needs_session_claim(&pending) {
-            // A new session starts at the end of the message log. If that is not known yet, the
-            // connect is parked until it is.
+            // A new session starts at the end of the message log. If that position is not known
+            // yet, `wait_for_log_ends` parks the connect, to be continued later, and returns
+            // `None`.
             let Some(ready) = self.wait_for_log_ends(key, pending) else {
                 return;
             };
@@ -168,8 +173,9 @@ impl Reactor {
             self.read(previous);
             self.scratch.input = saved_buffer;
             let connection = self.connection(previous);
-            // If that connection has ended, also handle the packets that it had queued behind
-            // unfinished operations.
+            // The sequencer holds a backlog of packets that wait for earlier ones, such as a
+            // PUBLISH behind an unacknowledged SUBSCRIBE. If the connection has ended, handle that
+            // backlog now.
             if connection.is_some_and(|connection| connection.sequencer.is_closed()) {
                 self.flush_backlog(previous);
             }
@@ -236,7 +242,9 @@ impl Reactor {
             return;
         };
         connection.phase = Phase::Claiming(pending);
-        // The continuation passes the cluster's reply to `on_claim_reply`.
+        // The continuation passes the cluster's reply to `on_claim_reply`. `takes_over` means that
+        // another node may own the client ID. The reply then waits briefly for all nodes to apply
+        // the claim.
         let continuation = Continuation::Claim {
             connection: key,
             takes_over: expected_epoch.is_some() && self.sessions.find(&client).is_none(),
@@ -275,7 +283,8 @@ impl Reactor {
                 pending.session_has_user = true;
                 self.claim_client(key, pending);
             }
-            // The current owner must first save the session's state to the cluster.
+            // The current owner must first *hand over* the session, that is, save its state to the
+            // cluster.
             (Some(pending), Reply::HandoverPending) => self.await_handover(key, pending),
             (
                 Some(mut pending),
@@ -294,8 +303,9 @@ impl Reactor {
                     tracing::debug!("client disconnected before CONNACK");
                     return self.abort_connection(key);
                 }
-                // A forced claim does not wait for the owner to hand over the session. The owner
-                // has changed, and the new one has not been asked to hand over yet.
+                // `is_forced` is set once this node has given up waiting for a handover, and takes
+                // the session without one. The owner has changed since, so give the new owner a
+                // chance to hand over.
                 pending.is_forced = false;
                 self.propose_claim(key, pending, current_epoch);
             }
@@ -364,8 +374,8 @@ impl Reactor {
         }
     }
 
-    /// Whether the grant omits the session's state because this node had a copy, and that copy has
-    /// since expired.
+    /// Whether the grant omits the session's state because this node had a copy when it proposed
+    /// the claim (`pending.has_local_session`), and that copy has since expired.
     fn local_session_expired(&self, pending: &PendingConnect, grant: &ClaimGrant) -> bool {
         let previous_epoch = grant
             .session_grant
@@ -408,8 +418,9 @@ impl Reactor {
             }
             // A newer local claim has superseded this one.
             Some(_) => {}
-            // Mark a session that already existed as offline again. Release one that this claim
-            // created, because the client could mistake it for its earlier session.
+            // No connection will use the claim. If the persistent session already existed, mark it
+            // as offline again. Otherwise release the client ID: on its next connect, the client
+            // could mistake a session that this claim created for its earlier one.
             None if grant.resumes_session() => self.mark_session_offline(client, epoch),
             None => self.propose(Command::Release { client, epoch }, Continuation::Nothing),
         }
@@ -493,6 +504,7 @@ impl Reactor {
             None => self.end_session_if_deleted(&params.client_id, epoch),
         }
         let resumed_session = self.take_over_local_session(&params);
+        // `previous_epoch` is set if the claim resumed a session stored in the cluster.
         let previous_epoch = session_grant
             .as_ref()
             .and_then(|session_grant| session_grant.previous_epoch);
@@ -511,6 +523,8 @@ impl Reactor {
         outbox.send(&Packet::ConnAck(connack));
         let session = match resumed_session {
             Some(session) => {
+                // `attach` returns the previous connection's will if it is due. The copy that came
+                // with the grant is published below.
                 let due_will = self.sessions[session].session.attach(params, self.now);
                 is_will_due |= due_will.is_some();
                 session
@@ -531,6 +545,8 @@ impl Reactor {
         entry.has_stored_will = has_will;
         entry.connect_seq = connect_seq;
         if let Some(session_grant) = session_grant {
+            // Make the session persistent and load its stored state, unless it already is
+            // persistent on this node.
             self.restore_session(session, session_grant);
         }
         self.set_session_connection(session, Some(key));
@@ -552,6 +568,7 @@ impl Reactor {
             true => self.resume_log_reads(session),
             false => self.continue_log_reads(session),
         }
+        // Handle the packets that the client has sent after its CONNECT.
         self.resume_reads(key);
     }
 

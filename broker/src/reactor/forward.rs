@@ -3,8 +3,9 @@
 //!
 //! Destinations come from the *routes* in the *view*, this node's copy of the cluster state. A
 //! route maps a topic filter to a node, or to the *message log*, the replicated store from which
-//! persistent sessions read. A message that is appended there is *logged*. For each *group*, the
-//! subscribers of one shared subscription, a single node is chosen.
+//! persistent sessions read. A message that is appended there is *logged*. A *group* is a shared
+//! subscription, and its *members* are the subscribed sessions. For each matching group, a single
+//! node is chosen to get the message.
 //!
 //! Messages are collected into one batch per peer and sent at the end of each *turn* (iteration) of
 //! the reactor's event loop.
@@ -45,30 +46,32 @@ const MAX_GROUP_NAME_BYTES: usize = 256 * 1024;
 
 /// A reactor's state for forwarding messages to peers.
 pub(super) struct Forwarding {
+    /// The matching routes of recently published topics.
     cache: MatchCache<CachedRoute>,
     /// Result of the latest `find_destinations`.
     destinations: Destinations,
+    /// Whether this node had any peers when `destinations` was computed.
     has_peers: bool,
     /// Revision (Raft index) of the view at the latest lookup.
     last_view_revision: Option<Revision>,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
-    /// Peers with too much unacknowledged data.
+    /// Peers with too much unacknowledged data, each with its `Load` (level of backpressure).
     congested: Vec<(NodeId, Load)>,
     /// Publishers paused by a congested peer or by the message log.
     paused: Vec<ConnectionKey>,
-    /// Number of group node selections so far; seeds the pseudo-random choice.
+    /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
     selection_count: u64,
-    /// Retained messages committed to the cluster state in this turn, with the peers that already
-    /// received each. Peers that have subscribed in the meantime, the *late* destinations, still
-    /// need a copy.
+    /// Retained messages committed to the cluster state in this turn, with the peers that each was
+    /// forwarded to when it was published. A peer that subscribed between the publish and the
+    /// commit is a *late* destination and still needs a copy.
     committed_retains: BTreeMap<TopicName, ForwardedTo>,
 }
 
 /// A route that matches a topic.
 #[derive(Clone, Debug)]
 enum CachedRoute {
-    /// A peer with ordinary subscribers.
+    /// A peer with ordinary (non-shared) subscribers, which get a forwarded copy.
     Node(NodeId),
     /// A peer whose persistent sessions read the topic from the message log. It needs a forwarded
     /// copy only if the message is not logged.
@@ -90,12 +93,13 @@ enum CachedRoute {
 pub(super) struct Destinations {
     /// Each destination peer, with the groups for which it was chosen.
     nodes: Vec<(NodeId, Vec<TopicFilter>)>,
-    /// Groups with local members that get the message on another node or through the log.
+    /// Groups that local delivery must skip although they have members on this node, because they
+    /// get the message on another node or through the log.
     pub(super) excluded_groups: Vec<GroupNumber>,
     /// Set if the message must be appended to the log. It is the revision of the view in which the
     /// route to the log was found.
     pub(super) log_revision: Option<Revision>,
-    /// The message must be logged, but the log's disk is full.
+    /// The message must be logged, but a node that stores the log reports a nearly full disk.
     pub(super) is_log_full: bool,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
     /// core (a Raft member) rejoins.
@@ -107,7 +111,7 @@ pub(super) struct Destinations {
 struct PeerBatch {
     node: NodeId,
     writer: BatchWriter,
-    /// Publisher acks that wait for the peer to acknowledge this batch.
+    /// The publishes whose PUBACK or PUBREC waits for the peer to acknowledge this batch.
     ack_ids: Vec<PendingAckId>,
 }
 
@@ -187,8 +191,8 @@ impl Forwarding {
         std::mem::take(&mut self.committed_retains)
     }
 
-    /// Keeps only the destinations that have not received the message, and returns whether any
-    /// remain. Nodes chosen for a group are dropped, because each group has had its copy.
+    /// Removes the destinations that already have the retained message, and returns whether any
+    /// remain. Nodes chosen for a group are removed too, because each group has had its copy.
     pub(super) fn keep_late_destinations(&mut self, forwarded_to: &ForwardedTo) -> bool {
         let nodes = &mut self.destinations.nodes;
         nodes.retain(|(node, groups)| !forwarded_to.nodes.contains(node) && groups.is_empty());
@@ -238,7 +242,7 @@ impl Forwarding {
             topic,
             publisher,
         };
-        // QoS 0 messages are logged only if `mqtt.keep_qos_0` is set.
+        // QoS 1 and 2 messages are eligible for the log; QoS 0 only if `mqtt.keep_qos_0` is set.
         let is_for_log = router.is_logged_qos(qos);
         // The closure below runs only if there is a view.
         destinations.is_unknown = true;
@@ -262,6 +266,7 @@ impl Forwarding {
                         destinations.is_log_full = is_for_log && FullDisk::is_any_active(view);
                         continue;
                     }
+                    // The group reads this message from the log, so no node delivers it directly.
                     CachedRoute::Group {
                         filter, is_logged, ..
                     } if *is_logged && is_for_log => {
@@ -274,7 +279,7 @@ impl Forwarding {
                     CachedRoute::Group { nodes, .. } if nodes.is_empty() => continue,
                     CachedRoute::Group { filter, nodes, .. } => (filter, nodes),
                 };
-                // A mutant is a deliberate bug that tests enable.
+                // A mutant is a deliberate bug that tests enable. This one gives every node a copy.
                 if shared.is_mutant(Mutant::SharedPerNode) {
                     for node in nodes {
                         destinations.add_node(*node).push(filter.clone());
@@ -282,7 +287,8 @@ impl Forwarding {
                     continue;
                 }
                 *selection_count = selection_count.wrapping_add(1);
-                // A group has a number only while it has members on this node.
+                // `router` holds this node's subscriptions. It has a number for a group only while
+                // the group has members on this node.
                 let local_group = router.group_number(filter);
                 let has_connected_member =
                     local_group.is_some_and(|group| router.has_connected_member(group));
@@ -297,9 +303,10 @@ impl Forwarding {
 }
 
 impl Forwarding {
-    /// Returns the view revision if the topic currently has a route to the message log.
+    /// Returns the view's revision if messages on `topic` must be logged, otherwise `None`.
     pub(super) fn log_revision(&mut self, shared: &Shared, topic: &str) -> Option<Revision> {
-        // Without a view, assume that the message must be logged.
+        // Without a view the closure does not run. Assume then that the message must be logged, and
+        // return the last known revision.
         let mut revision = self.last_view_revision;
         shared.control.view(&mut |view| {
             let routes = view.cached_targets(topic, &mut self.cache, CachedRoute::from_target);
@@ -342,10 +349,12 @@ impl CachedRoute {
 }
 
 impl GroupNodeSelector<'_> {
-    /// Returns the peer that gets the group's copy, or `None` to keep it on this node. `local_node`
-    /// is set if this node has connected members. This node is then a candidate like any in
-    /// `nodes`, so that a strategy with *affinity*, which keeps the messages of one topic or
-    /// publisher together, makes the same choice on every node.
+    /// Returns the peer that gets the group's copy, or `None` to keep it on this node.
+    ///
+    /// `local_node` is set if this node has connected members. The `Local` strategy then keeps the
+    /// message here. Other strategies treat this node as a candidate like those in `nodes`. That
+    /// way a strategy with *affinity*, which keeps the messages of one topic or publisher together,
+    /// makes the same choice on every node.
     fn select(
         &self,
         filter: &TopicFilter,
@@ -368,9 +377,9 @@ impl GroupNodeSelector<'_> {
 }
 
 impl Reactor {
-    /// Queues the message for the current destinations. The publisher's ack, identified by
-    /// `ack_id`, then waits for each of those peers, and `publisher` is paused if one of them is
-    /// congested.
+    /// Queues the message for the peers found by the latest `find_destinations`. The publisher's
+    /// ack, identified by `ack_id`, then waits for each of those peers, and `publisher` is paused
+    /// if one of them is congested.
     pub(super) fn forward(
         &mut self,
         message: &MessageRef<'_>,
@@ -495,8 +504,9 @@ impl Reactor {
         }
     }
 
-    /// Resumes all paused publishers when congestion of a peer or of the message log changes. A
-    /// publisher is paused again if its destination is still congested.
+    /// Resumes all paused publishers when congestion of a peer or of the message log changes. Peers
+    /// that are still congested are recorded again when the next batch is sent to them, and their
+    /// publishers are then paused again.
     pub(super) fn on_congestion_changed(&mut self) {
         self.forwarding.congested.clear();
         let paused = std::mem::take(&mut self.forwarding.paused);

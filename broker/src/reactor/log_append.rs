@@ -1,15 +1,21 @@
 //! How a reactor (broker thread) appends published messages to the message log: a replicated log,
 //! separate from that of the cluster state, from which persistent sessions read.
 //!
-//! The log is split into shards. All messages of one client go to one shard, in order. A retained
-//! message is appended only after the cluster has answered the command that retains it, and later
-//! appends to that shard queue behind it. An `ack_id` identifies the publish whose acknowledgement
-//! waits for the append. An `AckToken` holds the packet ID and QoS of a packet to acknowledge.
+//! The log is split into shards. All messages of one client go to one shard, in order. Each shard
+//! has a *writer*, shared by this node's reactors, which sends entries to the log in batches and
+//! reports the outcome to `on_append_result`.
+//!
+//! A retained message is also stored in the cluster state, by a Raft proposal called its *retain
+//! command*. The message is passed to the writer only after that command has completed. Until then
+//! it waits in the reactor's `AppendQueue` for the shard, and later entries queue behind it.
 //!
 //! The log deduplicates a persistent client's QoS 2 messages by packet ID. A *release* entry ends
 //! that deduplication when the client may reuse the ID; until then, the ID is *unreleased*. These
 //! IDs carry the session's *epoch*, which increases each time a node takes ownership of the
-//! session.
+//! session. The log ignores entries with an outdated epoch.
+//!
+//! An `ack_id` identifies a publish whose PUBACK or PUBREC waits for the append; `confirm_publish`
+//! ends that wait. An `AckToken` holds the packet ID and QoS of a packet to acknowledge.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -67,7 +73,8 @@ pub(super) struct AppendQueue {
 #[derive(Debug)]
 struct QueuedEntry {
     entry: LogEntry,
-    /// The entry waits only for the entries ahead of it.
+    /// False while the entry's own retain command is in flight. A ready entry waits only for the
+    /// entries ahead of it.
     is_ready: bool,
 }
 
@@ -118,8 +125,9 @@ impl AppendQueue {
 }
 
 impl LogState {
-    /// Queues a retained message until its retain command has completed. A session that subscribes
-    /// in the meantime does not find the message retained, but then receives it from the log.
+    /// Queues a retained message until its retain command has completed. A session whose
+    /// subscription commits before that command does not find the message retained. Delaying the
+    /// append ensures that such a session receives the message from the log instead.
     pub(super) fn queue_retained_append(
         &mut self,
         message: &MessageRef<'_>,
@@ -143,6 +151,9 @@ impl LogState {
 impl Reactor {
     /// Determines the message's shard and deduplication ID. Returns `None` if the message cannot be
     /// logged: it is QoS 0 and those are not stored, or there is no log yet.
+    ///
+    /// `publisher_session` is the session that published the message, if any. `publisher` describes
+    /// the ack that its client waits for, so it is `None` for QoS 0 messages and wills.
     pub(super) fn append_source(
         &self,
         message: &MessageRef<'_>,
@@ -174,7 +185,8 @@ impl Reactor {
             }),
             _ => None,
         };
-        // A mutant is a deliberate bug that tests enable.
+        // The shard follows from a hash of the client ID, as in `client_shard`. Sharding by topic
+        // is a mutant: a deliberate bug that tests enable.
         let shard_key = match self.shared.is_mutant(Mutant::ShardByTopic) {
             true => message.topic.bytes().map(u64::from).sum(),
             false => message
@@ -193,9 +205,11 @@ impl Reactor {
         message.memory_size() <= MAX_MESSAGE_BYTES
     }
 
-    /// Appends a message behind any queued entries. `view_revision` is the version of this node's
-    /// cluster state in which a subscription required the message to be logged. Pauses the
-    /// publisher if the queue or the shard's writer is full.
+    /// Appends a message behind any queued entries. Pauses the publisher if the queue or the
+    /// shard's writer is full.
+    ///
+    /// `view_revision` is the Raft index of the cluster state in which this node found that a
+    /// subscription needs the message. Subscriptions made after that index do not receive it.
     pub(super) fn append_to_log(
         &mut self,
         message: &MessageRef<'_>,
@@ -229,6 +243,7 @@ impl Reactor {
         view_revision: Revision,
         ack_id: Option<PendingAckId>,
     ) -> bool {
+        // Other nodes will read the expiry, so convert it from monotonic to wall-clock time.
         let expires = self.wall_expiry(message.meta.expires);
         let body = Record {
             qos: message.meta.qos,
@@ -291,8 +306,9 @@ impl Reactor {
             })
     }
 
-    /// Updates the ID's ownership epoch, which changes if this node claimed the session again while
-    /// the entry was queued.
+    /// Returns `id` with the session's current epoch, so that the log does not ignore the entry.
+    /// The epoch changes if this node took ownership of the session again while the entry was
+    /// queued. Returns `id` unchanged if `session` is `None` or no longer refers to that session.
     fn with_current_epoch(&self, id: PublishId, session: Option<SessionKey>) -> PublishId {
         let entry = session.and_then(|session| self.sessions.get(session));
         let persistent = entry.and_then(|entry| Some((entry.epoch, entry.persistent.as_ref()?.id)));
@@ -334,6 +350,7 @@ impl Reactor {
     }
 
     /// Writes a message that has waited in the queue, if a subscription now needs its topic logged.
+    /// In that case `log_revision` returns the `view_revision` described at `append_to_log`.
     fn write_dequeued_message(
         &mut self,
         message: &MessageRef<'_>,
@@ -344,8 +361,7 @@ impl Reactor {
             Some(view_revision) => {
                 self.write_to_log(message, source, view_revision, ack_id);
             }
-            // No subscription needs the topic logged any more, so the ack need not wait for an
-            // append.
+            // No subscription needs the topic logged, so the ack need not wait for an append.
             None => {
                 if let Some(ack_id) = ack_id {
                     self.confirm_publish(ack_id);
@@ -355,7 +371,8 @@ impl Reactor {
     }
 
     /// Completes a PUBREL, first releasing the log's deduplication entry if there may be one.
-    /// `reason` is the reason code for the PUBCOMP.
+    /// `reason` is the session's result of looking up the packet ID. `Input::ReleaseCommitted`
+    /// makes the session send the PUBCOMP, which reports success whatever `reason` is.
     pub(super) fn release_in_log(
         &mut self,
         session: SessionKey,
@@ -367,8 +384,8 @@ impl Reactor {
         let persistent = entry.persistent.as_mut();
         let session_id = persistent.and_then(|persistent| {
             let is_logged = persistent.unreleased.remove(&ack_token.packet_id());
-            // Any `reason` but success means that this node does not know the packet ID, but the
-            // log still might.
+            // A `reason` other than success means that the session does not know the packet ID. The
+            // log may still hold the ID, if another node handled the PUBLISH.
             let may_already_be_logged = is_logged || reason != ReasonCode::Success;
             may_already_be_logged.then_some(persistent.id)
         });
@@ -438,7 +455,8 @@ impl Reactor {
     }
 
     /// Completes the publishes and releases that waited for an append. If `is_written` is false,
-    /// its outcome is unknown.
+    /// the entries may or may not be in the log: publishes are then answered with an error, and
+    /// clients that wait for a PUBCOMP are disconnected.
     pub(super) fn on_append_result(&mut self, waiters: Vec<LogWaiter>, is_written: bool) {
         for waiter in waiters {
             match waiter {

@@ -2,12 +2,14 @@
 //! broker thread; a *turn* is one iteration of its event loop).
 //!
 //! The *message log* stores the messages of persistent sessions. It is split into shards, which are
-//! replicated on the *cores* (the Raft nodes) and read from one of them. A read serves a session
-//! only if that core has applied the session's *claim*, the command that made this node its owner;
-//! `claim_revision` is the claim's Raft index.
+//! replicated on the *cores* (the Raft nodes) and read from one of them. A core returns only the
+//! messages for sessions that it knows this node to own. A read therefore serves a session only if
+//! that core has applied the session's *claim*, the command that made this node its owner.
+//! `claim_revision`, taken from the session's `epoch`, is the claim's Raft index.
 //!
-//! For each shard, a session either shares the node's reads of the *tail* (the newest messages) or
-//! catches up through separate reads:
+//! The node fetches the *tail* (the newest messages) of each shard once for all its sessions, and
+//! passes each resulting *tail batch* to every reactor. A session that is further behind catches up
+//! through separate reads. A session has one `ReadState` per shard:
 //!
 //! ```text
 //! connect --> catching up --near the tail--> joining --covered by a tail batch--> tailing
@@ -16,8 +18,11 @@
 //! ```
 //!
 //! A tail batch *covers* a session if it starts at or before the session's next offset and was read
-//! after its claim. After a reconnect, a session's `resume_merge` buffers its messages from all
-//! shards, so that they can be delivered in timestamp order.
+//! after its claim, so that none of the session's messages is missing. A joining session is waiting
+//! for such a batch.
+//!
+//! Just after a reconnect, a session may have a `resume_merge`: a buffer that collects its messages
+//! from all shards, so that they can be delivered in timestamp order.
 
 use std::sync::Arc;
 
@@ -37,7 +42,8 @@ use crate::persistent_session::ReadState;
 use crate::routing::{LogOrigin, Recipients, Target};
 use crate::session_table::SessionKey;
 
-/// Bounds the work of one turn of the event loop. The rest of a catch-up response is read again.
+/// The number of deliveries after which the rest of a catch-up response is discarded and read
+/// again. Bounds the work of one turn of the event loop.
 const MAX_CATCH_UP_DELIVERIES: usize = 32_768;
 
 /// A reactor's state for reading and appending to the message log, and for checkpoints, which save
@@ -65,13 +71,14 @@ pub(super) struct LogState {
     pub(super) is_checkpoint_timer_armed: bool,
     /// The shard whose tail batch is being delivered.
     delivering_shard: Option<u8>,
-    /// Sessions that resume reading `delivering_shard` once its batch is finished.
+    /// Sessions that asked to resume reading `delivering_shard` in the middle of its batch. They
+    /// resume once the batch is finished.
     postponed_reads: Vec<(SessionKey, SessionNumber)>,
     /// Connections whose CONNECT waits until the end offset of every shard is known, because a new
     /// session starts there.
     pub(super) awaiting_log_ends: Vec<ConnectionKey>,
     /// Read results held back while this node is out of contact with the cluster's leader, because
-    /// other nodes may have taken its sessions.
+    /// other nodes may have taken over this node's sessions.
     pub(super) withheld_events: Vec<ReactorEvent>,
     /// Connections whose CONNECT waits for another node to hand over the session.
     pub(super) awaiting_handover: Vec<(ClientId, ConnectionKey)>,
@@ -80,8 +87,8 @@ pub(super) struct LogState {
 /// A message decoded from the log.
 pub(crate) struct LoggedMessage<'a> {
     pub(crate) message: MessageRef<'a>,
-    /// The publisher, and the revision of the cluster state on its node. Subscriptions made after
-    /// that revision do not get the message.
+    /// The publisher, and the revision (Raft index) of the cluster state that the publisher's node
+    /// had applied. Subscriptions made after that revision do not get the message.
     pub(super) origin: LogOrigin,
     pub(crate) stamp: LogStamp,
 }
@@ -137,7 +144,6 @@ impl Reactor {
     /// if it is close enough, or else enters the catch-up queue.
     fn continue_shard_read(&mut self, session: SessionKey, shard: u8) {
         let entry = &mut self.sessions[session];
-        // A session's `epoch` identifies its claim.
         let (session_number, claim_revision) = (entry.session.number(), entry.epoch.revision());
         if self.log.delivering_shard == Some(shard) {
             // The session may have skipped a message of the current batch, so it must not join
@@ -149,6 +155,7 @@ impl Reactor {
             return;
         };
         let read_state = &mut persistent.read_states[usize::from(shard)];
+        // `is_queued` says that the session is already in the catch-up queue.
         let ReadState::CatchingUp {
             next,
             is_queued: false,
@@ -185,7 +192,8 @@ impl Reactor {
         self.log.catch_up[usize::from(shard)].push(session, cursor);
     }
 
-    /// Runs at the end of a turn, so that the sessions queued during the turn share a read.
+    /// Sends a read for each shard whose catch-up queue is ready for one. Runs at the end of a
+    /// turn, so that the sessions queued during the turn share a read.
     pub(super) fn start_catch_up_reads(&mut self) {
         for (shard, queue) in (0..).zip(&mut self.log.catch_up) {
             if let Some(read) = queue.start_read(shard) {
@@ -210,6 +218,8 @@ impl Reactor {
             }
         }
         self.log.delivering_shard = None;
+        // `end` is where this batch stops, and `dispatched` is how far the tailing sessions have
+        // got. `end` can be lower, because a fetch for joining sessions starts behind the tail.
         let end = batch.batch.next;
         let dispatched = batch.tail_offset.max(self.log.dispatched[shard]);
         self.log.dispatched[shard] = dispatched;
@@ -244,22 +254,26 @@ impl Reactor {
                 self.log.joining[shard].push((session, session_number));
                 continue;
             }
-            // The batch leaves a gap for this session, so ask for one that covers it.
+            // The batch leaves a gap for this session, so ask for one that covers it. Here and
+            // above, `join` returns no request, because no fetch is sent while a batch is being
+            // delivered.
             if !batch.covers(next, claim_revision) {
                 self.log.joining[shard].push((session, session_number));
                 tail.join(next, claim_revision);
                 continue;
             }
             let reached = next.max(end);
-            // The session advanced but is still behind the tailing sessions.
+            // The session advanced but is still behind the tailing sessions, so it goes back to
+            // catching up.
             if reached < dispatched && batch.made_progress() {
                 persistent.read_states[shard] = ReadState::catching_up(reached);
                 lagging.push((session, reached));
                 continue;
             }
-            // A fetch made for a joining session is *urgent*: the core responds at once instead of
-            // waiting for messages. That core may lag behind the others, so an empty response does
-            // not prove that the session is at the tail.
+            // The session starts tailing if it is level with the tailing sessions. The exception is
+            // an empty response to an *urgent* fetch, which is made for a joining session and
+            // answered without waiting for messages. The core that answered may lag behind the
+            // other cores, so such a response does not prove that there are no newer messages.
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
                 // `maybe_sent` is the offset below which another node may have sent messages to the
@@ -267,8 +281,8 @@ impl Reactor {
                 persistent.maybe_sent[shard] = persistent.maybe_sent[shard].min(end);
                 continue;
             }
-            // The responding core may lag behind others, so the session is not yet known to be at
-            // the tail.
+            // The session is not yet known to be at the tail, so it stays in the joining state
+            // until the next batch.
             persistent.read_states[shard] = ReadState::JoiningTail(reached);
             self.log.joining[shard].push((session, session_number));
         }
@@ -287,8 +301,9 @@ impl Reactor {
                 self.continue_shard_read(session, batch.shard);
             }
         }
-        // An UNSUBSCRIBE may be waiting for an echo that this batch delivered.
-        // `wake_backlog_if_acked` lets the client's held-back packets proceed if the wait is over.
+        // An UNSUBSCRIBE must not take effect before the client's earlier messages have echoed back
+        // to it, and this batch may have delivered the echo. If so, `wake_backlog_if_acked` lets
+        // the client's held-back packets proceed.
         for session in self.log.echoes.sessions_in(batch.shard) {
             self.wake_backlog_if_acked(session);
         }
@@ -299,6 +314,7 @@ impl Reactor {
         }
     }
 
+    /// Finds this reactor's subscribers of one message in a tail batch, and delivers it to them.
     fn route_tail_message(&mut self, batch: &TailBatch, fetched: &FetchedMessage<'_>) {
         let Some(logged) = self.decode_logged(batch.shard, fetched) else {
             return;
@@ -331,6 +347,7 @@ impl Reactor {
             let Some(persistent) = &mut entry.persistent else {
                 continue;
             };
+            // Whether a joining session whose next offset is `next` gets the message now.
             let is_due = |next| offset >= next && batch.covers(next, claim_revision);
             match (persistent.read_states[shard], &mut persistent.resume_merge) {
                 (ReadState::JoiningTail(next), Some(merge)) => {
@@ -376,6 +393,7 @@ impl Reactor {
                 position: LogPosition {
                     shard,
                     offset: fetched.offset,
+                    // Derived from the position, so that every node uses the same packet ID.
                     packet_id: PacketId::for_log_message(shard, shard_count, fetched.offset),
                 },
                 time: fetched.time,
@@ -399,6 +417,7 @@ impl Reactor {
         if let Some(persistent) = &mut self.sessions[session].persistent {
             let read_state = &mut persistent.read_states[usize::from(position.shard)];
             match read_state {
+                // Reading resumes from this message once the session's queue has drained.
                 _ if is_deferred => *read_state = ReadState::catching_up(position.offset),
                 ReadState::JoiningTail(next) => *next = position.offset.next(),
                 ReadState::Tailing | ReadState::CatchingUp { .. } => {}
@@ -448,6 +467,7 @@ impl Reactor {
             );
             for target in recipients.targets.drain(..) {
                 let session = target.session;
+                // The read is shared, so it may start before this session's next offset.
                 if fetched.offset < readers[&session] {
                     continue;
                 }

@@ -10,10 +10,12 @@
 //! ```
 //!
 //! A session never leaves its reactor. Reactors interact only through their mailboxes (event
-//! queues) and `Shared`, which holds the router, the proposal queue, the links to *peers* (other
-//! nodes) and the *message log*, the replicated store of messages for persistent sessions. To serve
-//! a client, a node *claims* its client ID in the cluster state; the claim's *epoch* orders it
-//! among the claims of other nodes.
+//! queues) and `Shared`, which holds the *router* (the node's subscription table), the proposal
+//! queue, the links to *peers* (other nodes) and the *message log*, the replicated store of
+//! messages for persistent sessions.
+//!
+//! To serve a client, a node *claims* its client ID in the cluster state. A claim's *epoch* is the
+//! Raft index at which it committed, and the claim with the highest epoch wins.
 //!
 //! `impl Reactor` is split by subject:
 //!
@@ -140,17 +142,21 @@ pub(crate) struct Reactor {
     connect_count: u64,
     /// Round-robin position for spreading handshakes over the reactors.
     last_assigned_reactor: usize,
-    /// Memory used by partial packets of clients that have not completed CONNECT.
+    /// Limits the memory for partly received packets of clients that have not completed CONNECT.
     pre_connect_budget: PartialPacketBudget,
-    /// Memory used by partial packets of connected clients.
+    /// Limits the memory for partly received packets of connected clients.
     connected_budget: PartialPacketBudget,
     sessions: SessionTable,
+    /// This reactor's cache of the router's recent topic lookups.
     router_cache: RouterCache,
     /// The pending timers.
     deadlines: Deadlines,
+    /// SUBSCRIBE packets that have not been acknowledged yet.
     pending_subscribes: PendingSubscribes,
+    /// UNSUBSCRIBE packets that have not been acknowledged yet.
     pending_unsubscribes: Slab<PendingUnsubscribe>,
-    /// Subscription requests that were repeated while an earlier one was still in flight.
+    /// Subscriptions that were requested again while the cluster was still registering their topic
+    /// filter. If the earlier request fails, it must not remove them.
     repeated_requests: RepeatedRequests,
     /// Messages buffered for other reactors.
     outgoing: DispatchBuffers,
@@ -162,13 +168,14 @@ pub(crate) struct Reactor {
     log: LogState,
     /// The shared subscriptions for which this reactor reads the message log.
     groups: GroupConsumers,
-    /// Clients recently claimed by other nodes, each with the epoch of that claim.
+    /// Clients recently claimed by other nodes, each with the epoch of that claim. Used to detect
+    /// that one of this node's claims was superseded before its reply arrived.
     recent_takeovers: VecDeque<(ClientId, Epoch)>,
     /// Commands to propose again when the retry timer fires. Most belong to a *resync*, which
     /// registers this node's clients and topic filters with the cluster again.
     resync_retries: Vec<RetryItem>,
-    /// Wills to publish and claims to release. While this node is claiming a client ID again, these
-    /// commands wait, because they must carry the new claim's epoch.
+    /// Commands that publish a will or give up a claim, held back while a resync claims the client
+    /// ID again, because they must carry the new claim's epoch.
     deferred_releases: Vec<DeferredRelease>,
     /// This node's lease (its time-limited permission from the leader to serve clients) may have
     /// expired, so other nodes may own its clients. No publish is acknowledged while this is set.
@@ -183,15 +190,16 @@ pub(crate) struct Reactor {
     needs_early_flush: bool,
     /// Connections whose socket may hold unread data; read again after the next poll.
     readable: Vec<ConnectionKey>,
-    /// Connections paused because the proposal queue or another reactor's mailbox is full.
+    /// Connections that are not read because the proposal queue or another reactor's mailbox is
+    /// full.
     paused: Vec<ConnectionKey>,
-    /// Connections whose backlog (packets queued behind an unfinished operation) may be able to
-    /// proceed.
+    /// Connections whose *backlog* may be able to proceed. A backlog holds received packets that
+    /// wait for an earlier one to complete, such as a PUBLISH behind an unacknowledged SUBSCRIBE.
     woken_backlogs: Vec<ConnectionKey>,
-    /// Bytes held in all of those backlogs.
+    /// Bytes held in the backlogs of all of this reactor's connections.
     backlog_budget: BacklogBudget,
-    /// Set by `propose` and cleared before each packet, so that a full proposal queue pauses only
-    /// the connections that add to it.
+    /// Whether the packet being handled has led to a proposal. A full proposal queue pauses a
+    /// connected client only if that client adds to the queue.
     has_proposed: Cell<bool>,
     /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
     migrating: Vec<(ConnectionKey, ReactorNumber)>,
@@ -218,11 +226,15 @@ pub(crate) struct Reactor {
 /// Buffers reused across turns to avoid allocation.
 #[derive(Default)]
 struct Scratch {
+    /// The buffer for socket reads.
     input: Vec<u8>,
     /// Input after TLS decryption.
     plaintext: Vec<u8>,
+    /// The subscribers that match the message being routed.
     recipients: Recipients,
+    /// The encoded MQTT 5 properties of the PUBLISH being handled.
     properties: Vec<u8>,
+    /// Spare output buffers. A connection holds one only while it has something to send.
     outputs: OutputPool,
 }
 
@@ -303,8 +315,9 @@ impl Reactor {
             let was_draining = self.is_draining;
             self.turn(&mut events, self.poll_timeout())?;
             if self.is_draining && !was_draining {
-                // Each reactor waits for the others to drain before it exits, because they may
-                // still send it messages.
+                // This turn handled the shutdown request. Tell the other reactors: each waits for
+                // the rest to get this far before it exits, because they may still send it
+                // messages.
                 self.shared.drained_reactors.fetch_add(1, Ordering::SeqCst);
                 self.drain_started_at = self.now;
             }
@@ -371,9 +384,10 @@ impl Reactor {
             self.set_fenced(true);
         }
         if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= self.now {
-            // The thread stalled for longer than `NOTICE_TIMEOUT`, the time that the node waits for
-            // reactors to process the notice that another node has claimed a client. Clients may be
-            // on other nodes by now, so handle the mailbox before any socket.
+            // When another node claims a client, a notice in the mailbox tells this reactor to end
+            // the session, and the takeover waits at most `NOTICE_TIMEOUT` for that. The thread may
+            // have stalled for that long, so its clients may be on other nodes by now. Handle the
+            // mailbox before any socket.
             self.drain_mailbox();
         }
         for event in events {
@@ -408,7 +422,8 @@ impl Reactor {
         }
     }
 
-    /// Queues a command for the cluster. Its reply is handled according to `continuation`.
+    /// Queues a command for the cluster; `Shared::propose` sends the queue later in the turn. The
+    /// reply is handled according to `continuation`.
     fn propose(&self, command: Command, continuation: Continuation) {
         self.has_proposed.set(true);
         self.shared
@@ -416,6 +431,7 @@ impl Reactor {
             .add(command, self.number, continuation);
     }
 
+    /// Returns the address that identifies one of this reactor's sessions throughout the node.
     const fn session_addr(&self, session: SessionKey) -> SessionAddr {
         SessionAddr {
             reactor: self.number,
@@ -429,8 +445,9 @@ impl Reactor {
         (connection.key == key).then_some(connection)
     }
 
-    /// Feeds an input to a session. Packets that the session sends go to its connection, if it has
-    /// one. The caller must act on the returned output, normally through `on_session_output`.
+    /// Feeds an input to a session's state machine. Packets that the session sends go to its
+    /// connection, if it has one. The returned output is the action that the reactor must take
+    /// next; the caller normally passes it to `on_session_output`.
     #[inline]
     fn drive_session<'a>(&mut self, key: SessionKey, input: Input<'a>) -> SessionOutput<'a> {
         let entry = &mut self.sessions[key];
@@ -471,7 +488,8 @@ impl Reactor {
     }
 }
 
-/// Packs the key's generation into the high 32 bits and its slot into the low 32 bits.
+/// Packs the key's generation into the high 32 bits and its slot, offset past the listeners'
+/// tokens, into the low 32 bits.
 const fn token_for_key(key: ConnectionKey) -> Token {
     Token((key.generation as usize) << 32 | (key.slot as usize + FIRST_CONNECTION_TOKEN))
 }

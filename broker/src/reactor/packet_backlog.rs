@@ -10,6 +10,10 @@
 //! To *wake* a backlog is to schedule a *drain*, which handles the packets that can now proceed.
 //! When a connection is ending, its backlog can be *flushed*: the packets are handled without
 //! waiting any longer.
+//!
+//! A connection is *paused* while it is not being read, for example because of backpressure. It is
+//! also *stalled* if the cause is a packet that must wait but cannot be queued. Its sequencer is
+//! *closed* once the client has gone; the connection itself remains until the backlog has drained.
 
 use std::mem;
 
@@ -60,7 +64,8 @@ impl Reactor {
             // that the write may not have finished.
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
             // An echo is a message that the session published to its own subscription and that has
-            // yet to come back through the message log.
+            // yet to come back through the message log. An UNSUBSCRIBE waits for it, so as not to
+            // take effect before that PUBLISH.
             expects_echo: self.log.echoes.contains(session),
         }
     }
@@ -84,20 +89,23 @@ impl Reactor {
             self.drop_cancelled_will(session);
             self.defer_close(key);
         }
+        // A queued packet counts as activity from the client, although it has not been handled.
         self.extend_keep_alive(key);
         true
     }
 
     /// Pauses reads until the backlog is next woken.
     pub(super) fn stall(&mut self, key: ConnectionKey) {
+        // `mark_paused` returns false if reads were already paused.
         if self.mark_paused(key) {
             self.connections[key.slot].sequencer.stall();
             self.unblock_failed_socket(key);
         }
     }
 
-    /// Flushes a full backlog if it keeps the remaining input of a failed socket from being read.
-    /// A fenced node skips this, because flushing would drop the queued QoS 2 messages.
+    /// Flushes the backlog if the connection is stalled and its socket has failed (a reset or a
+    /// write error), so that the input that has already arrived can be read: it may end in a
+    /// DISCONNECT. A fenced node skips this, because flushing would drop the queued QoS 2 messages.
     pub(super) fn unblock_failed_socket(&mut self, key: ConnectionKey) {
         let connection = &mut self.connections[key.slot];
         if connection.has_failed && connection.sequencer.is_stalled() && !self.is_fenced {
@@ -127,9 +135,10 @@ impl Reactor {
             && let Some(persistent) = &entry.persistent
             && !entry.session.has_unsent_acks()
         {
-            // Stop waiting for an echo if the session has read the message log past this node's
-            // last append. `read_states` holds the session's position in each shard (partition) of
-            // the log, and `dispatched` the position of the sessions that follow its tail.
+            // Stop waiting for an echo (see `barriers`) if the session has read the message log
+            // past this node's last append. `read_states` holds the session's position in each
+            // shard (partition) of the log, and `dispatched` the position of the sessions that are
+            // up to date.
             let appended = |shard: usize| self.shared.log.shards()[shard].appended();
             self.log.echoes.remove_if_caught_up(
                 session,
@@ -143,7 +152,8 @@ impl Reactor {
         }
     }
 
-    /// Schedules a drain. Draining right away could re-enter packet handling.
+    /// Schedules a drain if the connection has a backlog or is stalled. Draining right away could
+    /// re-enter packet handling.
     pub(super) fn wake_backlog(&mut self, key: ConnectionKey) {
         let connection = self.connection(key);
         if connection.is_some_and(|connection| connection.sequencer.is_waiting())
@@ -211,7 +221,8 @@ impl Reactor {
         };
         if self.is_fenced && packet.frame().is_qos2_publish() {
             // Only a flush gets here, and a fenced node must not accept a QoS 2 message. Drop this
-            // one and all queued publishes except plain QoS 0 ones. None has been acknowledged.
+            // one, and all queued publishes except plain QoS 0 ones, which may overtake it. None of
+            // the dropped messages has been acknowledged.
             let version = self.sessions[session].session.negotiated().version;
             sequencer.retain(&mut self.backlog_budget, |frame| {
                 !frame.is_publish() || is_plain_qos_0(version, frame)
@@ -234,8 +245,8 @@ impl Reactor {
         if sequencer.is_closed() {
             return true;
         }
-        // Waiting for pending subscriptions matters only if the session outlives the connection. A
-        // fenced node does not wait either.
+        // Keep waiting for pending subscriptions only if the session outlives the connection and
+        // the node is not fenced. Otherwise flush the backlog.
         let is_transient = self.sessions[session].session.session_expiry_s() == 0;
         sequencer.set_flushing(is_transient || self.is_fenced);
         sequencer.close();
@@ -263,9 +274,9 @@ impl Reactor {
         }
     }
 
-    /// Called before a newer connection takes over `client`. Flushes the backlog of the current
-    /// connection if `is_superseded` holds for its epoch, the number that orders the owners of a
-    /// client ID.
+    /// Flushes the backlog of `client`'s current connection before a newer connection takes over.
+    /// `is_superseded` is given the local session's epoch, the number that orders the owners of a
+    /// client ID, and returns false if the takeover is outdated; nothing is then flushed.
     pub(super) fn flush_before_takeover(
         &mut self,
         client: &ClientId,
@@ -275,8 +286,8 @@ impl Reactor {
             && is_superseded(self.sessions[session].epoch)
             && let Some(key) = self.sessions[session].connection
         {
-            // A persistent client retransmits its queued QoS 2 messages to the new owner, so
-            // flushing them here would duplicate them.
+            // A client with a persistent session retransmits its queued QoS 2 messages to the new
+            // owner, so flushing them here would duplicate them.
             let is_persistent = self.sessions[session].persistent.is_some();
             if !(is_persistent && self.connections[key.slot].sequencer.has_queued_qos2()) {
                 self.flush_backlog(key);
@@ -286,6 +297,7 @@ impl Reactor {
 }
 
 /// Whether the frame is a QoS 0 PUBLISH that touches neither topic aliases nor retained messages.
+/// Only such a PUBLISH can overtake others without changing their effect.
 fn is_plain_qos_0(version: Version, frame: Frame<'_>) -> bool {
     matches!(
         decode(version, frame),

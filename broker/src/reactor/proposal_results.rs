@@ -1,12 +1,18 @@
 //! Handles the results of commands that this reactor (broker thread) proposed to the cluster's Raft
 //! group, and reports publish results to the publishing sessions.
 //!
-//! Each command's `Continuation` names the operation to resume. A *claim* makes this node the owner
-//! of a client ID, and a *route* makes other nodes forward a filter's messages here. After
-//! rejoining the cluster, the node registers both again in a *resync*, which is complete once every
-//! command has dropped its *guard*. Persistent sessions read their messages from the replicated
-//! *message log* and save their progress in a *checkpoint*. A *slot* identifies a pending
-//! SUBSCRIBE, UNSUBSCRIBE or append to the message log in the reactor's tables.
+//! Each command's `Continuation` names the operation to resume.
+//!
+//! A *claim* makes this node the owner of a client ID, and a *route* makes other nodes forward a
+//! filter's messages here. After rejoining the cluster, the node registers both again in a
+//! *resync*. Each command of a resync holds a *guard*, a channel sender that is never used to send;
+//! the resync is complete once all guards have been dropped. `schedule_resync_retry` proposes a
+//! command again later, whether or not the command is part of a resync.
+//!
+//! Persistent sessions read their messages from the replicated *message log* and save their
+//! progress in a *checkpoint*. A *slot* identifies a pending SUBSCRIBE, UNSUBSCRIBE or append to
+//! the message log in the reactor's tables. A session's key can be reused after it ends, but its
+//! *session number* cannot.
 
 use quorate_model::ids::Revision;
 use quorate_model::state::reply::Reply;
@@ -31,8 +37,8 @@ impl Reactor {
                 None => self.on_no_reply(continuation),
             }
         }
-        // Send newly committed retained messages to nodes that have subscribed since they were
-        // published.
+        // A node that subscribed while a retained message was being committed may have missed it.
+        // Forward the newly committed retained messages to such nodes.
         self.forward_to_late_subscribers();
     }
 
@@ -44,7 +50,8 @@ impl Reactor {
                 connection, client, ..
             } => self.on_claim_reply(connection, client, reply),
             // The client ID of an existing session was claimed again. `was_lost` is set if the
-            // cluster had dropped the previous claim.
+            // cluster had dropped the previous claim, and `had_stored_will` if this node had stored
+            // the client's will in the cluster state.
             Continuation::Reclaim {
                 session,
                 session_number,
@@ -65,7 +72,8 @@ impl Reactor {
                 filter,
                 done: _guard,
             } => {
-                // Mark the request for the route as no longer pending, whatever its result.
+                // While a route is marked as pending, new subscriptions to its filter do not rely
+                // on it. Clear the mark, whatever the result.
                 self.shared.proposals.clear_pending_route(&filter);
                 if matches!(reply, Reply::Rejected(_)) {
                     // The cluster has no capacity for the route. Retry with a dummy guard, so that
@@ -82,7 +90,8 @@ impl Reactor {
                 let granted = !matches!(reply, Reply::Rejected(_));
                 self.on_add_route_result(subscribe_slot, filter_index, granted);
             }
-            // One filter of a persistent session's SUBSCRIBE, which the cluster state stores.
+            // One filter of a persistent session's SUBSCRIBE. Such a subscription is itself stored
+            // in the cluster state, and takes effect at `revision`.
             Continuation::Subscription {
                 subscribe_slot,
                 filter_index,
@@ -96,7 +105,8 @@ impl Reactor {
                 );
             }
             Continuation::Unsubscription(unsubscription) => match reply {
-                // The session was claimed again or has ended; the retry handles both cases.
+                // The command was sent under an outdated claim, or the session has ended. The retry
+                // uses the current claim, or just completes if the session is gone.
                 Reply::Rejected(_) => {
                     self.schedule_resync_retry(RetryItem::Unsubscription(unsubscription));
                 }
@@ -114,8 +124,9 @@ impl Reactor {
                 publisher,
                 forwarded_to,
             } => {
-                // The message's append to the message log was held back until this command
-                // completed.
+                // The append to the message log was held back until now, so that a persistent
+                // session that subscribed too early to find the message retained gets it from the
+                // log.
                 if let Some(slot) = append_slot {
                     self.unblock_append(slot);
                 }
@@ -131,9 +142,9 @@ impl Reactor {
         }
     }
 
-    /// Handles a command that got no reply because this node's lease (its permission to serve
-    /// clients) expired and the node must rejoin. Client requests fail; state that the node still
-    /// holds is proposed again after rejoining.
+    /// Handles a command that got no reply, usually because this node's lease (its permission to
+    /// serve clients) expired and the node must rejoin. Most client requests fail; removals of
+    /// subscriptions and state that the node still holds are proposed again later.
     pub(super) fn on_no_reply(&mut self, continuation: Continuation) {
         match continuation {
             Continuation::Nothing => {}
@@ -186,18 +197,20 @@ impl Reactor {
     }
 
     /// Completes this node's part of a publish. The ack may still wait for other nodes or the
-    /// message log.
+    /// message log. `publisher` is `None` if no client waits for an ack.
     pub(super) fn on_local_publish_done(&mut self, publisher: Option<Publisher>) {
         let Some(publisher) = publisher else {
             return;
         };
         match publisher.pending_ack {
-            // Counts one confirmation; the last one sends the ack.
+            // The ack waits for confirmations. Count this one; the last sends the ack.
             Some(ack_id) => self.confirm_publish(ack_id),
             None => self.ack_publish(&publisher),
         }
     }
 
+    /// Tells the publisher's session that the publish succeeded, so that it sends the PUBACK or
+    /// PUBREC. The `ack_token` identifies the packet to acknowledge.
     pub(super) fn ack_publish(&mut self, publisher: &Publisher) {
         let has_subscribers = publisher.is_matched;
         let accepted = Ok(Accepted { has_subscribers });
@@ -212,7 +225,7 @@ impl Reactor {
         if let Some(publisher) = publisher {
             let ack_id = publisher.pending_ack;
             if ack_id.is_some_and(|ack_id| !self.pending_acks.remove(ack_id)) {
-                // The publish has already been answered.
+                // `remove` found no pending ack, so the publish has already been answered.
                 return;
             }
             self.notify_publisher(
@@ -231,8 +244,9 @@ impl Reactor {
             let is_persistent = entry.persistent.is_some();
             if is_persistent {
                 // `take_sent_rejections` drains the packet IDs for which the session has sent an
-                // error PUBREC. Discard those recorded so far: their publishes were refused on
-                // arrival and never reached the message log.
+                // error PUBREC. Discard those recorded so far, so that the loop below sees only the
+                // ones that `input` causes. The earlier publishes were refused on arrival and never
+                // reached the message log.
                 entry.session.take_sent_rejections();
             }
             let output = self.drive_session(publisher.session, input);
@@ -247,8 +261,9 @@ impl Reactor {
                 }
             }
             self.on_session_output(publisher.session, output);
-            // Two things may have waited for this result: marking a disconnected session as offline
-            // in the cluster, and a queued subscription change.
+            // Two things may have waited for this result. A disconnected session is marked as
+            // offline in the cluster only once all its QoS 2 publishes have a result, and a queued
+            // SUBSCRIBE or UNSUBSCRIBE proceeds only once earlier publishes have been acknowledged.
             self.mark_offline_if_settled(publisher.session);
             self.wake_backlog_if_acked(publisher.session);
         }

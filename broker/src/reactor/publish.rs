@@ -1,15 +1,18 @@
 //! Routes a published message to local subscribers, peers (other nodes), the message log (the
 //! replicated store for persistent sessions) and the retained store, and delivers messages to the
-//! sessions of this reactor (broker thread). A *group* is the set of subscribers of one shared
-//! subscription.
+//! sessions of this reactor (broker thread).
+//!
+//! The *router* is this node's subscription table. A *target* is one session that is to receive a
+//! message, and to *dispatch* a message is to pass it to another reactor of this node. A *group* is
+//! the set of subscribers (*members*) of one shared subscription.
 //!
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
 //! acknowledged it and its retain command, if any, has committed through Raft. It is not
 //! acknowledged while the node is *fenced*, that is, while the Raft leader's permission to serve
 //! clients may have expired.
 //!
-//! The log deduplicates QoS 2 messages by packet ID. Such an ID is *unreleased* until the log is
-//! told to forget it.
+//! The log deduplicates the QoS 2 messages of persistent sessions by packet ID. Such an ID is
+//! *unreleased* until the log is told to forget it.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -45,6 +48,8 @@ impl Reactor {
             return self.reject_inbound_publish(session, inbound, ReasonCode::TopicNameInvalid);
         }
         let expiry_s = publish.properties.expiry_s;
+        // A `SessionKey` may be reused, but a session number never is. The number shows later
+        // whether the key still refers to this session.
         let session_number = self.sessions.session_number(session);
         let meta = MessageMeta {
             qos: publish.qos,
@@ -97,8 +102,8 @@ impl Reactor {
 
     /// Sends a message to all its destinations, and retains it if requested.
     ///
-    /// `origin` is the publishing session, which a will does not have. `publisher` is set if an ack
-    /// is expected.
+    /// `origin` is the publishing session, or `None` for a will. `publisher` holds what is needed
+    /// to send the PUBACK or PUBREC, and is `None` if no ack is expected.
     pub(super) fn publish(
         &mut self,
         message: &MessageRef<'_>,
@@ -115,6 +120,7 @@ impl Reactor {
             Some(command) => is_proposal_queue_overfull || self.exceeds_retained_quota(command),
             None => false,
         };
+        // If this is false, only local subscribers can need the message.
         let has_peers_or_log = self.shared.peers.has_peers() || self.shared.log.is_used();
         if has_peers_or_log {
             // Set up this reactor's state for the log. Only the first call after the log has been
@@ -135,9 +141,9 @@ impl Reactor {
         // `log_revision` is set if a persistent subscription needs the message in the log. It is
         // the Raft index of the cluster state in which that subscription was found.
         let (peer_count, log_revision) = (destinations.node_count(), destinations.log_revision);
-        // `append_source` describes the publisher to the log, and is set if the message may be
-        // appended. A retained message is appended only after its retain command has committed, and
-        // only if a persistent subscription matches by then.
+        // `append_source` holds the log shard (partition) and the deduplication ID, and is set if
+        // the message may be appended. A retained message is appended only after its retain command
+        // has committed, and only if a persistent subscription matches by then.
         let will_retain = retain_command.is_some() && !exceeds_retained_quota;
         let append_source = (has_peers_or_log && (log_revision.is_some() || will_retain))
             .then(|| self.append_source(message, origin, publisher.as_ref()))
@@ -161,9 +167,9 @@ impl Reactor {
             drop(router);
             self.scratch.recipients = recipients;
             if are_routes_unknown || self.may_already_be_logged(publisher) {
-                // `may_already_be_logged` means that the log may already hold this QoS 2 message
-                // from an earlier transmission. In either case, disconnect without an ack, so that
-                // the client retransmits the message instead of publishing it as a new one.
+                // Disconnect without an ack if the routes are unknown, or if the log may hold this
+                // QoS 2 message from an earlier transmission. The client then retransmits the
+                // message instead of publishing it as a new one.
                 let disconnect = DisconnectReason::new(ReasonCode::ServerBusy);
                 let output = self.drive_session(publisher.session, Input::Disconnect(disconnect));
                 self.on_session_output(publisher.session, output);
@@ -186,6 +192,8 @@ impl Reactor {
             // UNSUBSCRIBE from it must wait for that.
             self.log.echoes.insert(session, append_source.shard);
         }
+        // Collect the local recipients. The excluded groups get the message on another node or
+        // through the log.
         router.route(
             message,
             GroupSelection::AllExcept(&self.forwarding.destinations().excluded_groups),
@@ -207,6 +215,9 @@ impl Reactor {
                 true => 0,
                 false => peer_count + usize::from(awaits_log),
             };
+            // Defer the ack until the peers and the log have confirmed the message and the node is
+            // not fenced. `add` sets `publisher.pending_ack`, the ID that their confirmations refer
+            // to.
             if remote_acks > 0 || self.is_fenced {
                 self.pending_acks
                     .add(publisher, remote_acks, self.is_fenced);
@@ -224,6 +235,8 @@ impl Reactor {
                 // Supersede any retained message for this topic that a peer has forwarded but that
                 // the cluster state does not show yet.
                 pending_retained.record_local(message, control, quota, self.now);
+                // Remember which peers get the message now, so that any that subscribe before the
+                // command commits can be found afterwards.
                 let forwarded_to = self.forwarding.forwarded_to(&command);
                 let append_slot = append_source.map(|append_source| {
                     self.log
@@ -273,6 +286,7 @@ impl Reactor {
         let log_revision = self.forwarding.log_revision(&self.shared, message.topic);
         let append_source = self.append_source(message, Some(origin), publisher.as_ref());
         let append_source = append_source.filter(|append_source| {
+            // Without a deduplication ID, the log could store the message twice.
             let is_deduplicated = append_source.id.is_some() && Self::fits_into_log(message);
             is_deduplicated && (log_revision.is_some() || retain_command.is_some())
         });
@@ -322,12 +336,15 @@ impl Reactor {
                     self.deliver_to_member(&message, target, session_number);
                 }
             }
+            // The flag is set when a connection's output buffer has grown large.
             if self.needs_early_flush {
                 self.flush_large_outputs();
             }
         }
     }
 
+    /// Delivers a dispatched message to this reactor's subscribers. Groups are skipped, because the
+    /// sending reactor has already chosen a member of each.
     fn route_dispatched(&mut self, message: &MessageRef<'_>) {
         let mut recipients = std::mem::take(&mut self.scratch.recipients);
         self.shared.router().route_dispatched(
@@ -386,7 +403,7 @@ impl Reactor {
         self.deliver(message, target);
     }
 
-    /// Redispatches the group messages that a departing member had not acknowledged.
+    /// Passes the group messages that a departing member had not acknowledged to other members.
     pub(super) fn redispatch_all(&mut self, undelivered: Vec<Redispatch>) {
         for redispatch in undelivered {
             self.redispatch_to_group(
@@ -396,8 +413,8 @@ impl Reactor {
         }
     }
 
-    /// Forwards the message to another node with members of the group. Returns whether there is
-    /// one.
+    /// Forwards the message to another node with members of the group. Returns whether such a node
+    /// exists.
     fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
         let filter = self.shared.router().group_filter(group).cloned();
         filter.is_some_and(|filter| {
@@ -417,8 +434,8 @@ impl Reactor {
         }
     }
 
-    /// Delivers to a group member on this node other than `excluded`. Returns whether there is one.
-    /// `lease` tracks the delivery if the message came from the message log.
+    /// Delivers to a group member on this node other than `excluded`. Returns whether such a member
+    /// was found. `lease` tracks the delivery if the message came from the message log.
     pub(super) fn deliver_to_fallback_member(
         &mut self,
         message: &MessageRef<'_>,
@@ -563,12 +580,13 @@ impl Reactor {
                 return;
             }
             let session_number = self.sessions.session_number(target.session);
+            // The client will be disconnected, so that it notices the loss.
             self.overflowed.push((target.session, session_number));
         }
         self.record_delivery(outcome, dropped);
         // If retained messages are still being sent for a new subscription, record whether this
-        // live message reached the client. If it did, its retained copy is skipped, so that it is
-        // not sent twice.
+        // newly published (*live*) message was sent to the client. If so, its retained copy is
+        // skipped, so that the client does not get it twice.
         if message.meta.retain
             && let Some(entry) = self.sessions.get_mut(target.session)
             && let Some(replays) = &mut entry.retained_cursors

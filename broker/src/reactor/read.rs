@@ -19,8 +19,9 @@ use quorate_mqtt::session::{DisconnectReason, Input, Output as SessionOutput};
 use super::{READ_BUFFER_BYTES, Reactor};
 use crate::connection::{ConnectionKey, Peeked, Phase};
 
-/// A partial packet up to this size is copied to the front of the shared read buffer. A larger one
-/// grows in the connection's own buffer.
+/// The *remainder* is the input left over from the previous read, usually a partial packet. Up to
+/// this size, it is copied to the front of the reactor's shared read buffer before the next read. A
+/// larger remainder grows in the connection's own buffer, `input`.
 pub(super) const SMALL_REMAINDER_BYTES: usize = READ_BUFFER_BYTES / 4;
 /// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
 /// allows a larger CONNECT, but this fits a client ID, a user name, a maximum-length token and a 64
@@ -37,8 +38,8 @@ const PUBLISH_TYPE: u8 = 3;
 
 impl Reactor {
     /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. If
-    /// its next packet is known to be a PUBLISH, the answer is false even after a close, so that
-    /// the message is still handled.
+    /// its next packet is known to be a PUBLISH, returns false even after a close, so that the
+    /// message is still handled.
     pub(super) fn has_hung_up(&mut self, key: ConnectionKey) -> bool {
         let Some(connection) = self.connection(key) else {
             return true;
@@ -49,6 +50,7 @@ impl Reactor {
             None if connection.layers.is_some() => Peeked::Unknown,
             None => connection.socket.peek(),
         };
+        // `is_half_closed` means that the client has closed its sending side.
         match peeked {
             Peeked::Eof | Peeked::Byte(DISCONNECT_HEADER) => true,
             Peeked::Byte(byte) => connection.is_half_closed && byte >> 4 != PUBLISH_TYPE,
@@ -70,6 +72,7 @@ impl Reactor {
         }
     }
 
+    /// Does the work of `read`, using the reactor's shared read buffer.
     fn read_into(&mut self, key: ConnectionKey, buffer: &mut [u8]) {
         let Some(connection) = self.connection(key) else {
             return;
@@ -77,6 +80,8 @@ impl Reactor {
         // Reads pause while too much output is unsent. A failed socket is exempt: its output will
         // never be sent, and its remaining input is bounded by the receive buffer.
         let waits_for_output = !connection.has_capacity() && !connection.has_failed;
+        // `blocks_input` is true while a CONNECT waits for a move to another reactor, a password
+        // check, or the cluster's confirmation that this node owns the client ID (`Claiming`).
         if connection.phase.blocks_input() || connection.is_paused || waits_for_output {
             connection.may_have_unread = true;
             return;
@@ -119,7 +124,8 @@ impl Reactor {
             self.extend_keep_alive(key);
         }
         // Limit the memory that clients can occupy with incomplete packets before they are
-        // connected.
+        // connected. This call closes the connections with the most buffered input while the total
+        // is over budget.
         if !is_connected {
             self.update_partial_packet_usage(key);
         }
@@ -132,6 +138,7 @@ impl Reactor {
         {
             connection.input = remainder.to_vec();
         }
+        // A large remainder counts towards the memory budget for incomplete packets.
         if remainder.len() > SMALL_REMAINDER_BYTES {
             self.update_partial_packet_usage(key);
         }
@@ -203,6 +210,7 @@ impl Reactor {
         self.unpause(paused);
     }
 
+    /// Resumes each connection: schedules its backlog to be handled and continues reading.
     pub(super) fn unpause(&mut self, paused: Vec<ConnectionKey>) {
         for key in paused {
             if let Some(connection) = self.connection(key) {
@@ -231,7 +239,8 @@ impl Reactor {
         self.check_layer_state(key);
     }
 
-    /// Handles complete packets until one must wait. Returns the number of bytes consumed.
+    /// Handles complete packets, or adds them to the backlog, until the input runs out or reads
+    /// must pause. Returns the number of bytes consumed; discarded input counts as consumed.
     pub(super) fn process_packets(&mut self, key: ConnectionKey, bytes: &[u8]) -> usize {
         let mut consumed = 0;
         while consumed < bytes.len() {
@@ -249,8 +258,8 @@ impl Reactor {
                 Phase::Connected(_) => {}
                 _ => max_packet_bytes = max_packet_bytes.min(MAX_CONNECT_BYTES),
             }
-            // Check before every packet: with topic aliases, a few bytes can produce a large
-            // message.
+            // Check for backpressure before every packet, not just once per read: with topic
+            // aliases, a few bytes of input can produce a large message.
             if self.should_pause_reads(key) {
                 self.pause_reads(key);
                 return consumed;
@@ -265,6 +274,9 @@ impl Reactor {
                     frame,
                     bytes: frame_len,
                 }) => {
+                    // A packet that must wait goes to the backlog. If the backlog is full,
+                    // `enqueue_packet` pauses reads and returns false, and the packet stays
+                    // unconsumed.
                     if !self.must_enqueue(key, frame) {
                         self.process_frame(key, frame);
                     } else if !self.enqueue_packet(key, frame) {
@@ -291,6 +303,7 @@ impl Reactor {
     /// Handles a packet, and applies backpressure if it filled the proposal queue.
     #[inline]
     pub(super) fn process_frame(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        // `has_proposed` is set whenever a command is proposed.
         self.has_proposed.set(false);
         self.on_frame(key, frame);
         if self.has_proposed.take() && self.shared.proposals.is_full() {
@@ -319,8 +332,8 @@ impl Reactor {
             Err(error) => return self.on_decode_error(key, error),
         }
         // An acknowledgement may have let the session send more of its queue. Report the queue's
-        // state to the session's shared subscriptions, which prefer members that keep up. Then
-        // resume sending retained messages to its new subscriptions.
+        // state to the session's groups (shared subscriptions), which prefer members that keep up.
+        // Then continue its replays, which send retained messages to its new subscriptions.
         self.report_queue_to_groups(session, frame.is_acknowledgement());
         let entry = self.sessions.get(session);
         if entry.is_some_and(|entry| entry.retained_cursors.is_some()) {

@@ -1,10 +1,13 @@
 //! Delivers the messages that peers (other nodes) forward to this reactor (broker thread).
 //!
-//! A forwarded message goes to all matching ordinary subscribers here. It also lists the *groups*
-//! (the subscribers of a shared subscription) for which the sender chose this node. If such a group
-//! has no connected member here, the message travels on from node to node in ID order, and `hops`
-//! counts the nodes that have passed it on. Group messages sent to a peer that went down are
-//! redirected in the same way.
+//! A forwarded message goes to all matching *ordinary* (non-shared) subscriptions on this node. A
+//! *group* is the set of sessions, its *members*, that share one `$share/GROUP/FILTER`
+//! subscription. Only one member in the cluster should get each message, so the message lists the
+//! filters of the groups for which the sender chose this node.
+//!
+//! If such a group has no connected member here, the message travels on from node to node in ID
+//! order, and `hops` counts the nodes that have passed it on. Group messages sent to a peer that
+//! went down are redirected in the same way.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +26,8 @@ use crate::routing::GroupSelection;
 impl Reactor {
     /// Delivers a batch forwarded by a peer and acknowledges it.
     pub(super) fn on_peer_batch(&mut self, batch: ReceivedBatch) {
-        // `key` identifies the batch. `key.receiver` is this node's end of the link, so its `node`
-        // is the peer that sent the batch.
+        // `key` identifies the batch. `key.receiver` holds the state for receiving from one peer,
+        // so `key.receiver.node` is the peer that sent the batch.
         let ReceivedBatch { key, messages } = batch;
         let result = read_messages(&messages, self.now, |received| {
             self.counters.received += 1;
@@ -74,7 +77,8 @@ impl Reactor {
     fn deliver_forwarded(&mut self, received: &ReceivedMessage<'_>) {
         match received.hops {
             0 => self.deliver_forwarded_to_all(received),
-            // The copy is for groups only; ordinary subscribers have already had the message.
+            // This copy is for groups only. Ordinary subscribers get the copy with zero hops that
+            // the publisher's node sends.
             _ => self.deliver_forwarded_to_groups(received),
         }
         // If an output buffer has grown large, write it now, so that it has room for the rest of
@@ -97,7 +101,9 @@ impl Reactor {
         let message = &received.message;
         let mut recipients = std::mem::take(&mut self.scratch.recipients);
         let mut groups = Vec::new();
+        // The groups without a connected member on this node.
         let mut offline_groups = Vec::new();
+        // The router is this node's subscription table; `router()` takes its read lock.
         let router = self.shared.router();
         for filter in &received.groups {
             let Ok(filter) = TopicFilter::new(*filter) else {
@@ -108,6 +114,7 @@ impl Reactor {
                 _ => offline_groups.push(filter),
             }
         }
+        // `route` only collects the recipients; `deliver_all` below sends them the message.
         router.route(
             message,
             GroupSelection::Only(&groups),
@@ -118,8 +125,8 @@ impl Reactor {
         );
         if message.meta.retain {
             // Record that this retained message is newer than the one in the local copy of the
-            // cluster state. Until replication catches up, new subscribers must not get the older
-            // one.
+            // replicated cluster state. Until replication catches up, new subscribers must not get
+            // the older message.
             let shared = &self.shared;
             let quota = shared.config.retained_quota;
             let control = &*shared.control;
@@ -136,7 +143,8 @@ impl Reactor {
     }
 
     /// Delivers to one member of a group, preferring a connected member on any node to an offline
-    /// local one. Returns the peer if the message was forwarded.
+    /// local one. Returns the peer if the message was forwarded. If it cannot be forwarded and
+    /// the group has no member on this node, the message is dropped.
     pub(super) fn deliver_to_group(
         &mut self,
         message: &MessageRef<'_>,
@@ -144,6 +152,7 @@ impl Reactor {
         hops: u8,
     ) -> Option<NodeId> {
         let router = self.shared.router();
+        // `None` if the group has no members on this node, not even offline ones.
         let group = router.group_number(filter);
         let has_connected_member = group.is_some_and(|group| router.has_connected_member(group));
         drop(router);
@@ -164,8 +173,9 @@ impl Reactor {
     }
 
     /// Forwards to the next node that has members of the group, and returns that node. Returns
-    /// `None` if there is none, the hop limit is reached, or all have been tried and an offline
-    /// local member can queue the message.
+    /// `None` if there is no such node or the hop limit is reached. `can_queue_locally` means that
+    /// an offline member on this node could queue the message; in that case, `None` is also
+    /// returned once all the other nodes have been tried.
     pub(super) fn forward_to_group_peer(
         &mut self,
         message: &MessageRef<'_>,
@@ -192,8 +202,9 @@ impl Reactor {
             local_node = view.local_node();
             peers = peers_with_route(view, filter);
         });
-        // Keep only the peers to which this node has a link.
+        // Keep only the peers to which this node has a link (a forwarding channel).
         peers.retain(|node| self.shared.peers.sender(*node).is_some());
+        // Each hop visits the next node in the cycle, so `hops` is the number of nodes tried.
         let all_tried = can_queue_locally && usize::from(hops) >= peers.len();
         if peers.is_empty() || all_tried || hops >= MAX_HOPS {
             return None;
@@ -202,9 +213,10 @@ impl Reactor {
         Some(peers[next % peers.len()])
     }
 
-    /// Handles batches that a peer had not acknowledged when it was marked down. Group messages go
-    /// to other members; the rest are dropped, because that peer's clients are gone. `ack_ids` are
-    /// the publisher acks that were waiting for a batch.
+    /// Handles batches that this reactor sent to a peer, and that the peer had not acknowledged
+    /// when the cluster marked it down. Group messages go to other members; the rest are dropped,
+    /// because that peer's clients are gone. `ack_ids` identify the publishes whose PUBACK or
+    /// PUBREC was waiting for a batch.
     pub(super) fn redispatch_unacked_batches(&mut self, batches: Vec<UnackedBatch>) {
         for UnackedBatch {
             messages,
@@ -232,8 +244,9 @@ impl Reactor {
             if let Err(error) = result {
                 panic!("failed to decode a locally encoded batch: {error}");
             }
-            // The publishers now wait for the fallback peers instead of the failed one, which
-            // counts as having confirmed.
+            // Each publish counts the confirmations that it still needs. Add one for each peer that
+            // the messages were redirected to, and only then count the failed peer as having
+            // confirmed, so that no publish is acknowledged early.
             for peer in fallback_peers {
                 self.pending_acks.require_extra_confirmation(&ack_ids);
                 self.await_peer_ack(peer, &ack_ids);
@@ -243,7 +256,8 @@ impl Reactor {
     }
 }
 
-/// The other nodes that have registered subscribers for `filter`, in ID order.
+/// The other nodes that have a *route* for `filter`, that is, a record in the cluster state that
+/// they have subscribers for it. They are in ID order. `members` here means nodes of the cluster.
 fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
     let members = view
         .members()

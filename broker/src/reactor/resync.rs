@@ -9,8 +9,12 @@
 //!
 //! This module ends sessions that another node has claimed, and performs *resync*: claiming all
 //! local clients and adding all routes again after the node rejoined or restored its cluster state
-//! from a snapshot. Each command is proposed with a `Continuation`, which says how to handle its
-//! reply.
+//! from a snapshot. Claiming the client of an existing session again is a *reclaim*. A successful
+//! reclaim gives the session a new epoch, so commands that must carry the epoch are deferred until
+//! the reply arrives.
+//!
+//! Each command is proposed with a `Continuation`, which says how to handle its reply. A *grant* is
+//! the reply to a successful claim of a persistent session, whose state is kept in the cluster.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +54,8 @@ pub(super) enum RetryItem {
     Will(Box<DueWill>),
 }
 
-/// Held by each unfinished resync step. The initiator waits until all clones are dropped.
+/// Held by each unfinished resync step. Nothing is sent on the channel: the task that requested the
+/// resync waits for it to close, which happens when all clones are dropped.
 pub(crate) type ResyncGuard = mpsc::Sender<()>;
 
 impl Reactor {
@@ -106,7 +111,8 @@ impl Reactor {
         // Publishes received while the lease may have expired were left unacknowledged. Reject
         // them, because they may have missed subscribers on other nodes.
         self.reject_withheld_publishes();
-        // Retry pending wills first: a new claim of the same client would discard them.
+        // Retry the queued requests to publish wills first. Each names the epoch that stored the
+        // will, and a new claim of the same client would discard that will.
         let retries = std::mem::take(&mut self.resync_retries);
         for item in retries {
             match item {
@@ -140,8 +146,10 @@ impl Reactor {
         drop(router);
     }
 
-    /// Claims the client of an existing session again, storing its current will with the claim.
-    /// `expected_epoch` is that of the claim to replace, or `None` if the cluster has dropped it.
+    /// Claims the client of an existing session again, storing its current will with the claim. The
+    /// claim is a compare-and-set: it succeeds only if the client's current epoch is
+    /// `expected_epoch`. Pass `None` if the cluster has dropped this node's claim, so that the
+    /// client has no owner. `guard` is `None` unless the reclaim is part of a resync.
     pub(super) fn reclaim(
         &mut self,
         session: SessionKey,
@@ -174,8 +182,8 @@ impl Reactor {
     /// node's earlier claim.
     ///
     /// If the client disconnected during the reclaim, publishing its will and releasing its claim
-    /// had to wait for the new epoch. `finish_deferred_releases` does both under the given epoch,
-    /// or abandons them if given `None`.
+    /// had to wait for the new epoch. `finish_deferred_releases` does both under the epoch passed
+    /// to it, or abandons both if passed `None`.
     pub(super) fn on_reclaimed(
         &mut self,
         (session, session_number): (SessionKey, SessionNumber),
@@ -185,7 +193,8 @@ impl Reactor {
         reply: Reply,
     ) {
         let granted_epoch = match &reply {
-            // Do not publish a will returned with the claim: the client never disconnected.
+            // A claim returns the will that it replaced, normally for the new owner to publish. Do
+            // not publish it here: a reclaim continues the session and ends no connection.
             Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => Some(*epoch),
             Reply::SessionClaimed(grant) => Some(grant.epoch),
             _ => None,
@@ -217,6 +226,7 @@ impl Reactor {
         match reply {
             // The client has no owner: the cluster dropped this node's claim. Claim it afresh.
             Reply::Rejected(Rejection::ClaimLost { current: None }) => {
+                // The rejected claim stored no will, so undo the change that `reclaim` made.
                 entry.has_stored_will = had_stored_will;
                 let epoch = Some(entry.epoch);
                 self.finish_deferred_releases(session_number, epoch);
@@ -244,7 +254,7 @@ impl Reactor {
                     self.propose_deferred_commands(session);
                     // A normal DISCONNECT may have cancelled the will in the meantime.
                     self.drop_cancelled_will(session);
-                    // A claim returns the will that it replaces. If that will is gone, the cluster
+                    // This node had stored a will, but the claim found none to replace: the cluster
                     // has published it.
                     let will_was_published = had_stored_will && !will_was_returned;
                     if will_was_published {
@@ -254,8 +264,8 @@ impl Reactor {
                     }
                     let entry = &self.sessions[session];
                     // The routes were lost with the claim, so a subscriber may have missed
-                    // messages. A persistent session has not: its QoS 1 and 2 messages are in the
-                    // message log.
+                    // messages. Persistent sessions are not affected, because their QoS 1 and 2
+                    // messages are in the message log.
                     let missed_messages =
                         claim_was_lost && entry.persistent.is_none() && entry.filters.len() > 0;
                     if will_was_published || missed_messages {
@@ -273,7 +283,8 @@ impl Reactor {
     fn undo_claim(&mut self, client: ClientId, grant: &SessionGrant) {
         let epoch = grant.epoch;
         match grant.previous_epoch {
-            // The claim created an empty session, which the client would mistake for its old one.
+            // The claim created an empty session. Delete it, or the client would mistake it for its
+            // old one.
             None => self.propose(Command::Release { client, epoch }, Continuation::Nothing),
             Some(_) => {
                 let take_will = Command::TakeWill {
@@ -281,7 +292,7 @@ impl Reactor {
                     epoch,
                 };
                 self.propose(take_will, Continuation::Nothing);
-                // Mark the session as offline again.
+                // The claim marked the client as connected, which it is not.
                 self.mark_session_offline(client, epoch);
             }
         }
@@ -290,9 +301,9 @@ impl Reactor {
         }
     }
 
-    /// Disconnects a client after this node's lease expired. If its will was published,
-    /// reconnecting lets it announce that it is alive; if it has subscriptions, the disconnect
-    /// tells it that it may have missed messages.
+    /// Disconnects a client whose claim the cluster dropped when this node's lease expired. If the
+    /// client's will was published, reconnecting lets the client announce that it is alive. If the
+    /// client has subscriptions, the disconnect warns it that it may have missed messages.
     fn force_reconnect(&mut self, session: SessionKey) {
         if self.sessions[session].connection.is_some() {
             let disconnect = DisconnectReason::new(ReasonCode::UseAnotherServer);

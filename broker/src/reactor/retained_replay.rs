@@ -6,10 +6,19 @@
 //! steps, limited by the client's output space and a budget for each turn. Its position is a
 //! `RetainedCursor`.
 //!
-//! Other nodes can forward a retained message before the view contains it. Such *pending* messages
-//! are numbered in order of arrival, and a replay waits for them rather than send an older value
-//! after a newer one. It also skips messages that the client has meanwhile received *live*, that
-//! is, by normal routing.
+//! Another node can forward a retained message to this one before the view contains it. Such a
+//! message is *pending* until it reaches the view or times out; `pending_retained` numbers these
+//! messages in order of arrival. A replay must not send an older value after a newer one, so it has
+//! two phases:
+//!
+//! 1. It waits for the matching messages that were pending when it started, then scans the view. It
+//!    *defers* any topic for which a message has become pending since.
+//! 2. It waits for the messages that were pending when the scan ended, then sends the deferred
+//!    topics.
+//!
+//! In both phases, the cursor's `wait_for_seq` is the highest message number to wait for. A replay
+//! skips messages that the client has meanwhile received *live*, that is, by normal routing;
+//! `DeliveredLive` records those.
 
 use std::sync::Arc;
 
@@ -34,10 +43,13 @@ const SCAN_OVERHEAD_TOPICS: usize = 4;
 pub(super) const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
 /// Number of pending retained messages that one turn checks against the view.
 const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
-/// Number of topics that one replay may defer until the view has caught up.
+/// Number of topics that one replay may defer until the view has caught up. For further topics, it
+/// sends the older message that the view holds.
 const MAX_DEFERRED_TOPICS: usize = 1_000;
 
 impl Reactor {
+    /// Adds a replay for each of the session's new subscriptions. A session runs its replays one at
+    /// a time.
     pub(super) fn start_replays(
         &mut self,
         session: SessionKey,
@@ -75,7 +87,8 @@ impl Reactor {
             .oldest_pending_seq(&*shared.control, self.now)
     }
 
-    /// Continues the replays that ran out of budget or waited for the view.
+    /// Continues the replays that ran out of budget (`scheduled_replays`) or waited for a pending
+    /// message (`blocked_replays`).
     pub(super) fn continue_scheduled_replays(&mut self) {
         // `blocked_replays` is keyed by the number of the pending message that a replay waits for.
         // Check only the oldest messages, since they reach the view first.
@@ -109,7 +122,8 @@ impl Reactor {
     }
 
     /// Advances the session's replays until its output is full, the turn's budget is spent or a
-    /// pending message blocks them.
+    /// pending message blocks them. A full output needs no scheduling: this is called again after
+    /// the reactor has written to the client or handled a packet from it.
     pub(super) fn continue_replays(&mut self, session: SessionKey) {
         let Some(mut replays) = self.sessions[session].retained_cursors.take() else {
             return;
@@ -128,7 +142,8 @@ impl Reactor {
                 self.now,
             );
             if self.retained_scan_budget == 0 || blocking_sequence.is_some() {
-                // Arrange to continue later, unless the session is already in one of these lists.
+                // Arrange to continue later, unless the session is already in `blocked_replays` or
+                // `scheduled_replays`.
                 if !replays.is_scheduled {
                     replays.is_scheduled = true;
                     let waiter = (session, self.sessions.session_number(session));
@@ -176,13 +191,15 @@ impl Reactor {
             // The closure returns whether to continue scanning.
             scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |topic, retained| {
                 let shared = &self.shared;
-                // This node is committing a newer retained message on the topic, so skip the old
-                // one. A client that subscribed before the new message was published got it live.
-                // Any later subscription is committed after it, and so finds it in the view.
+                // This node has proposed a newer retained message on the topic, which has not
+                // committed yet, so skip the old one. The client does not miss the new message: if
+                // it subscribed before the publish, it received the message live. A later
+                // subscription commits after the message, so its replay finds that in the view.
                 if shared.proposals.is_retain_pending(topic) {
                     return self.can_send_now(session);
                 }
-                // A persistent session gets this message from the log of stored messages instead.
+                // A persistent session gets QoS 1 and 2 messages published after it subscribed from
+                // the message log, the cluster's store of messages for such sessions.
                 if cursor.is_delivered_by_log(retained) {
                     return self.can_send_now(session);
                 }
@@ -201,6 +218,7 @@ impl Reactor {
         self.retained_scan_budget = self
             .retained_scan_budget
             .saturating_sub(scan.visited + SCAN_OVERHEAD_TOPICS);
+        // `stopped_at` is the topic after which to resume, or `None` if the scan is complete.
         cursor.last_topic = scan.stopped_at;
         if cursor.last_topic.is_some() {
             return false;
@@ -228,7 +246,8 @@ impl Reactor {
             if pending_retained.has_newer_pending(&topic, cursor.wait_for_seq, &*control, self.now)
             {
                 // An even newer message is pending. If the client has received a live message on
-                // this topic, skip the topic. Otherwise wait for the view again.
+                // this topic, it needs no retained one, so skip the topic. Otherwise wait for the
+                // view again.
                 if !delivered_live.contains_topic(&topic, cursor) {
                     cursor.deferred_topics.push(topic);
                     cursor.wait_for_seq = pending_retained.last_seq();
@@ -267,6 +286,7 @@ impl Reactor {
         wall_now: Timestamp,
     ) {
         let message = &retained.message;
+        // The view stores the expiry as wall-clock time, but sessions use the monotonic clock.
         let expires = match message.expires {
             None => MonotonicTime::NEVER,
             Some(expires) => self.now.plus_millis(expires.millis_since(wall_now)),
@@ -285,7 +305,7 @@ impl Reactor {
             retain: true,
             subscription_ids: cursor.subscription_id.as_slice(),
             // `group`, `log_position` and `lease` apply only to shared subscriptions and to
-            // messages read from the log of stored messages.
+            // messages read from the message log.
             group: None,
             log_position: None,
             lease: None,

@@ -5,14 +5,19 @@
 //! the *message log*, a separate replicated log that is split into shards. A *claim* is the command
 //! that makes this node the session's owner under a new, higher *epoch*, and the cluster's reply,
 //! the *grant*, carries the stored session. A *reclaim* repeats the claim for a session that the
-//! node already serves.
+//! node already serves, for example after the node has rejoined the cluster.
 //!
 //! If the client is still connected to another node, that node first gets `HANDOVER_TIMEOUT_MS` for
 //! a *handover*: it saves the session's progress as a checkpoint, from which this node resumes.
 //!
+//! A subscription is *logged* if it is served from the message log. Any other is *live*: it gets
+//! messages as they are published, and needs a *route*, which makes other nodes forward the
+//! filter's messages to this node.
+//!
 //! `self.shared.log` is the whole node's state for the message log, and `self.log` is this
-//! reactor's. `propose` submits a command to Raft, with a `Continuation` that says what to do with
-//! the reply.
+//! reactor's. In an entry of `self.sessions`, the `session` field is the MQTT state machine, and
+//! `persistent` tracks log reads and checkpoints. `propose` submits a command to Raft, with a
+//! `Continuation` that says what to do with the reply.
 
 use std::num::NonZeroU32;
 
@@ -41,12 +46,14 @@ use crate::routing::Subscriber;
 use crate::session_table::SessionKey;
 
 impl Reactor {
-    /// Whether this CONNECT may create, resume or replace a persistent session.
+    /// Whether this CONNECT may create, resume or replace a persistent session. If not, a simpler
+    /// claim of the client ID alone is enough.
     pub(super) fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
-        // A session that belongs to an authenticated user must be claimed even by a client that
-        // wants no persistent session, so that the cluster can check the user. Nothing persists
-        // until the message log exists; before then, `open` returns `None`.
+        // `session_has_user` is set once the cluster has reported that the stored session belongs
+        // to an authenticated user. Even a client that wants no persistent session must then claim
+        // it, so that the cluster can check the user. Nothing persists until the message log
+        // exists; before then, `open` returns `None`.
         let may_persist = params.session_expiry_s > 0 || !params.clean_start;
         (may_persist || pending.session_has_user)
             && self.shared.log.open(&*self.shared.control).is_some()
@@ -60,7 +67,7 @@ impl Reactor {
         // `dispatched` has one element per initialised shard.
         if self.log.dispatched.len() < shard_count {
             self.log.init_shards(shard_count);
-            // Save the progress of idle sessions, and start the timer that repeats this.
+            // Start the periodic checkpoints of idle sessions: this call also sets their timer.
             self.checkpoint_idle_sessions();
         }
     }
@@ -87,6 +94,7 @@ impl Reactor {
         None
     }
 
+    /// Resumes the connects parked by `wait_for_log_ends`, if the end of every shard is now known.
     pub(super) fn on_log_ends_known(&mut self) {
         if self.shared.log.end_cursors().is_some() {
             for key in std::mem::take(&mut self.log.awaiting_log_ends) {
@@ -114,8 +122,11 @@ impl Reactor {
                 expiry_s: params.session_expiry_s,
                 user: pending.user.as_deref().map(str::to_owned),
                 will: will.map(|will| will.to_stored(params.session_expiry_s)),
+                // The starting position in each shard, used only if the claim creates the session.
                 cursors: self.shared.log.end_cursors().unwrap_or_default(),
+                // The result of `has_session_at_epoch`.
                 has_local_state: pending.has_local_session,
+                // Set by `claim_after_handover`.
                 force_takeover: pending.is_forced,
             },
         }
@@ -137,7 +148,7 @@ impl Reactor {
         let waiting = self.log.awaiting_handover.iter();
         let waiting = waiting.filter(|(waiting_client, _)| waiting_client == client);
         let keys: Vec<ConnectionKey> = waiting.map(|(_, key)| *key).collect();
-        // If several connections wait, the newest one supersedes the others.
+        // If several connections wait, all of them claim, and the newest supersedes the others.
         keys.into_iter()
             .for_each(|key| self.claim_after_handover(key));
     }
@@ -191,6 +202,7 @@ impl Reactor {
     }
 
     /// Builds the command that claims a persistent session this node already serves.
+    /// `expected_epoch` is that of the claim to replace, or `None` if the cluster has dropped it.
     pub(super) fn reclaim_session_command(
         &self,
         session: SessionKey,
@@ -213,8 +225,9 @@ impl Reactor {
         }
     }
 
-    /// Ends this node's copy of the client's session unless `grant` directly succeeds that copy's
-    /// epoch. The copy is stale if, for example, another node has served the session since.
+    /// Ends this node's copy of the client's session if it is stale, for example because another
+    /// node has served the session since. A copy that predates `grant` is current only if its epoch
+    /// is the one that `grant` replaced.
     pub(super) fn end_session_if_stale(&mut self, client: &ClientId, grant: &SessionGrant) {
         let Some(session) = self.sessions.find(client) else {
             return;
@@ -230,8 +243,9 @@ impl Reactor {
         }
     }
 
-    /// Ends a local persistent session that the cluster no longer has, as shown by a newer claim,
-    /// at `claim_epoch`, that was granted without a persistent session.
+    /// Called when a claim of the client ID alone was granted at `claim_epoch`, which shows that
+    /// the cluster no longer has a persistent session for it. Ends any older local persistent
+    /// session.
     pub(super) fn end_session_if_deleted(&mut self, client: &ClientId, claim_epoch: Epoch) {
         let Some(session) = self.sessions.find(client) else {
             return;
@@ -242,9 +256,8 @@ impl Reactor {
         }
     }
 
-    /// Undoes the routing for a grant that will not be used. A route makes other nodes forward a
-    /// filter's messages to this node; the claim added one for each subscription that is not served
-    /// from the message log. Routes that local subscribers need are kept.
+    /// Undoes the routing for a grant that will not be used. The claim added a route for each live
+    /// subscription; only those that local subscribers need are kept.
     pub(super) fn drop_unused_routes(&self, grant: &SessionGrant) {
         let unlogged = grant
             .subscriptions
@@ -298,8 +311,8 @@ impl Reactor {
         }
     }
 
-    /// Registers a stored subscription with this node's router. If it is served from the message
-    /// log (`is_logged`), it covers the messages published after revision (Raft index) `since`.
+    /// Registers a stored subscription with this node's router. A logged subscription covers the
+    /// messages published after revision (Raft index) `since`.
     fn restore_subscription(&mut self, session: SessionKey, subscription: Subscription) {
         let is_logged = subscription.is_logged();
         let Subscription {
@@ -322,11 +335,10 @@ impl Reactor {
         let session_number = self.sessions.session_number(session);
         let mut router = self.shared.router_mut();
         let outcome = router.subscribe(subscriber, session_number, &filter);
-        // The node needs a route if this is the filter's first subscriber that is not served from
-        // the log.
+        // The node needs a route if this is the filter's first live subscriber.
         if outcome.is_first {
-            // The continuation retries the command if it fails, and signals completion by dropping
-            // `done`. Nothing waits for this route, so pass a dummy.
+            // `ResyncRoute` is used because it retries the command if it fails. It signals
+            // completion by dropping `done`, but nothing waits for this route, so pass a dummy.
             let (dummy_guard, _) = mpsc::channel(1);
             let continuation = Continuation::ResyncRoute {
                 filter: filter.clone(),
@@ -397,8 +409,8 @@ impl Reactor {
                 epoch: entry.epoch,
                 subscription: Subscription {
                     filter,
-                    // A placeholder: the cluster sets the revision from which the subscription
-                    // applies.
+                    // A placeholder value: the cluster sets the revision from which the
+                    // subscription applies.
                     since: Subscriber::LIVE,
                     params: SubscriptionParams {
                         qos: options.qos,

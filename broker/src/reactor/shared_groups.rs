@@ -1,11 +1,17 @@
-//! Delivers messages to the *groups* (subscribers of a shared subscription) that have a member with
-//! a persistent session. Their messages are stored in the *message log*, a replicated store that is
-//! split into shards, each a Raft group.
+//! Delivers stored messages to shared subscriptions. A *group* is the set of all subscribers to one
+//! shared subscription, and each subscriber is a *member*. If any member has a persistent session,
+//! the group's messages are stored in the *message log*, a store that is split into *shards*, each
+//! replicated with Raft.
 //!
-//! For each group, one reactor (broker thread) per node fetches messages from the leader of every
-//! shard, which responds with an `Assignment`: messages that this node is to deliver to its
-//! members. Each message carries a `DeliveryLease`; dropping the lease without an ack returns the
-//! message to the group. Later fetches report the acked and returned messages to the leader.
+//! For each such group, one reactor (broker thread) per node fetches messages from the leader of
+//! every shard, which responds with an `Assignment`: messages that this node is to deliver to its
+//! members. Each message carries a `DeliveryLease`; dropping the lease without an ack *returns* the
+//! message to the group for redelivery. Later fetches report the acked and returned messages to the
+//! leader. A `GroupConsumer` tracks the leases, acks and fetches of one group on one shard.
+//!
+//! `self.shared` has nothing to do with shared subscriptions: it is the state common to all
+//! reactors. Its `router` holds this node's subscriptions, and `control.view` reads this node's
+//! copy of the cluster state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +32,7 @@ use crate::routing::{RedispatchReason, Target};
 
 /// How often to collect the members' acks and returned messages.
 const ACK_POLL_INTERVAL_MS: u64 = 64;
-/// How often to scan for local groups whose messages have started to go to the message log.
+/// How often to look for local groups that now have their messages stored in the message log.
 const GROUP_SCAN_INTERVAL_MS: u64 = 1_000;
 
 /// The groups for which this reactor fetches messages.
@@ -52,14 +58,14 @@ impl Reactor {
     /// necessary because a group's first persistent member may subscribe on another node.
     fn scan_groups(&mut self) {
         let mut is_log_used = false;
-        // `view` is this node's copy of the cluster state.
         let control = &self.shared.control;
         control.view(&mut |view| is_log_used = view.is_log_used());
         if !is_log_used {
             return;
         }
         let router = self.shared.router();
-        // A hash of the group's filter decides which reactor fetches for it.
+        // A hash of the group's filter decides which reactor fetches for it. `self.number`
+        // identifies this reactor.
         let is_assigned_here =
             |group: &&TopicFilter| self.shared.owning_reactor(group.as_str()) == self.number;
         let local_groups: Vec<TopicFilter> =
@@ -76,7 +82,8 @@ impl Reactor {
             return;
         }
         self.open_log();
-        // `open_log` has set up the per-shard state, so `dispatched` has one element per shard.
+        // `open_log` has set up this reactor's state for reading the log. `dispatched` holds one
+        // read offset per shard, and is used here only for the number of shards.
         let consumers = (0..self.log.dispatched.len()).map(|_| GroupConsumer::default());
         self.groups
             .consumers
@@ -131,8 +138,9 @@ impl Reactor {
         let is_scan_due = self.groups.last_scan.plus_millis(GROUP_SCAN_INTERVAL_MS) <= self.now;
         let groups: Vec<TopicFilter> = self.groups.consumers.keys().cloned().collect();
         for group in groups {
-            // At each scan, also ask the shards whether the acks reported so far have been
-            // committed.
+            // A consumer keeps its acks until the cluster has committed them, in case a new shard
+            // leader needs them, and learns of commits only from fetch responses. So at each scan,
+            // force a fetch from the consumers that still keep acks.
             if is_scan_due && let Some(consumers) = self.groups.consumers.get_mut(&group) {
                 consumers
                     .iter_mut()
@@ -155,13 +163,16 @@ impl Reactor {
     fn fetch_for_group(&mut self, group: &TopicFilter) {
         let log_revision = self.group_log_revision(group);
         let member_status = self.group_member_status(group, log_revision);
-        // Set if the strategy ties messages to a member by publisher or topic.
+        // `shared_strategy` is the configured way of choosing a member. `affinity` is `Some` if
+        // related messages, such as those of one publisher, must go to the same member.
         let affinity = self.shared.config.shared_strategy.affinity();
         let Some(consumers) = self.groups.consumers.get_mut(group) else {
             return;
         };
         for (shard, consumer) in (0..).zip(consumers.iter_mut()) {
+            // Gather the messages that members have acked or returned since the last call.
             consumer.collect_outcomes();
+            // Without a `log_revision`, the fetch only reports outcomes and asks for no messages.
             let min_revision = log_revision.unwrap_or_default();
             if let Some(request) =
                 consumer.next_fetch(shard, group, min_revision, member_status, affinity)
@@ -174,8 +185,8 @@ impl Reactor {
         }
     }
 
-    /// Handles the response to a fetch. `assignment` is `None` if there was no response, and
-    /// `Some(None)` if the log has nothing for the group.
+    /// Handles the response to a fetch. `assignment` is `None` if the fetch failed, and
+    /// `Some(None)` if the log does not know the group, that is, keeps no read position for it.
     pub(super) fn on_group_assignment(
         &mut self,
         group: &TopicFilter,
@@ -186,6 +197,7 @@ impl Reactor {
             return;
         };
         if matches!(assignment, Some(None)) {
+            // The log has no progress to update, so the consumer's acks need not be reported.
             return consumer.reset();
         }
         let assignment = assignment.flatten();
@@ -199,8 +211,8 @@ impl Reactor {
         let Some(consumer) = self.group_consumer_mut(group, shard) else {
             return;
         };
-        // `collect_outcomes` gathers the acked and returned messages, and is true if any were
-        // returned. The members then have no capacity, so the next fetch is left to the timer.
+        // Fetch again at once, unless `collect_outcomes` reports that messages were returned. The
+        // members then probably have no capacity, so the next fetch is left to the timer.
         if !consumer.collect_outcomes()
             && let Some(min_revision) = log_revision
             && let Some(request) =
@@ -231,6 +243,7 @@ impl Reactor {
                 lease.ack();
                 continue;
             };
+            // Choose the member that gets the message. `recipients` is a reused buffer.
             let mut recipients = std::mem::take(&mut self.scratch.recipients);
             let router = self.shared.router();
             let message = &logged.message;
@@ -257,10 +270,12 @@ impl Reactor {
         lease: &Arc<DeliveryLease>,
     ) {
         if self.sessions[target.session].connection.is_none() {
+            // The member is offline; without an ack, the message returns to the group.
             return;
         }
-        // `None`: no log position is passed to the session. `dropped` counts the queued messages
-        // that were evicted to make space.
+        // A session that reads the log for itself is given each message's log position, to track
+        // its progress. Here the lease does that, hence `None`. `dropped` counts the queued
+        // messages that were evicted to make space.
         let (outcome, dropped) = self.deliver_to_session(message, &mut target, None);
         let is_full = outcome == DeliveryOutcome::Dropped(DropReason::QueueFull);
         if is_full {
@@ -285,7 +300,10 @@ impl Reactor {
             // Give up on an oversized message, unless some member declined only because its queue
             // was full.
             DeliveryOutcome::Dropped(DropReason::TooLarge) => !lease.hit_full_queue(),
+            // Without an ack, the message returns to the group and is delivered later.
             DeliveryOutcome::Dropped(DropReason::QueueFull | DropReason::Offline) => return,
+            // A queued message keeps its lease until it has been delivered. `Duplicate` (already
+            // received) and `Deferred` (left in the log) arise only if a log position is given.
             DeliveryOutcome::Queued | DeliveryOutcome::Duplicate | DeliveryOutcome::Deferred => {
                 false
             }

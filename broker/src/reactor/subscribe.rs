@@ -1,5 +1,6 @@
-//! Handles SUBSCRIBE on a reactor (broker thread), and tells the router, this node's subscription
-//! table, the status of each member of a shared subscription (a *group*).
+//! Handles SUBSCRIBE on a reactor (broker thread). Also tells the *router*, this node's
+//! subscription table, whether each member of a shared subscription (a *group*) is connected and
+//! whether it is *backlogged*, that is, has a queue of unsent messages.
 //!
 //! A subscription enters the router at once. Its SUBACK waits until the cluster has committed the
 //! *route*, which makes other nodes forward matching messages here, and, for a persistent session,
@@ -34,8 +35,8 @@ use crate::session_table::SessionKey;
 /// forwarded for them.
 const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
 
-/// Minimum interval between reports to the router that a backlogged group member (one with a queue
-/// of unsent messages) is making progress.
+/// Minimum interval between reports to the router that a backlogged group member is making
+/// progress.
 const BACKLOG_REFRESH_INTERVAL_MS: u64 = 20;
 
 impl Reactor {
@@ -136,8 +137,10 @@ impl Reactor {
         };
         let session_number = self.sessions.session_number(session);
         let (subscribe_slot, filter_index) = position;
-        // A persistent session's live subscriptions are stored in the cluster state too. For a
-        // shared one above QoS 0, messages are logged for the group as a whole.
+        // A persistent session's live subscriptions are stored in the cluster state too. A shared
+        // one above QoS 0 is not logged for this session, but its messages are logged for the group
+        // as a whole. The continuation's `is_logged` covers that case too: it makes the SUBACK wait
+        // until every serving node knows that it must log these messages.
         if is_persistent && !is_logged {
             let command = self.subscribe_command(session, filter.clone(), &subscriber);
             let is_for_group = filter.share_group().is_some() && options.qos != QoS::AtMostOnce;
@@ -154,8 +157,8 @@ impl Reactor {
         if self.sessions[session].backlogged_since.is_some() {
             router.set_backlogged(self.session_addr(session), &filter, true);
         }
-        // `is_last` means that a logged subscription has replaced the filter's last live one. Only
-        // live subscriptions need the route.
+        // `outcome.is_last` means that this logged subscription has replaced the filter's last live
+        // one on this node. Only live subscriptions need the route.
         if outcome.is_last {
             let filter = filter.clone();
             self.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
@@ -189,11 +192,12 @@ impl Reactor {
         // The request is *repeated* if an `AddRoute` for this filter is already in flight. That
         // command may still be rejected, so this subscription cannot rely on it.
         let is_repeated = proposals.is_route_pending(&filter);
+        // `is_first` means that this is the filter's first live subscription on this node.
         let is_route_unconfirmed = outcome.is_first || is_repeated;
         // Two other cases need an `AddRoute` even if the route exists. If a change to a retained
-        // message is in flight, the command orders the SUBACK, and so the replay, after that
-        // change. If the node is *fenced* (out of contact with the leader for too long), the
-        // cluster may have dropped its routes.
+        // message is in flight, the `AddRoute` commits after it, so the replay sees that change. If
+        // the node is *fenced* (out of contact with the leader for too long), the cluster may have
+        // dropped its routes.
         let needs_route_command =
             is_route_unconfirmed || proposals.has_pending_retains() || self.is_fenced;
         if needs_route_command {
@@ -387,6 +391,7 @@ impl Reactor {
                 logged_since: filter.logged_since,
                 deferred_topics: Vec::new(),
                 is_scan_done: false,
+                // A placeholder, set when the cursor is added to the session.
                 live_seq_at_start: 0,
             };
             is_wanted.then_some((filter.filter, cursor))
@@ -395,7 +400,8 @@ impl Reactor {
         self.start_replays(pending.session, replays);
     }
 
-    /// Removes a subscription from the router, and the node's route if it was the last one.
+    /// Removes a subscription from the router. If it was the filter's last live subscription on
+    /// this node, also removes the route.
     pub(super) fn remove_from_router(&self, session: SessionKey, filter: TopicFilter) {
         let mut router = self.shared.router_mut();
         let is_last = router.unsubscribe(self.session_addr(session), &filter);
@@ -487,6 +493,7 @@ impl Reactor {
     }
 }
 
+/// Wraps the reason codes of a SUBACK or UNSUBACK. Panics if they are invalid.
 pub(super) fn reason_codes(codes: &[u8]) -> ReasonCodes<'_> {
     ReasonCodes::new(codes)
         .unwrap_or_else(|| panic!("broker produced invalid reason codes: {codes:?}"))

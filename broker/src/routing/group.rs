@@ -1,6 +1,10 @@
 //! This node's members (subscribed sessions) of one shared subscription, or *group*, and the choice
 //! of which member gets a message.
 //!
+//! The configured *strategy* decides where the search for a member starts. A strategy has
+//! *affinity* if it ties messages to a member: by a hash of the publisher or the topic or, with
+//! `Sticky`, by keeping to the same member for as long as it stays connected.
+//!
 //! All reactors (broker threads) choose concurrently, holding only a read lock on the subscription
 //! table, so the state that a choice updates is atomic.
 
@@ -18,7 +22,9 @@ use crate::session_addr::SessionAddr;
 
 #[derive(Debug)]
 pub(super) struct Group {
+    /// The `GROUP` in `$share/GROUP/FILTER`.
     pub(super) name: Box<str>,
+    /// Identifies the group on this node. Unlike `name`, it differs between filters.
     pub(super) number: GroupNumber,
     members: Vec<Member>,
     /// The member that is next in round-robin order or, with the sticky strategy, the current
@@ -35,8 +41,9 @@ pub(super) struct Member {
     /// a slot in a reactor's session table, and slots are reused.
     pub(super) session_number: SessionNumber,
     pub(super) is_connected: AtomicBool,
-    /// Zero if no messages are queued for the member. Otherwise it counts the messages assigned
-    /// since the member last consumed one.
+    /// Zero if no messages are queued for the member. Otherwise it is one more than the number of
+    /// messages assigned since `set_backlogged` last reset it. It is not the queue length: it is
+    /// reset as the member consumes messages, so it grows large only for a stalled member.
     backlog: AtomicU32,
 }
 
@@ -69,13 +76,17 @@ pub(super) struct SelectionContext<'a> {
     pub(super) hash_seed: u64,
     pub(super) topic: &'a str,
     pub(super) publisher: Option<ClientHash>,
-    /// A member that could not take this message. It is chosen only if there is no other.
+    /// A member that was chosen for this message before but could not take it, and the reason. It
+    /// is chosen again only if there is no other member.
     pub(super) failed_member: Option<(SessionAddr, RedispatchReason)>,
 }
 
 impl SelectionContext<'_> {
     /// Returns whether a member has refused the message, because its queue is full or the message
     /// is too large. Others may refuse it too, so all are tried in turn, whatever their backlog.
+    ///
+    /// `QueueFull` applies to a message straight from a publisher, and `LoggedMessageRefused` to
+    /// one read from the replicated log that stores messages for persistent sessions.
     const fn was_refused(&self) -> bool {
         matches!(
             self.failed_member,
@@ -115,6 +126,7 @@ impl Group {
         if let Some(index) = self.index_of(addr) {
             self.members.remove(index);
             let next_index = self.next_index.get_mut();
+            // The later members have moved down; keep pointing at the same one.
             if index < *next_index {
                 *next_index -= 1;
             }
@@ -130,7 +142,8 @@ impl Group {
     }
 
     /// Resets a member's backlog count to 1 if messages are queued for it, and to 0 otherwise.
-    /// Called when the first message is queued for the member and whenever the member consumes one.
+    /// Called when the member's queue becomes non-empty or empty, and periodically in between as
+    /// long as its client acknowledges messages.
     pub(super) fn set_backlogged(&self, addr: SessionAddr, is_backlogged: bool) {
         if let Some(index) = self.index_of(addr) {
             let backlog = u32::from(is_backlogged);
@@ -173,8 +186,6 @@ impl Group {
             .clone()
             .filter(|index| self.members[*index].is_connected());
         let candidates = connected.clone().take(MAX_CANDIDATES);
-        // A strategy has affinity if it ties each message to a member by a hash of its publisher or
-        // topic.
         let index = match context.strategy.has_affinity() || context.was_refused() {
             true => connected.next(),
             false => candidates
@@ -184,6 +195,7 @@ impl Group {
         };
         // Fall back to a disconnected member, and lastly to the one that failed.
         let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);
+        // A member without a backlog stays at zero until its reactor calls `set_backlogged`.
         if backlog(&index) > 0 {
             self.members[index].backlog.fetch_add(1, Ordering::Relaxed);
         }
@@ -214,7 +226,8 @@ impl Group {
             SharedStrategy::RoundRobin | SharedStrategy::Sticky | SharedStrategy::Local => {
                 self.next_index.load(Ordering::Relaxed)
             }
-            // Pseudo-random is enough, because clients do not know the seed.
+            // `select_member` hashes a `RoutingKey` to an index below `count`. Hashing a counter is
+            // random enough, because clients do not know the seed.
             SharedStrategy::Random => {
                 RoutingKey(context.hash_seed ^ self.selection_count.load(Ordering::Relaxed))
                     .select_member(count)

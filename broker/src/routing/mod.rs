@@ -5,10 +5,14 @@
 //! gets one copy of the message and looks up those subscribers itself.
 //!
 //! A subscription is either *live*, served as messages are published, or *logged*, served from the
-//! *message log*, the replicated store of messages for persistent sessions. The node needs a
-//! *route* in the cluster state for each filter with live subscribers, so that other nodes forward
-//! to it. A *group* is a shared subscription, and a *pattern* is a filter without its
-//! `$share/GROUP/` prefix.
+//! *message log*, the replicated store of messages for persistent sessions. By default QoS 0
+//! messages bypass the log, and reach even logged subscriptions as they are published. For each
+//! filter with live subscribers, the node needs a *route* in the cluster state, which makes other
+//! nodes forward the matching messages to this one.
+//!
+//! A *group* is a shared subscription, and its *members* are the sessions that subscribe to it. A
+//! *pattern* is a filter without its `$share/GROUP/` prefix. A `SessionAddr` identifies a session
+//! by its reactor and its key there.
 //!
 //! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` and `target` describe
 //! the result, in which a *target* is one session that gets the message; `redispatch` covers
@@ -61,13 +65,16 @@ pub(crate) struct Router {
     strategy: SharedStrategy,
     /// Whether QoS 0 messages are also delivered through the message log.
     keep_qos_0: bool,
+    /// Finds the patterns that match a topic.
     index: FilterIndex<PatternKey>,
+    /// The subscribers and groups of each pattern.
     patterns: Slab<Pattern>,
     /// The pattern and shared filter of each group with local members.
     groups: BTreeMap<GroupNumber, (PatternKey, TopicFilter)>,
     /// Groups that recently lost their last local member. Their filters are kept because their
     /// undelivered messages may still have to go to members on other nodes.
     removed_groups: VecDeque<(GroupNumber, TopicFilter)>,
+    /// The number given to the newest group. Group numbers are local to this node and never reused.
     last_group_number: NonZeroU64,
 }
 
@@ -75,7 +82,8 @@ pub(crate) struct Router {
 pub(crate) type RouterCache = MatchCache<PatternKey>;
 
 /// Which groups to deliver a message to. A group with members on several nodes gets each message on
-/// only one of them.
+/// only one of those nodes. The publisher's node uses `AllExcept` to skip the groups that are
+/// served elsewhere, and a node that receives a forwarded message uses `Only`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum GroupSelection<'a> {
     AllExcept(&'a [GroupNumber]),
@@ -96,9 +104,9 @@ pub(crate) struct LogOrigin {
 pub(crate) struct SubscribeOutcome {
     /// The session already had this subscription, perhaps with other options.
     pub(crate) existed: bool,
-    /// It is the filter's first live subscriber, so the node now needs a route.
+    /// The subscription is the filter's first live one, so the node now needs a route.
     pub(crate) is_first: bool,
-    /// It replaced the filter's last live subscription with a logged one, so the route is no longer
+    /// A logged subscription has replaced the filter's last live one, so the route is no longer
     /// needed.
     pub(crate) is_last: bool,
 }
@@ -130,7 +138,8 @@ impl Router {
         RouterCache::new(MATCH_CACHE_CAPACITY)
     }
 
-    /// Adds or replaces a subscription. A group member starts out as connected.
+    /// Adds or replaces a subscription. A group member starts out as connected, and keeps
+    /// `session_number` to detect that its session key has been reused.
     pub(crate) fn subscribe(
         &mut self,
         subscriber: Subscriber,
@@ -219,8 +228,8 @@ impl Router {
         }
     }
 
-    /// Records whether messages are queued for a group member. Called when the first is queued, and
-    /// again when the member consumes one, to show that it is making progress.
+    /// Records whether messages are queued for a group member. Called when the first message is
+    /// queued, and again whenever the member consumes one, to show that it is making progress.
     pub(crate) fn set_backlogged(
         &self,
         addr: SessionAddr,
@@ -257,7 +266,7 @@ impl Router {
         filter.share_group().is_none() && subscriber.is_some_and(Subscriber::is_logged)
     }
 
-    /// Whether the session receives messages on this topic from the message log.
+    /// Returns whether any of the session's logged subscriptions matches `topic`.
     pub(crate) fn reads_from_log(
         &self,
         addr: SessionAddr,
@@ -327,8 +336,8 @@ impl Router {
         }
     }
 
-    /// Finds the sessions of `this_reactor` that get a message read from the log: those whose
-    /// subscription was already known to the publisher's node.
+    /// Finds the sessions of `this_reactor` that get a message read from the log: those with a
+    /// logged subscription that the publisher's node already knew when the message was published.
     pub(crate) fn route_from_log(
         &self,
         message: &MessageRef<'_>,
@@ -423,6 +432,7 @@ impl Router {
         })
     }
 
+    /// Adds the matching non-shared subscribers of `this_reactor`, both live and logged.
     fn add_local_subscribers(
         &self,
         message: &MessageRef<'_>,
@@ -468,10 +478,11 @@ impl Router {
         this_reactor: ReactorNumber,
         recipients: &mut Recipients,
     ) {
-        // `choose` may return a disconnected member or, as a last resort, the failed one. The
-        // failed one is never accepted. A disconnected one is accepted only for `QueueFull`, where
-        // the message would otherwise be dropped. For `Disconnected` it would be no improvement,
-        // and for `LoggedMessageRefused` the message is still in the log.
+        // `choose` may return a disconnected member or, as a last resort, the failed member, which
+        // is never accepted. Whether a disconnected member is accepted depends on why the first
+        // delivery failed. For `QueueFull` it is, because the message would otherwise be dropped.
+        // For `Disconnected` it is not, because it would deliver the message no sooner. Nor is it
+        // for `LoggedMessageRefused`, because the log keeps the message and offers it again later.
         let selection = self.selection_context(message, Some((failed_member, reason)));
         if let Some(group) = self.group_by_number(group)
             && let Some(member) = group.choose(&selection)

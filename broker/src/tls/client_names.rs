@@ -8,6 +8,7 @@
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
+// The DER tags of the ASN.1 types that are parsed here.
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 const OBJECT_ID: u8 = 0x06;
@@ -53,6 +54,7 @@ fn common_name(mut subject: &[u8]) -> Option<&str> {
             let (attribute, rest) = expect_element(SEQUENCE, attributes)?;
             attributes = rest;
             let (oid, value) = expect_element(OBJECT_ID, attribute)?;
+            // `replace` returns `Some` if this is a second common name.
             if oid == COMMON_NAME_OID && found.replace(parse_string(value)?).is_some() {
                 return None;
             }

@@ -21,7 +21,7 @@ const RESERVED_BITS: u8 = 0x70;
 const OPCODE_BITS: u8 = 0x0f;
 const MASK_BIT: u8 = 0x80;
 const LENGTH_BITS: u8 = 0x7f;
-// Values of the 7-bit length field (`short_length`) which mean that the real length follows.
+// Values of the 7-bit length field (`short_length`) that mean that the real length follows.
 const LENGTH_IN_2_BYTES: u8 = 126;
 const LENGTH_IN_8_BYTES: u8 = 127;
 
@@ -210,6 +210,7 @@ impl AsRef<[u8]> for HeaderBytes {
     }
 }
 
+/// Returns the FIN bit and the opcode.
 fn decode_first_byte(byte: u8) -> Result<(bool, Opcode), FrameError> {
     if byte & RESERVED_BITS != 0 {
         return Err(FrameError::ReservedBits);
@@ -228,6 +229,7 @@ fn check_mask(role: Role, masked: bool) -> Result<(), FrameError> {
     }
 }
 
+/// Checks that a control frame is unfragmented and short enough (RFC 6455, 5.5).
 fn check_control(fin: bool, opcode: Opcode, short_length: u8) -> Result<(), FrameError> {
     if !opcode.is_control() {
         return Ok(());
@@ -257,6 +259,7 @@ fn decode_length(short_length: u8, rest: &[u8]) -> Result<Option<(u64, &[u8])>, 
     if length < min_length {
         return Err(FrameError::LengthNotMinimal);
     }
+    // The most significant bit of an 8-byte length must be 0.
     if length > i64::MAX as u64 {
         return Err(FrameError::LengthTooLarge);
     }

@@ -40,8 +40,8 @@ pub enum Handshake {
     },
 }
 
-/// Why an upgrade request was refused. The messages are also sent to the client, so they never echo
-/// its input.
+/// Why an upgrade request was refused. The error text is also sent to the client, so it never
+/// echoes the client's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum HandshakeError {
     #[error(transparent)]
@@ -168,8 +168,8 @@ fn check_request_line(line: &[u8], path: &str) -> Result<(), HandshakeError> {
     }
 }
 
-/// Rejects a request with a body. The body would be parsed as frames, and a proxy that interprets
-/// it differently would allow request smuggling.
+/// Rejects a request with a body. The broker would parse the body as WebSocket frames while a proxy
+/// might treat it as HTTP, which would allow request smuggling.
 fn check_no_body(head: Head<'_>) -> Result<(), HandshakeError> {
     let length = head.optional("Content-Length")?;
     let transfer_encoding = head.values("Transfer-Encoding").next();

@@ -15,6 +15,7 @@ pub struct Reader {
     max_message_bytes: u64,
     state: State,
     partial_header: PartialHeader,
+    /// Unmasks the payload of the current frame, which may span several reads.
     mask: Mask,
     /// The payload of the control frame that is being read or was just returned.
     control_payload: Vec<u8>,
@@ -25,8 +26,8 @@ pub struct Reader {
 /// The result of one read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event<'a> {
-    /// The next payload bytes, never empty. They end where the input consumed by this read ends, so
-    /// the caller can also locate them in its own buffer.
+    /// The next payload bytes of a data frame, never empty. They are the last bytes of the input
+    /// that this read consumed, so the caller can also locate them in its own buffer.
     Data(&'a [u8]),
     /// Must be answered with a pong that has the same payload.
     Ping(&'a [u8]),
@@ -45,7 +46,8 @@ enum State {
     Failed(FrameError),
 }
 
-/// An `Event` that does not yet borrow its payload.
+/// The result of parsing, before it becomes an `Event` that borrows its payload. `Data` holds only
+/// the payload's length.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     Data { bytes: usize },

@@ -1,11 +1,14 @@
 //! The bootstrap server: responds to probes from other cores (Raft nodes) while this core is not in
 //! a cluster.
 //!
+//! A *probe* is a request for a core's name and state, sent by a core that is looking for a cluster
+//! to join or form. Probes are authenticated with the *cookie*, a secret shared by all nodes.
+//!
 //! The *founder* is the core that proposes a new cluster and creates it once enough cores have
-//! given it their *promise* to take part. A probe may ask for this core's promise. The core holds
-//! at most one promise at a time and persists it before responding. A *join-only* core has been in
-//! a cluster before and does not help to form another. Probes are authenticated with the *cookie*,
-//! a secret shared by all nodes.
+//! given it their *promise* to take part. A probe may also ask for this core's promise. The core
+//! holds at most one promise at a time and persists it before responding. It gives none while it is
+//! *joining* (an attempt to join an existing cluster is in progress). A *join-only* core, one that
+//! has been in a cluster before, never gives another core its promise.
 
 use std::sync::Arc;
 
@@ -48,12 +51,14 @@ impl NodeInner {
         };
         let context = &self.context;
         let settings = &context.settings;
-        // A throwaway cluster ID for the certificate: probing cores check only the roles in it.
+        // A node certificate names a cluster and the node's roles (core, replicant or both).
+        // Probing cores check only the roles, so a throwaway cluster ID will do.
         let cluster = ClusterId::new(context.platform.random());
         // Use the operator's certificate if there is one, and otherwise one from a throwaway CA.
         let credentials: Credentials = match &settings.pki {
             Some(external_credentials) => external_credentials.clone(),
             None => {
+                // Generates a CA and a node certificate, as a founder does for a new cluster.
                 let placeholder = founding_membership(context, candidacy.node, cluster)?;
                 placeholder.credentials.load()?
             }
@@ -91,8 +96,7 @@ impl NodeInner {
         }
     }
 
-    /// Describes this node to a probing core. `is_joining` means that this node is trying to join
-    /// an existing cluster, and so gives no new promise.
+    /// Describes this node to a probing core.
     fn probe_response(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
         let settings = &self.context.settings;
         ProbeResponse {
@@ -105,8 +109,8 @@ impl NodeInner {
                 .context
                 .expected_cores()
                 .filter(|_| !candidacy.is_join_only),
-            // A join-only node has a promise only if the operator told it to form a cluster by
-            // itself (`init`). Other cores must not wait for that cluster.
+            // An operator can still tell a join-only node to form a cluster alone (`init`), which
+            // is the only way for it to hold a promise. Other cores must not wait for that cluster.
             promise: candidacy.promise.filter(|_| !candidacy.is_join_only),
         }
     }
@@ -162,7 +166,8 @@ impl NodeInner {
 }
 
 impl BootstrapServer {
-    /// Responds to a probe. `session` ties the proofs of the cookie to this TLS session.
+    /// Responds to a probe. Each side proves that it knows the cookie, and `session` makes those
+    /// proofs valid only for this TLS session.
     async fn handle(&self, session: &SessionBinding, request: &[u8]) -> Bytes {
         let Ok(probe) = ProbeRequest::decode(request) else {
             return AdmissionResponse::Refused(refusal_for(request)).encode();
@@ -205,8 +210,8 @@ impl BootstrapServer {
 }
 
 /// The refusal for a request that is not a probe, such as a request to join. A core gets
-/// `NotInCluster` so that it gives up: while it is joining it gives no promise, which could keep
-/// the cluster from forming. Any other node gets `Unavailable` and may retry.
+/// `NotInCluster` so that it abandons its attempt to join. A joining core gives no promise, so if
+/// it kept retrying, the cluster might never form. Any other node gets `Unavailable` and may retry.
 fn refusal_for(request: &[u8]) -> AdmissionRefusal {
     match AdmissionRequest::decode(request) {
         Ok(request) if request.application().candidate.roles.is_core() => {

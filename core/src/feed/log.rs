@@ -2,7 +2,10 @@
 //!
 //! Replicants (broker nodes outside Raft) poll the feed to update their *view*, the part of the
 //! cluster state that they hold. A replicant's position is *pinned*, so that the entries it still
-//! needs are not evicted.
+//! needs are not evicted. A pin expires unless it is renewed.
+//!
+//! A position consists of a *revision* (Raft log index) and two hashes that detect a replicant that
+//! has diverged: the *chain hash* of all entries up to that revision, and the *digest* of the view.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,7 +18,8 @@ use tokio::sync::watch;
 use super::ring::{FeedPosition, Ring, RingEntry, RingRange};
 use crate::state::observer::ApplyObserver;
 
-/// Size limit of the ring, unless entries are pinned.
+/// Size limit of the ring. Pinned entries may grow the ring to a fixed multiple of this size,
+/// beyond which they are evicted too.
 const RING_BYTES: usize = 64 << 20;
 /// Size limit of the changes in one response. A larger entry is split across several responses.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -91,7 +95,7 @@ impl FeedLog {
 
     fn lock_ring(&self) -> MutexGuard<'_, Option<Ring>> {
         // Poisoning can be ignored: the ring asserts that revisions are consecutive, so a
-        // half-updated one fails at the next entry.
+        // ring that missed an entry because of a panic fails that assertion at the next one.
         self.ring.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -147,8 +151,6 @@ impl ApplyObserver for FeedLog {
     }
 }
 
-/// The state's revision (Raft log index), with the hashes of its history and of its view, by which
-/// a replicant detects that it has diverged.
 fn position_of(state: &ClusterState) -> FeedPosition {
     FeedPosition {
         revision: state.revision(),

@@ -1,13 +1,20 @@
 //! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
 //! cluster state that cores (Raft members) stream to replicants (all other nodes).
 //!
-//! A *route* pairs a topic filter with its *holder*, the destination of matching messages. That is
-//! a node with subscribers, or a pseudo node ID: `NodeId::LOG` for the *message log*, which stores
-//! messages for persistent sessions, or `node.reader()` for the sessions that a node serves from
-//! that log.
+//! A *route* pairs a topic filter with its *holder*, the destination of matching messages. A holder
+//! is identified by a `NodeId`, so the code often calls it `node`. There are three kinds:
 //!
-//! On both kinds of node, only [`ClusterView::apply_change`] modifies the tables, so a replicant
-//! that has applied every change has the same view as its core.
+//! - A real node with subscribers. Messages are forwarded to it directly.
+//! - The *pseudo node* `NodeId::LOG`. It stands for the *message log*, which stores messages for
+//!   persistent sessions.
+//! - The pseudo node `node.reader()`. It stands for the persistent sessions on `node`. They need a
+//!   separate holder because they read logged messages from the log, so only messages that are not
+//!   logged are forwarded to them.
+//!
+//! The route of a shared subscription keeps the `$share/GROUP/` prefix in its filter.
+//!
+//! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
+//! replicant that has applied every change has the same view as its core.
 
 use std::ops;
 use std::sync::OnceLock;
@@ -32,10 +39,11 @@ use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;
 
-/// Hashed into the digest with the cluster's identity, to set it apart from the tables' rows.
+/// Hashed together with the cluster's identity, so that the digest cannot confuse that identity
+/// with a table row.
 const CLUSTER_TAG: u8 = 0;
-/// How many of the routes removed by `drop_routes` are freed from the route index each time the
-/// revision advances.
+/// `drop_routes` only hides routes in the route index. This many of them are deleted from the index
+/// each time the revision advances.
 const SWEEP_BATCH_SIZE: usize = 512;
 
 #[derive(Debug)]
@@ -43,7 +51,7 @@ pub struct ClusterView {
     pub(crate) tables: ViewTables,
     /// Finds the routes that match a topic. The index takes more memory than the routes themselves,
     /// and a node without clients may never need it, so it is built only on the first lookup or
-    /// when a route of a persistent session is added.
+    /// when a route held by a pseudo node is added.
     route_index: OnceLock<RouteIndex>,
     /// The last Raft entry whose changes have all been applied.
     revision: Revision,
@@ -71,6 +79,7 @@ pub(crate) struct ViewTables {
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
+    /// Cluster-wide key-value pairs, such as the alarm that a core raises when its disk is full.
     pub(crate) settings: Table<Settings>,
 }
 
@@ -178,9 +187,10 @@ impl ClusterView {
                     .routes
                     .insert(RouteKey { node, filter }, origin.incarnation);
                 if is_indexed && !node.is_real_node() {
-                    // A persistent session is using the message log, so lookups will follow. Build
-                    // the index now and keep it up to date: building it later from many routes
-                    // would block everything that waits for the lock around this view.
+                    // A pseudo node's route means that a persistent session is using the message
+                    // log, so lookups will follow. Build the index now and keep it up to date.
+                    // Callers share the view behind a lock, so building the index later from many
+                    // routes would block them.
                     self.route_index();
                 }
             }
@@ -220,7 +230,8 @@ impl ClusterView {
         }
     }
 
-    /// Removes all routes of `node` at once. The index frees them gradually, in `advance`.
+    /// Removes all routes of `node` at once. They are deleted from the index gradually, in
+    /// `advance`.
     fn drop_routes(&mut self, node: NodeId) {
         if let Some(routes) = self.tables.routes.remove_holder(node)
             && let Some(index) = self.route_index.get_mut()
@@ -312,7 +323,8 @@ impl ClusterView {
     }
 
     /// Checks whether `message` can be retained within `quota`. On failure, returns the exceeded
-    /// limit and its value.
+    /// limit and its value. The limits are the size of one message (`RetainedMessage`), the number
+    /// of messages (`RetainedMessages`) and their total size (`RetainedTotal`).
     pub fn check_retained(
         &self,
         topic: &TopicName,
@@ -382,7 +394,8 @@ impl ClusterView {
     }
 
     /// The setting keys that start with `prefix`, with the prefix removed. This is called for every
-    /// message; a linear scan is cheap because there are few settings.
+    /// message bound for the message log, to look for disk-full alarms. A linear scan is cheap
+    /// because there are few settings.
     pub(crate) fn setting_suffixes(&self, prefix: &str) -> impl Iterator<Item = &str> {
         let settings = self.tables.settings.iter();
         settings.filter_map(move |(key, _)| key.strip_prefix(prefix))

@@ -14,8 +14,8 @@ pub struct SubAck<'a> {
     pub diagnostics: Diagnostics<'a>,
 }
 
-/// An UNSUBACK: one reason code per filter of the UNSUBSCRIBE, in the same order. MQTT 3 has no
-/// codes.
+/// An UNSUBACK: one reason code per filter of the UNSUBSCRIBE, in the same order. An MQTT 3
+/// UNSUBACK has no reason codes, so its `reasons` is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsubAck<'a> {
     pub packet_id: PacketId,

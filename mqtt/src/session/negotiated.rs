@@ -24,10 +24,10 @@ pub struct NegotiatedLimits {
     pub receive_maximum: Option<NonZeroU16>,
     /// The client's Maximum Packet Size, or the protocol's maximum if it set none.
     pub max_packet_bytes: u32,
-    /// Maximum number of topic aliases that the broker may set towards the client.
+    /// Maximum number of topic aliases that the broker may use in messages to the client.
     pub max_outbound_aliases: u16,
-    /// Idle time after which the client is disconnected, including the grace period. 0 disables the
-    /// timeout.
+    /// Idle time after which the client is disconnected: the keep-alive interval times a
+    /// configurable factor, which is 1.5 in the standard. 0 disables the timeout.
     pub keep_alive_timeout_ms: u32,
     /// Request Problem Information: whether the client wants reason strings and user properties on
     /// failures.

@@ -38,7 +38,7 @@ pub trait AdminService: Send + Sync + 'static {
     /// Starts leaving the cluster. Progress is reported as for [`AdminService::join`].
     fn leave(&self) -> Reply<'_, ()>;
 
-    /// Returns the running or most recent join, leave or init, or `None` if there has been none.
+    /// Returns the running or most recent join or leave, or `None` if there has been none.
     fn operation(&self) -> Reply<'_, Option<Operation>>;
 
     /// Returns the status of core discovery, or `None` if the configured strategy is `manual`,

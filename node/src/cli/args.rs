@@ -104,6 +104,7 @@ pub(super) enum Command {
 
 #[derive(Debug, Args)]
 pub(crate) struct DevArgs {
+    // A `--dir` from an earlier run records that run's nodes, whose counts become the defaults.
     /// Number of cores [default: as stored in --dir, or 3]
     #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=MAX_DEV_CORES))]
@@ -130,6 +131,8 @@ pub(super) enum NodeCommand {
     /// Create a new cluster with this node as its only member
     Init,
     /// Join this core to another core's cluster
+    // Replicants need no such command: they join at start-up, with the credentials in their
+    // configuration.
     Join(JoinArgs),
     /// Remove this node from its cluster
     Leave,
@@ -153,6 +156,7 @@ pub(crate) struct StartArgs {
     #[arg(long, hide = true)]
     pub(crate) until_stdin_closes: bool,
     /// The global `--dir`, if given.
+    // Copied from `GlobalArgs` after parsing, when the command is dispatched.
     #[arg(skip)]
     pub(crate) dir: Option<PathBuf>,
 }

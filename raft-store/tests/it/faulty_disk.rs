@@ -2,10 +2,10 @@
 //! the process must stop with a message that names the file, operation and cause, and no
 //! acknowledged write may be lost.
 //!
-//! `Shim` injects the errors and delays through an `LD_PRELOAD` library. `Acknowledged` is the
-//! child's report of its acknowledged writes and of how it exited, and `verify` checks the store
-//! against that report. `DISK_ENGINES` names the store's on-disk storage engines. The `Option`
-//! passed when starting a child limits the number of entries that it appends.
+//! Each test runs once per on-disk storage engine. The child appends log entries while a `Shim`, an
+//! `LD_PRELOAD` library, injects errors or delays. Waiting for the child returns `Acknowledged`, a
+//! report of its acknowledged writes and of how it exited. `verify` then checks the store against
+//! that report.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -19,8 +19,8 @@ use crate::common::process::{Acknowledged, WriterProcess};
 use crate::common::shim::Shim;
 use crate::common::verify::verify;
 
-/// Starts a writing child, injects `fault` `delay_ms` after its first acknowledged entry, and waits
-/// for it to exit.
+/// Starts a child that appends entries without limit. After its first acknowledged entry, waits for
+/// `delay_ms`, injects `fault` and waits for the child to exit.
 fn run_with_fault(shim: &Shim, engine_name: &str, fault: &str, delay_ms: u64) -> Acknowledged {
     let writer = WriterProcess::start_with_shim(shim, engine_name, None).wait_for_first_ack();
     std::thread::sleep(Duration::from_millis(delay_ms));
@@ -81,6 +81,7 @@ fn io_error_at_startup_is_reported() {
         let shim = Shim::new();
         shim.set_fault("eio");
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, None).wait();
+        // Opening a store first creates its directory and syncs the parent, so that sync fails.
         let parent = shim.data_dir();
         assert_disk_error(&acknowledged, &["fsync"], &parent, "Input/output error");
         // `log_end` is one past the last acknowledged entry, so nothing was acknowledged.
@@ -92,8 +93,8 @@ fn io_error_at_startup_is_reported() {
 #[ignore = "needs root: run by .ci/full"]
 fn full_disk_stops_process_without_data_loss() {
     for engine_name in DISK_ENGINES {
-        // A 96 MB file system. The child takes no snapshots, so its log grows until the disk is
-        // full.
+        // A 96 MB file system. `KEEP_ALL_ENV` disables the child's snapshots, so its log grows
+        // until the disk is full.
         let disk = SmallDisk::new(96).unwrap();
         let path = disk.mount_point().join(engine_name);
         let environment = [(common::child::KEEP_ALL_ENV, "1")];

@@ -9,6 +9,9 @@
 //! 4. `wiring`, which connects those three.
 //! 5. `node` (the `quorate` binary) and `sim` (a deterministic simulator of a cluster).
 //!
+//! `node` also uses three crates that depend only on `model`: `discovery` (finds the addresses of
+//! Raft members), `conf` (configuration) and `admin` (the HTTP admin API).
+//!
 //! Two more crates support testing: `faults` injects faults such as disk errors and clock skew, and
 //! `checkers` verifies the recorded history of a test run.
 
@@ -16,7 +19,7 @@ use crate::finding::Finding;
 use crate::manifest::{self, Dependency};
 use crate::tree::Tree;
 
-/// A crate and the workspace crates it may depend on.
+/// One crate's place in the layering: the workspace crates that it may depend on.
 #[derive(Debug)]
 pub struct Layer {
     /// The crate's folder, relative to the repository root.
@@ -53,7 +56,7 @@ const fn layer(folder: &'static str, may_use: &'static [&'static str]) -> Layer 
     }
 }
 
-/// The crates that make up the `quorate` binary.
+/// The library crates from which `node` builds the `quorate` binary.
 const SERVER_CRATES: &[&str] = &[
     "model",
     "mqtt",
@@ -68,7 +71,8 @@ const SERVER_CRATES: &[&str] = &[
     "admin",
 ];
 
-/// The crates that benchmarks and fuzz targets may use.
+/// The crates that benchmarks and fuzz targets may use: all except the stand-alone tools
+/// (`benches`, `fuzz`, `jepsen` and `tidy`).
 const ALL_CRATES: &[&str] = &[
     "model",
     "mqtt",
@@ -292,7 +296,7 @@ mod tests {
         assert_eq!(reported, ["the pure crate `model` uses `tokio`"]);
     }
 
-    /// `node/admin` is nested in the sense that its folder is inside that of another crate.
+    /// `node/admin` lies inside the folder of the `node` crate, but has its own entry in `LAYERS`.
     #[test]
     fn nested_crate_may_use_faults_only_in_tests() {
         let text =

@@ -1,5 +1,5 @@
-//! Why a connection's PROXY, TLS or WebSocket layer stopped passing input: a clean close or a
-//! protocol error.
+//! The reasons for which a connection's PROXY, TLS or WebSocket layer accepts no more input: a
+//! clean close or a protocol error.
 
 use thiserror::Error;
 

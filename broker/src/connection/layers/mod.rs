@@ -6,11 +6,11 @@
 //! ```
 //!
 //! Input passes through buffers shared by all connections of a thread. Each layer buffers only an
-//! incomplete unit of its own: a preamble, a TLS record or a frame header.
+//! incomplete unit of its own: a TLS record, a WebSocket frame header, or a *preamble* (the PROXY
+//! protocol header or the HTTP request that upgrades to WebSocket).
 //!
 //! `rate_limiter`, `tls` and `websocket` implement the layers, `frame_writer` frames WebSocket
-//! output, `preamble` buffers a partial PROXY header or HTTP request, and `close_reason` says why a
-//! layer stopped.
+//! output, `preamble` buffers a partial preamble, and `close_reason` says why a layer stopped.
 
 mod close_reason;
 mod frame_writer;
@@ -85,8 +85,12 @@ impl LayersBuilder {
 }
 
 impl Layers {
-    /// Decodes bytes read from the socket and returns the MQTT bytes they carry, which lie in
-    /// either `raw` or `plaintext`. Sets `peer` to the source address of a PROXY header.
+    /// Decodes `raw`, the bytes read from the socket, and returns the MQTT bytes that they carry.
+    /// The result is a slice of `raw` or, with TLS, of the scratch buffer `plaintext`. Sets `peer`
+    /// to the source address of a PROXY header.
+    ///
+    /// Errors are reported through `close_reason`. The bytes decoded before an error are still
+    /// returned.
     pub(crate) fn decode<'a>(
         &mut self,
         raw: &'a mut [u8],
@@ -137,6 +141,7 @@ impl Layers {
                 (header, consumed)
             }))
         })?;
+        // If the header is still incomplete, all of `raw` belongs to it and has been buffered.
         let Some((header, length)) = parsed else {
             return Ok(raw.len());
         };
@@ -253,8 +258,9 @@ impl Layers {
         }
     }
 
-    /// Starts throttling if a rate limit is exhausted, and returns the time at which the caller
-    /// must call `end_throttle`. Returns `None` if no new timer is needed.
+    /// Starts throttling (pausing reads) if a rate limit is exhausted, and returns the time at
+    /// which the caller must call `end_throttle`. Returns `None` if no limit is exhausted or the
+    /// connection is already throttled.
     pub(crate) fn begin_throttle(&mut self, now: MonotonicTime) -> Option<MonotonicTime> {
         self.rate_limiter.as_mut()?.begin_throttle(now)
     }

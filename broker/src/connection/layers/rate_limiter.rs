@@ -1,5 +1,9 @@
 //! Per-connection limits on incoming bytes and PUBLISH packets per second. Excess input is left in
 //! the socket, so the client is slowed by flow control and nothing is dropped.
+//!
+//! Each limit is a token bucket that holds one second's allowance. The byte limit applies before a
+//! read (`read_budget`, then `charge_bytes`). The message limit applies to the bytes that were read
+//! (`allowed_prefix_len`, then `charge_messages`), and the caller buffers any delayed packets.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -58,6 +62,8 @@ impl RateLimiter {
         })
     }
 
+    /// Counts `count` bytes that were read against the byte rate limit.
+    ///
     /// # Panics
     /// If `count` exceeds what `read_budget` allowed.
     pub(super) fn charge_bytes(&mut self, count: usize) {
@@ -86,6 +92,8 @@ impl RateLimiter {
         bytes.len()
     }
 
+    /// Counts the PUBLISH packets in `processed` against the message rate limit.
+    ///
     /// # Panics
     /// If `processed` contains more PUBLISH packets than `allowed_prefix_len` allowed.
     pub(super) fn charge_messages(&mut self, mut processed: &[u8]) {

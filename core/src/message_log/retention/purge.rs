@@ -2,8 +2,8 @@
 //!
 //! The message log stores MQTT messages for persistent sessions. Each of its shards is a Raft group
 //! that keeps the messages in its Raft log, so that log may be purged only up to the *purge point*:
-//! the index before which no message is needed any more. The shard's state machine takes its
-//! snapshots at that point.
+//! the index before which no message is needed any more. The shard's state machine keeps a
+//! copy of its state as it was at that point, and snapshots that copy instead of its current state.
 
 use std::sync::{Arc, RwLock};
 
@@ -39,6 +39,7 @@ pub(crate) async fn run(
             }
             purged_index = snapshot_index;
         }
+        // `machine::read` takes the read lock.
         let purge_point = machine::read(&machine).purge_point().get();
         let request = Some((snapshot_index, purge_point));
         if purge_point > snapshot_index.unwrap_or(0) && last_request != request {

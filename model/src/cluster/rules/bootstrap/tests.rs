@@ -3,8 +3,8 @@
 //!
 //! The cores probe each other until the set of responders has been stable for the settle time. The
 //! core with the lowest name then *proposes* itself as the founder and collects *promises*: durable
-//! votes, of which each core gives one at a time. A founder also promises itself, and forms the
-//! cluster once it has as many promises as there are expected cores: three, unless stated
+//! votes, of which each core gives one at a time. A founder gives its own promise to itself, and
+//! forms the cluster once it has as many promises as there are expected cores: three, unless stated
 //! otherwise.
 //!
 //! `BootstrapState::step` takes the time in milliseconds, the node's own promise and the latest
@@ -158,7 +158,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
             .concat(),
             WaitReason::DuplicateName { name: name(2) },
         ),
-        // Core 3 has promised core 9, which is not among the responders.
+        // Core 3 has given its promise to core 9, which is not among the responders.
         (
             vec![response(2), promised(3, 9)],
             WaitReason::PeerPromisedElsewhere {
@@ -166,7 +166,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
                 founder: name(9),
             },
         ),
-        // Core 3 has promised itself, so it is already a founder.
+        // Core 3 has given its promise to itself, so it is already a founder.
         (
             vec![response(2), promised(3, 3), response(4)],
             WaitReason::AwaitingFounder { founder: name(3) },
@@ -178,8 +178,8 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
             "{responses:?}"
         );
     }
-    // Core 4 was told to form a cluster alone, so it has promised itself and expects no other
-    // cores. Its failed attempt does not block the others.
+    // Core 4 was told to form a cluster alone, so it is a founder that expects no other cores. It
+    // has no cluster yet and does not retry if its attempt fails, so the others do not wait for it.
     let solo_founder = ProbeResponse {
         expected_cores: None,
         ..promised(4, 4)
@@ -204,7 +204,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
 #[test]
 fn founder_requests_promises_until_it_has_enough() {
     // Core 2 is the founder, and needs two promises besides its own. It requests only as many as it
-    // lacks, from the unpromised cores with the lowest names.
+    // lacks, from cores that hold no promise, starting with the lowest name.
     let own_promise = Some(promise(2));
     let request = |ids: &[u64]| {
         BootstrapAction::RequestPromises(ids.iter().copied().map(NodeId::new).collect())
@@ -228,8 +228,8 @@ fn founder_requests_promises_until_it_has_enough() {
             vec![promised(4, 2), promised(3, 7), response(5)],
             request(&[5]),
         ),
-        // Too few promises are left because of a rival founder. Core 2 backs off for core 1, whose
-        // name is lower, but not for core 7 in the next case.
+        // Core 3 supports a rival founder, so too few cores are free to support core 2. Core 2
+        // yields to core 1, whose name is lower, but not to core 7 in the next case.
         (
             vec![promised(4, 2), promised(3, 1)],
             BootstrapAction::ReleasePromise,
@@ -252,7 +252,7 @@ fn founder_requests_promises_until_it_has_enough() {
 
 #[test]
 fn promise_is_held_until_founder_drops_it() {
-    // Core 2 has promised core 1.
+    // Core 2 has given its promise to core 1.
     let held = Some(promise(1));
     let founder = name(1);
     let wait = BootstrapAction::Wait(WaitReason::AwaitingFounder {
@@ -269,7 +269,9 @@ fn promise_is_held_until_founder_drops_it() {
         settled_action(2, held.clone(), &[response(1)]),
         BootstrapAction::ReleasePromise
     );
-    // A founder that is joining a cluster may still return to its proposal.
+    // A missing promise is inconclusive while the founder is joining another cluster: a founder
+    // that has already formed the promised cluster then reports neither that cluster nor a promise.
+    // Its join may still fail, so core 2 keeps waiting.
     let joining = ProbeResponse {
         is_joining: true,
         ..response(1)
