@@ -5,8 +5,9 @@ use std::ops::Bound;
 
 use quorate_model::topic::filter::TopicFilter;
 
-/// Above this many filters the set switches to a B-tree, for fast insertion. The tree needs about
-/// 50% more memory than the vector, because inserting in sorted order leaves its nodes half empty.
+/// Above this many filters the set switches to a B-tree, for fast insertion. The tree can need
+/// about 50% more memory than the vector: if a client subscribes to its filters in sorted order,
+/// the tree's nodes are left half empty.
 const MAX_VEC_LEN: usize = 1_024;
 /// A full vector grows by its length divided by this number. The default doubling would leave up to
 /// half of the vector unused.
@@ -165,6 +166,8 @@ mod tests {
 
     use super::*;
 
+    /// Returns a shared filter, or an ordinary one that sorts after `$share/`. `shared` must stop
+    /// before the ordinary ones, even those that also start with `$`.
     fn filter(number: u16) -> TopicFilter {
         let text = match number % 3 {
             0 => format!("$share/g/{number}"),

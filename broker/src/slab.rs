@@ -3,8 +3,8 @@
 /// The number of slots allocated at a time.
 const CHUNK_LEN: usize = 256;
 
-/// A vector that reuses freed slots and grows in fixed-size chunks. Growing never moves the values,
-/// and never needs twice the memory as a reallocation would.
+/// A vector that reuses freed slots and grows in fixed-size chunks. Unlike reallocating a `Vec`,
+/// adding a chunk neither moves the values nor briefly needs memory for two copies of them.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     chunks: Vec<Vec<Slot<T>>>,

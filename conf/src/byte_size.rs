@@ -8,8 +8,8 @@ use thiserror::Error;
 
 /// A non-zero number of bytes.
 ///
-/// `KB`, `MB` and `GB` are powers of 1024, as in other MQTT brokers, and equal `KiB`, `MiB` and
-/// `GiB`. Units are case-insensitive; a bare number means bytes.
+/// `KB`, `MB` and `GB` are powers of 1024, as in other MQTT brokers, so they mean the same as
+/// `KiB`, `MiB` and `GiB`. Units are case-insensitive; a bare number means bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ByteSize(u64);
 
@@ -184,6 +184,8 @@ mod tests {
     proptest! {
         #[test]
         fn display_round_trips(bytes in 1..=u64::MAX, shift in 0..64_u32) {
+            // The right shift varies the magnitude. The left shift appends zero bits, which can
+            // make the size a multiple of a unit.
             let size = ByteSize((bytes >> shift).max(1) << shift.min(30).min(bytes.leading_zeros()));
             let displayed = size.to_string();
             prop_assert_eq!(displayed.parse::<ByteSize>(), Ok(size));

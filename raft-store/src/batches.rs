@@ -2,10 +2,12 @@
 //!
 //! Two properties of sled, one of the engines, limit how much it may be given at once:
 //!
-//! - It waits for file truncation while holding a lock that each of its seven I/O threads needs to
-//!   finish a write. With seven buffers queued ahead of the truncation, it would deadlock.
-//! - After moving the contents of a segment (a region of its file) elsewhere, it fills only two
-//!   more segments before it reuses that one, even if the copy is not durable yet.
+//! - sled waits for file truncation while holding a lock that each of its seven I/O threads needs
+//!   to finish a write. With seven write buffers queued ahead of the truncation, it would deadlock.
+//! - After moving the contents of a segment (a region of its file) elsewhere, sled fills only two
+//!   more segments before it overwrites the old one, even if the copy is not durable yet.
+//!
+//! Small batches let the sled engine flush and sync between them often enough to avoid both cases.
 //!
 //! This crate does not need large atomic batches: a crash leaves a prefix of the batches, and
 //! writes are ordered so that every prefix is a consistent store.

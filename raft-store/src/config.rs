@@ -6,7 +6,8 @@ use quorate_model::mutant::ActiveMutant;
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
     /// Maximum number of recent log entries cached in memory, so that replication to up-to-date
-    /// followers never reads the disk. This limit is reached first when entries are small.
+    /// followers never reads the disk. When entries are small, the cache reaches this limit before
+    /// `cache_bytes`.
     pub cache_entries: usize,
     /// Maximum total size of the cached entries. This limit is reached first under load, when one
     /// entry holds thousands of requests.

@@ -6,17 +6,18 @@ use std::fmt::Debug;
 
 use crate::StoreError;
 
-/// An ordered key-value store with an explicit sync. Implemented on sled, on segment files, in
-/// memory, and by the simulator.
+/// An ordered key-value store with an explicit sync. Implemented on sled, on append-only segment
+/// files, in memory, and by the cluster simulator.
 ///
-/// After a crash, the engine must hold the effect of a prefix of all batches ever written,
-/// including at least those before the last successful `sync`. Recovery relies on this.
+/// A *batch* is the list of writes passed to one `write` call. After a crash, the engine must hold
+/// the effect of a prefix of all batches ever written, including at least those before the last
+/// successful `sync`. Recovery relies on this.
 ///
 /// After the first error, the engine is used only for reads.
 pub trait Engine: Send + Sync + Debug + 'static {
     /// Applies the writes in order, atomically with respect to crashes. They are visible to reads
-    /// at once, but durable only after [`Engine::sync`]. This crate bounds the size of a batch; see
-    /// the `batches` module.
+    /// at once, but durable only after [`Engine::sync`]. This crate keeps batches to about 64 KiB,
+    /// so an engine need not support large ones.
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError>;
 
     /// Returns once all earlier writes would survive a power loss.
@@ -61,7 +62,7 @@ pub enum Tree {
     Meta,
     /// Log entries. A large entry is split across several keys.
     Log,
-    /// Snapshot chunks. A large chunk is split across several keys.
+    /// Snapshot data, as a series of chunks. A large chunk is split across several keys.
     Snapshot,
 }
 

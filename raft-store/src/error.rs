@@ -40,15 +40,19 @@ pub enum StoreError {
         found: u16,
         supported: u16,
     },
+    /// The database files were created with different storage settings, such as sled's segment
+    /// size.
     #[error(
         "{location} has a layout that is incompatible with this build; nothing was changed: run \
          the build that wrote it"
     )]
     IncompatibleLayout { location: String },
+    /// A snapshot received from the leader is damaged, or the state machine cannot decode it.
     #[error("snapshot {snapshot} was rejected and the state is unchanged: {detail}")]
     SnapshotRejected { snapshot: String, detail: String },
     #[error("the state machine failed at {location}: {detail}")]
     Machine { location: String, detail: String },
+    /// The thread or task that performs the store's disk writes has exited.
     #[error("the store's I/O worker has stopped")]
     Stopped,
 }

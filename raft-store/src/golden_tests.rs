@@ -1,6 +1,10 @@
-//! Golden-file tests that freeze the encoding of every on-disk record, so that later builds can
-//! read a store written today. If one fails, add a new format version instead of regenerating the
-//! file.
+//! Golden-file tests that freeze the encoding of every on-disk record of the Raft store, so that
+//! later builds can read a store written today. If a test fails, add a new format version instead
+//! of regenerating the file.
+//!
+//! "Frame" has two meanings here. The `frame` module wraps one record in a checksummed header that
+//! names its format, such as `record::STORE`. The `Frame` type is a group of key-value writes in a
+//! segment file.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,6 +96,7 @@ fn vote_encoding_is_stable() {
     let decode = |bytes: &[u8]| record::decode_vote(bytes).unwrap();
     let mut vote = Vote::new(7, 0x1234_5678_9abc_def0);
     assert_golden("vote-v1.bin", &vote, record::encode_vote, decode);
+    // A vote is committed once a quorum has granted it.
     vote.commit();
     assert_golden("vote-committed-v1.bin", &vote, record::encode_vote, decode);
     assert_golden(
@@ -149,9 +154,9 @@ fn snapshot_encoding_is_stable() {
     assert_golden("snapshot-chunk-v1.bin", &chunk, encode, decode);
 }
 
-/// The segment engine appends frames (atomic groups of writes) to segment files. Headers and frames
-/// are padded to whole blocks; the golden files omit most of the padding. A segment's salt seeds
-/// the checksums of its frames.
+/// The segment engine, one of the store's key-value back ends, appends frames (atomic groups of
+/// writes) to segment files. Headers and frames are padded to whole blocks; the golden files omit
+/// most of the padding. A segment's salt seeds the checksums of its frames.
 #[test]
 fn segment_encoding_is_stable() {
     let header = SegmentHeader {

@@ -22,7 +22,8 @@ use crate::{Engine, StoreConfig, StoreTypes};
 const MAX_GROUP_JOBS: usize = 4096;
 
 /// Performs every write of the store: takes the queued jobs, writes them, syncs once and
-/// acknowledges them. Exits when the log store and the state machine store are dropped.
+/// acknowledges them. Exits when the senders of its jobs, `LogStore` and `StateMachineStore`, are
+/// dropped.
 pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
     /// Executes the jobs against the engine. The worker only decides when each step runs.
@@ -32,6 +33,8 @@ pub struct IoWorker<C: StoreTypes> {
 }
 
 impl<C: StoreTypes> IoWorker<C> {
+    /// `shared` is the in-memory log state that the log's readers also use. `recovered` is what
+    /// startup found on disk.
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         jobs: mpsc::Receiver<Job<C>>,
@@ -113,6 +116,7 @@ impl<C: StoreTypes> IoWorker<C> {
         self.jobs.blocking_recv().map(Some)
     }
 
+    /// The async equivalent of `next_blocking`.
     async fn next_async(&mut self) -> Option<Option<Job<C>>> {
         if self.writer.has_work() {
             // Yield so that background work does not starve other tasks.
@@ -155,7 +159,7 @@ impl<C: StoreTypes> IoWorker<C> {
         group
     }
 
-    /// Mutation testing only: acknowledges the group before it is synced.
+    /// Acknowledges the group before it is synced, but only if a test has enabled that bug.
     fn inject_ack_before_sync(&mut self, group: &mut WriteGroup<C>) {
         if self.mutant.is(Mutant::AckBeforeSync) {
             self.writer.complete_group(group);

@@ -1,5 +1,6 @@
 //! The requests that the Raft log and snapshot stores send to the I/O worker, which performs all
-//! disk writes.
+//! disk writes. A `Write` puts or removes one key in a `Tree`, a keyspace of the underlying
+//! key-value engine.
 
 use openraft::LogId;
 use openraft::storage::LogFlushed;
@@ -9,7 +10,8 @@ use crate::{StoreError, StoreTypes, Tree, Write};
 
 /// A request to the I/O worker. Jobs run in order unless a variant says otherwise.
 pub(crate) enum Job<C: StoreTypes> {
-    /// Appends the log entries `first_index..=last_index`. `callback` is called after the sync.
+    /// Appends the log entries `first_index..=last_index`, which `writes` holds in encoded form.
+    /// `callback` is called after the sync.
     Append {
         writes: Vec<Write>,
         first_index: u64,
@@ -21,8 +23,9 @@ pub(crate) enum Job<C: StoreTypes> {
         writes: Vec<Write>,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
-    /// Writes the record that makes a snapshot current. `done` is signalled after the sync, and
-    /// from then on the log may be purged up to `last_log_id`.
+    /// Writes the record that makes a snapshot the current one, once its chunks are stored. `done`
+    /// is signalled after the sync, and from then on the log may be purged up to `last_log_id`, the
+    /// last entry that the snapshot covers.
     CommitSnapshot {
         writes: Vec<Write>,
         last_log_id: Option<LogId<u64>>,
@@ -38,7 +41,8 @@ pub(crate) enum Job<C: StoreTypes> {
     /// background. The job is deferred until a durable snapshot covers those entries, because
     /// openraft requests the purge before the snapshot that it is installing has been stored.
     Purge { up_to: LogId<u64> },
-    /// Deletes a range of keys incrementally, in the background.
+    /// Deletes a range of keys, such as the chunks of an obsolete snapshot, incrementally in the
+    /// background.
     DeleteRange(RangeDelete),
     /// Fails all deferred and future jobs after a snapshot could not be installed. The node is
     /// about to stop.

@@ -8,13 +8,16 @@
 //! snapshot  sequence (8) | chunk (4) | part (2)
 //! ```
 
-// Keys of the `meta` tree.
+// Keys of the `meta` tree. Their values are, in order: the version of this key layout, the Raft
+// vote, the IDs of the last committed and last purged log entries, and the record that describes
+// the current snapshot.
 pub(crate) const FORMAT: &[u8] = b"format";
 pub(crate) const VOTE: &[u8] = b"vote";
 pub(crate) const COMMITTED: &[u8] = b"committed";
 pub(crate) const PURGED: &[u8] = b"purged";
 pub(crate) const SNAPSHOT: &[u8] = b"snapshot";
 
+/// Width of the part number at the end of a key.
 const PART_BYTES: usize = 2;
 const LOG_KEY_BYTES: usize = 8 + PART_BYTES;
 

@@ -8,14 +8,16 @@ use crate::StoreTypes;
 
 /// The newest log entries, contiguous up to the end of the log.
 ///
-/// An entry is never evicted before it is written to the storage engine, so any entry that is not
-/// cached can be read from the engine.
+/// An entry is cached as soon as it is appended, and written to the on-disk storage engine later.
+/// It is never evicted before that write, so any entry that is not cached can be read from the
+/// engine.
 #[derive(Debug)]
 pub(crate) struct LogCache<C: StoreTypes> {
+    /// Oldest first.
     entries: VecDeque<CachedEntry<C>>,
     bytes: usize,
     limits: CacheLimits,
-    /// Entries below this index have been written to the engine.
+    /// Entries below this index have been written to the engine (or purged), and may be evicted.
     written_end: u64,
 }
 

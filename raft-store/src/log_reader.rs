@@ -1,8 +1,8 @@
 //! Read path of the Raft log, and the in-memory log state shared by readers and the *I/O worker*,
 //! which performs all of the store's disk writes.
 //!
-//! Recent entries come from the cache and older ones from the storage engine. An appended entry is
-//! readable at once, even before it is synced.
+//! Recent entries come from an in-memory cache and older ones from the storage engine, a key-value
+//! store. An appended entry is readable at once, even before it is synced.
 
 use std::fmt;
 use std::fmt::Debug;
@@ -23,7 +23,8 @@ pub struct LogReader<C: StoreTypes> {
     shared: Arc<SharedLog<C>>,
 }
 
-/// Log state shared by the log store, its readers and the I/O worker.
+/// Log state shared by the `LogStore` (through which openraft changes the log), the readers and the
+/// I/O worker.
 pub(crate) struct SharedLog<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     /// Records the store's first error, which the node reports when it stops.
@@ -39,10 +40,12 @@ pub(crate) struct LogView<C: StoreTypes> {
     pub(crate) committed: Option<LogId<u64>>,
     /// The ID of the last entry purged from the start of the log because a snapshot covers it.
     pub(crate) purged: Option<LogId<u64>>,
-    /// The first index that can be read.
+    /// The first index that can be read. Earlier entries may still be on disk, because purged
+    /// entries are deleted in the background.
     pub(crate) first_index: u64,
     /// The ID of the last entry, or the last purged ID if the log is empty.
     pub(crate) last: Option<LogId<u64>>,
+    /// The newest entries, including all that have not been written to the engine yet.
     pub(crate) cache: LogCache<C>,
 }
 
@@ -193,8 +196,9 @@ impl<C: StoreTypes> LogReader<C> {
     }
 
     /// Returns the index and payload of the entries in `from..to`, skipping blank and membership
-    /// entries. Stops at the first entry that has been purged. Also stops rather than exceed
-    /// `max_bytes`, but the first entry is read whatever its size.
+    /// entries. Stops at the first entry that has been purged, so the result is empty if entry
+    /// `from` has been. Also stops rather than exceed `max_bytes`, but the first entry is read
+    /// whatever its size.
     pub fn payloads(
         &self,
         from: u64,

@@ -71,10 +71,11 @@ impl<C: StoreTypes> LogStore<C> {
 
     async fn send(&self, job: Job<C>) -> Result<(), StoreError> {
         let result = self.jobs.send(job).await;
-        // The worker exits only after a failure or when the node shuts down.
+        // Sending fails only if the worker is gone. Report the store's first error, if any.
         result.map_err(|_| self.shared.health().error().unwrap_or(StoreError::Stopped))
     }
 
+    /// Queues `job` and waits on `done` until the worker has synced it.
     async fn send_and_wait(
         &self,
         job: Job<C>,
@@ -99,7 +100,7 @@ impl<C: StoreTypes> LogStore<C> {
                 .purged
                 .is_some_and(|purged| purged.index >= log_id.index)
             {
-                // Already applied and purged, so it must not be stored.
+                // A snapshot already covers this entry and the log has been purged past it.
                 continue;
             }
             let bytes = record::encode_entry(&entry);

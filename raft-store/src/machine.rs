@@ -19,19 +19,24 @@ pub trait Machine: Send + Sync + 'static {
     /// command that is merely rejected is reported in the `Reply`.
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Self::Reply, MachineError>;
 
-    /// Advances past a blank entry or a joint (transitional) membership entry.
+    /// Advances past an entry that the machine does not act on: a new leader's blank entry, or the
+    /// joint (transitional) configuration of a membership change.
     fn skip(&mut self, index: u64) -> Self::Reply;
 
     /// Applies a non-joint membership entry. `voters` is the complete voter set, and may be
     /// unchanged.
     fn apply_voters(&mut self, index: u64, voters: &BTreeSet<u64>) -> Self::Reply;
 
-    /// Takes a point-in-time copy in O(1). It is encoded later, off the apply path.
+    /// Takes a point-in-time copy of the state for a snapshot, in O(1). The copy is encoded later,
+    /// so that applying entries is not held up.
     fn capture(&self) -> Capture;
 
-    /// Whether the machine is keeping a copy of its current state, which a later call to
-    /// [`capture`](Self::capture) may return. Called after each entry. Only machines whose
-    /// snapshots lag behind the newest entry need to implement this.
+    /// Whether the current state is a *snapshot point*: the machine has kept a copy of it, which a
+    /// later call to [`capture`](Self::capture) may return instead of the newest state. The store
+    /// asks after each entry, and remembers the log ID and membership at each such point.
+    ///
+    /// Only a machine that still reads applied entries from the Raft log needs this. It snapshots
+    /// an older state, because the entries that a snapshot covers may be purged.
     fn is_snapshot_point(&self) -> bool {
         false
     }
@@ -44,8 +49,8 @@ pub trait Machine: Send + Sync + 'static {
         chunks: &[Bytes],
     ) -> Result<Self::State, MachineError>;
 
-    /// Installs a restored state and returns the previous one, so that the caller can drop it,
-    /// which may be slow, outside the lock.
+    /// Installs a restored state and returns the previous one. Dropping a state may be slow, so the
+    /// caller does that after releasing its lock on the machine.
     fn replace(&mut self, restored: Self::State) -> Self::State;
 }
 
@@ -59,8 +64,8 @@ pub struct Capture {
 
 /// Encodes a point-in-time copy of the state, chunk by chunk.
 pub trait SnapshotEncoder: Send + 'static {
-    /// Returns the next chunk, or `None` when finished. A chunk is about 100 KiB unless a single
-    /// row is larger.
+    /// Returns the next chunk, or `None` when finished. A chunk is about 100 KiB, unless a single
+    /// item of the state is larger.
     fn next_chunk(&mut self) -> Option<Vec<u8>>;
 }
 

@@ -1,4 +1,5 @@
-//! An in-memory storage engine for tests that can simulate crashes, power loss and disk errors.
+//! An in-memory key-value engine for the Raft store, with which tests simulate crashes, power loss
+//! and disk errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,12 +20,13 @@ type Contents = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 #[derive(Default)]
 struct State {
+    /// The contents that reads see, including unsynced writes.
     current: Contents,
     /// The contents as of the last sync.
     synced: Contents,
     write_count: u64,
     sync_count: u64,
-    /// The contents after each batch, if recording is enabled.
+    /// The contents after each batch (`write` call) since `record_crash_states` was called.
     history: Option<Vec<Contents>>,
     /// The error with which every write and sync fails, once set.
     failure: Option<StoreError>,
@@ -63,7 +65,7 @@ impl MemoryEngine {
         self.lock().failure = Some(error);
     }
 
-    /// Returns the number of successful `write` and `sync` calls.
+    /// Returns the numbers of successful `write` and `sync` calls, in that order.
     pub fn call_counts(&self) -> (u64, u64) {
         let state = self.lock();
         (state.write_count, state.sync_count)

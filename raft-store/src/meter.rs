@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Log and snapshot sizes for the snapshot policy, which takes a snapshot when the log has outgrown
-/// the state. Clones share the counters.
+/// The size of the newest snapshot and of the log applied since. The node compares the two to
+/// decide when to take the next snapshot. Clones share the counters.
 #[derive(Clone, Debug, Default)]
 pub struct StoreMeter {
     counters: Arc<Counters>,
@@ -52,7 +52,8 @@ impl StoreMeter {
         self.counters.applied_entries.fetch_add(1, Relaxed);
     }
 
-    /// The position that a snapshot captured now would cover.
+    /// The bytes and entries applied so far. Read this when the state is captured (copied) for a
+    /// snapshot, and pass it to `record_snapshot` once that snapshot is stored.
     pub(crate) fn position(&self) -> MeterPosition {
         MeterPosition {
             bytes: self.counters.applied_bytes.load(Relaxed),
@@ -85,6 +86,7 @@ mod tests {
         let meter = StoreMeter::default();
         let apply = |entries| (0..entries).for_each(|_| meter.record_applied(10));
         apply(100);
+        // This node starts building a snapshot. A newer one from the leader is installed first.
         let build_position = meter.position();
         apply(10);
         let install_position = meter.position();

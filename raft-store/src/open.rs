@@ -19,8 +19,9 @@ use crate::{
 /// An opened store: the log, the state machine, and the I/O worker that both depend on.
 pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
 
-/// Opens the store in `engine`: validates it, cleans up after a crash, and restores `machine` from
-/// the newest snapshot. openraft then re-applies the later entries up to the stored commit index.
+/// Opens the store in the key-value `engine`: validates it, cleans up after a crash, and restores
+/// `machine`, the application's state machine, from the newest snapshot. openraft then re-applies
+/// the later entries up to the stored commit index.
 ///
 /// No write is acknowledged until the returned worker runs.
 pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
@@ -30,8 +31,9 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
 ) -> Result<OpenedStore<C>, StoreError> {
     let machine: SharedMachine<C> = machine;
     let recovered = recovery::recover::<C>(engine.as_ref())?;
-    // Holds the store's first error.
+    // Shared by all parts of the store, to record the first error that any of them encounters.
     let health = StoreHealth::new();
+    // Tracks the log and snapshot sizes, which decide when the next snapshot is due.
     let meter = StoreMeter::default();
     let current_snapshot = recovered.snapshot.clone().map(|record| {
         let snapshot = StoredSnapshot::new(Arc::clone(&engine), record);
@@ -40,12 +42,14 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     let applied = match &current_snapshot {
         Some(snapshot) => {
             restore_snapshot(snapshot, &*machine)?;
-            // The meter tracks log and snapshot sizes, which decide when the next snapshot is due.
+            // Nothing has been applied yet, so the meter's position is zero and this only records
+            // the size of the snapshot.
             meter.record_snapshot(meter.position(), snapshot.total_bytes());
             AppliedState::from_meta(&snapshot.meta())
         }
         None => AppliedState::default(),
     };
+    // The queue of write jobs, from the log store and the snapshot store to the I/O worker.
     let (sender, receiver) = mpsc::channel(config.queue_capacity.max(1));
     let view = initial_log_view(&recovered, &config);
     let shared = SharedLog::new(Arc::clone(&engine), health.clone(), view);
@@ -114,6 +118,7 @@ fn restore_snapshot<R>(
     }
     let last_index = snapshot.meta().last_log_id.map(|log_id| log_id.index);
     let chunks = loaded.chunks()?;
+    // The outer error is a poisoned lock; the inner one means that the machine rejected the data.
     let restored = state_machine_store::restore_machine(machine, last_index, &chunks)?;
     restored.map_err(|error| StoreError::machine(location(), error))
 }

@@ -1,8 +1,9 @@
 //! Stores a large value as several small *parts* under consecutive keys.
 //!
-//! sled, one of the Raft store's key-value engines, moves a page larger than a quarter of its
-//! segment size to a separate blob file, which it never syncs. A page holds about 16 values, so
-//! limiting each value to [`MAX_PART_BYTES`] avoids blob files.
+//! sled, one of the Raft store's key-value engines, keeps about 16 values in each *page*, and
+//! writes pages to 4 MiB regions of its file called *segments*. A page larger than a quarter of a
+//! segment goes to a separate blob file instead, which sled never syncs. Limiting each value to
+//! [`MAX_PART_BYTES`] avoids blob files.
 
 use crate::{Engine, StoreError, Tree, Write, keys};
 
@@ -45,8 +46,8 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Reads a value stored by [`put`], or `None` if its first part is absent. Other missing parts are
-/// detected later, by the value's checksum.
+/// Reads a value stored by [`put`], or `None` if its first part is absent. Other missing parts go
+/// unnoticed here; the caller detects them when it verifies the checksum inside the value.
 pub(crate) fn get(
     engine: &dyn Engine,
     tree: Tree,

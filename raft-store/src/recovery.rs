@@ -4,9 +4,12 @@
 //!
 //! The store lives in a key-value `Engine` with three *trees* (keyspaces): metadata, log entries
 //! and snapshot chunks. Each snapshot's chunks are keyed by its local *sequence* number, and the
-//! *snapshot record* in the metadata tree says which snapshot is current. Each metadata record is
-//! stored as a checksummed `frame`. The `keys` module defines the record's key, and the `record`
-//! module its format (magic bytes and version).
+//! *snapshot record* in the metadata tree says which snapshot is current. A large log entry is
+//! split into numbered *parts*, each under its own key.
+//!
+//! Each metadata record is stored as a `frame`: a checksummed header followed by the data. The
+//! constants in `keys` are the keys of these records, and those in `record` are their formats
+//! (magic bytes and version).
 
 use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;
@@ -24,11 +27,13 @@ const KEY_SCAN_LIMIT: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct RecoveredState {
     pub(crate) vote: Option<Vote<u64>>,
+    /// The last entry known to be committed.
     pub(crate) committed: Option<LogId<u64>>,
     /// The last entry that was removed from the front of the log.
     pub(crate) purged: Option<LogId<u64>>,
-    /// `None` if the log is empty.
+    /// The first and last entry after `purged`, or `None` if the log is empty.
     pub(crate) log: Option<LogBounds>,
+    /// Describes the current snapshot, if there is one.
     pub(crate) snapshot: Option<SnapshotRecord>,
 }
 
@@ -81,7 +86,8 @@ pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredSta
     Ok(recovered)
 }
 
-/// Returns whether the store is new (empty). Fails if its layout version is missing or unsupported.
+/// Checks the record that holds the version of the store's key layout, and returns whether the
+/// store is new (empty). Fails if the version is too new, or if a store with data has no version.
 fn check_format(engine: &dyn Engine) -> Result<bool, StoreError> {
     let decode = |bytes: &[u8]| frame::decode::<StoreRecord>(record::STORE, bytes);
     if let Some(store_record) = read_meta(engine, keys::FORMAT, decode)? {
@@ -152,9 +158,10 @@ fn check_purged(recovered: &RecoveredState) -> Result<(), StoreError> {
 
 /// Discards a log that the snapshot supersedes, and returns the write that records the purge.
 ///
-/// A crash between installing a snapshot and purging leaves a log that does not extend past the
-/// snapshot. That log may conflict with the snapshot (it can have a later term and still be
-/// shorter), so all of it is dropped.
+/// A crash between installing a snapshot from the leader and purging the log leaves a log that does
+/// not extend past the snapshot. That log may conflict with the snapshot (it can have a later term
+/// and still be shorter), so all of it is dropped. Only `recovered` is changed here; the caller
+/// applies the write and deletes the entries.
 fn discard_superseded_log(recovered: &mut RecoveredState) -> Option<Write> {
     let snapshot_last = recovered.snapshot_last_log_id()?;
     let (_, last) = recovered.log?;
@@ -205,8 +212,9 @@ struct LogKeyChecker {
     next_index: u64,
     /// The next expected part number of entry `next_index - 1`.
     next_part: u16,
-    /// Whether entry `next_index` has later parts but no part 0. It was being written or removed
-    /// when the process stopped, so no entry may follow it.
+    /// Whether entry `next_index` has later parts but no part 0. Such an entry was being written or
+    /// removed when the process stopped. It does not count as part of the log, and no entry may
+    /// follow it.
     is_torn: bool,
 }
 
@@ -264,8 +272,8 @@ fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
 }
 
 /// Checks that the committed entry is in the snapshot or the log. The committed ID is written after
-/// the entries it covers, and those are never truncated. A missing committed ID is harmless,
-/// because the leader sends it again.
+/// the entries it covers, and those are never truncated, so a missing entry means that data was
+/// lost. A store without a committed ID is valid, because the leader sends the ID again.
 fn check_committed<C: StoreTypes>(
     engine: &dyn Engine,
     recovered: &RecoveredState,
@@ -304,6 +312,7 @@ fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(
     match &recovered.snapshot {
         None => remove_range(engine, Tree::Snapshot, &[], keys::UPPER_BOUND)?,
         Some(record) => {
+            // Keep only the sequence numbers in `from..to`, which is the current snapshot's.
             let (from, to) = (record.sequence, record.sequence + 1);
             remove_range(engine, Tree::Snapshot, &[], &keys::snapshot(from))?;
             remove_range(
@@ -317,6 +326,7 @@ fn remove_leftovers(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(
     Ok(())
 }
 
+/// Deletes the keys in `from..to`. An empty `from` means the start of the tree.
 fn remove_range(engine: &dyn Engine, tree: Tree, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
     loop {
         let keys = engine.keys(tree, from, to, KEY_SCAN_LIMIT)?;

@@ -1,7 +1,8 @@
 //! A running digest of a sled database's contents, used at startup to detect lost writes.
 //!
-//! When sled finds damage in an older part of its log, it skips the rest of that segment and
-//! replays the later ones, so the newest write can survive while a Raft vote is lost.
+//! sled keeps its data in a log of its own, divided into *segments*. When it finds damage in an
+//! older segment, it skips the rest of that segment and replays the later ones. The newest write
+//! can therefore survive while an earlier one, such as a Raft vote, is silently lost.
 //!
 //! Each batch of writes is preceded by an *intent record*, which holds the digest before and after
 //! the batch. A crash leaves a prefix of all writes, so intact contents match one of the two
@@ -29,15 +30,18 @@ const INTENT_KEY: &[u8] = b"intent";
 /// How long the startup scan may go without reading a key before it is considered stalled.
 const SCAN_STALL_TIMEOUT_SECS: u32 = 60;
 
+/// Summarises the database after a number of batches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SledDigest {
     batch_count: u64,
-    /// XOR of the hashes of all key-value pairs.
+    /// XOR of the hashes of all key-value pairs. Applying a pair's hash again removes that pair.
     hash: u64,
 }
 
 impl SledDigest {
-    /// Batches applied since the database was created.
+    /// Batches applied since the database was created. The hash cannot reveal that the newest
+    /// batches were lost together with their intent records, so at startup the caller compares this
+    /// count with one kept outside the database.
     pub(crate) fn batch_count(self) -> u64 {
         self.batch_count
     }
@@ -75,7 +79,8 @@ impl SledDigest {
     /// Reads the whole database and checks it against the last intent record.
     ///
     /// The scan runs on its own thread because sled may panic on a damaged page, and retries
-    /// forever on a lost one. A stalled thread is abandoned: the error ends the process.
+    /// forever on a lost one. A stalled thread is left running, which is harmless because the
+    /// returned error ends the process.
     pub(crate) fn recover(
         path: &Path,
         db: &sled::Db,

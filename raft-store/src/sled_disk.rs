@@ -1,7 +1,11 @@
 //! File-level handling of a sled database: crash-safe creation, and the syncs that sled omits.
 //!
+//! sled is an embedded key-value database. Its directory holds the data file `db`, the settings
+//! file `conf`, large values in `blobs`, and `snap.*` files. Those are snapshots of sled's own page
+//! table, unrelated to Raft snapshots.
+//!
 //! sled's `flush` returns before the data would survive a power loss. [`SledDisk`] closes that gap;
-//! see the design record `0009-sled-durability.md`.
+//! see `docs/adr/0009-sled-durability.md`.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -27,7 +31,7 @@ pub(crate) struct SledDisk {
 }
 
 /// Marker file that exists while the database is being created. sled could mistake the files of an
-/// interrupted creation for corruption, so they are deleted if the marker is found.
+/// interrupted creation for corruption, so `prepare` deletes them if it finds the marker.
 const CREATION_MARKER: &str = "unfinished";
 
 /// Whether [`prepare`] would keep what is in `directory` rather than start a new database.

@@ -6,7 +6,10 @@
 //! syncs fail with the same error.
 //!
 //! sled stores its pages in a log of its own, unrelated to the Raft log, in a data file that is
-//! divided into fixed-size *segments*.
+//! divided into fixed-size *segments*. It frees a segment by *compacting* it, that is, by copying
+//! its live pages elsewhere. It may overwrite the freed segment as soon as it has filled two more,
+//! even if the copies are not yet durable. A power loss at that point could lose data that had
+//! already been synced, so this engine syncs before sled gets that far.
 
 use std::mem::ManuallyDrop;
 use std::panic::AssertUnwindSafe;
@@ -30,20 +33,19 @@ use crate::{Engine, KeyValue, StoreError, Tree, Write, batches, sled_disk};
 /// it go to blob files, which sled never syncs.
 const SEGMENT_BYTES: usize = 4 << 20;
 
-/// A sled page holds 16 values, and up to 24 while it changes. This crate splits values into parts
-/// of at most `MAX_PART_BYTES`, so that a page never becomes a blob.
+/// A sled page holds 16 values, and up to 24 while pages are being merged. This crate splits values
+/// into parts of at most `MAX_PART_BYTES`, so that a page never goes to a blob file.
 const _: () = assert!(24 * MAX_PART_BYTES < SEGMENT_BYTES / 4);
 
 /// Forces a sync once sled has written this much since the last one.
 ///
-/// sled reuses a segment once its contents were copied elsewhere, even if the copy is not durable,
-/// but it fills two more segments first. Syncing every half segment is early enough, because one
-/// batch adds less than another half.
+/// The sync must come before sled has filled two segments and can overwrite a compacted one. Half a
+/// segment is early enough, because the batch that crosses this limit adds less than another half.
 const MAX_UNSYNCED_BYTES: i64 = SEGMENT_BYTES as i64 / 2;
 
-/// Interval of sled's flush thread, which must run because nothing else frees segments. The thread
-/// compacts segments for half of the interval and then syncs. It would have to fill two segments in
-/// that time for sled to overwrite data whose copy is not yet durable.
+/// Interval of sled's background flush thread, which must run because nothing else frees segments.
+/// The thread compacts segments for half of the interval and then syncs. That time must be too
+/// short to fill two segments, or sled could overwrite data whose copy is not yet durable.
 const FLUSH_INTERVAL_MS: u64 = 100;
 
 /// Tuning options for a sled database.
@@ -71,9 +73,10 @@ pub struct SledEngine {
     disk: SledDisk,
     /// Locked for the whole of each write and sync.
     integrity: Mutex<Integrity>,
-    /// sled's log position at the last sync.
+    /// The value of `log_position` at the last sync. Anything that sled has written beyond it may
+    /// not be durable.
     synced_position: AtomicI64,
-    /// Estimated bytes written since the last flush.
+    /// Estimated size of the batches given to sled since the last flush.
     unflushed_bytes: AtomicUsize,
     /// The first write or sync error.
     failure: OnceLock<StoreError>,
@@ -83,9 +86,11 @@ pub struct SledEngine {
 
 /// State that lets the next startup detect lost writes.
 struct Integrity {
-    /// Hash of the contents and count of the batches, stored inside the database.
+    /// A hash of all keys and values, and the number of batches applied. It is stored inside the
+    /// database, and reveals a lost write that later writes have survived.
     digest: SledDigest,
-    /// Count of the synced batches, stored outside the database.
+    /// The number of batches that have been synced. It is stored in a separate file, and reveals
+    /// the loss of the newest batches.
     watermark: Watermark,
 }
 
@@ -101,7 +106,8 @@ impl SledEngine {
     }
 
     pub fn open_with(path: &Path, options: &SledOptions) -> Result<Self, StoreError> {
-        // Creates the directory, or removes what a crash left behind and sled would reject.
+        // Creates the directory and the watermark file for a new database, and removes any
+        // leftovers of a crash that sled would reject.
         sled_disk::prepare(path)?;
         let watermark = Watermark::open(path)?;
         let config = sled::Config::new()
@@ -119,6 +125,7 @@ impl SledEngine {
             }
         };
         let data_path = path.join("db");
+        // Reads the whole database, and fails if its contents do not match the stored digest.
         let digest = SledDigest::recover(&data_path, &db, &trees)?;
         // Fails if fewer batches were recovered than had been synced.
         watermark.check(&data_path, digest.batch_count())?;
@@ -222,8 +229,8 @@ impl SledEngine {
         Ok(())
     }
 
-    /// Flushes often enough to keep sled's write queue short, and syncs often enough that sled
-    /// never reuses a segment whose moved contents are not yet durable.
+    /// Flushes once a full batch's worth of data (`MAX_BATCH_BYTES`) has accumulated, because sled
+    /// can deadlock if its write queue grows long. Syncs once `MAX_UNSYNCED_BYTES` is exceeded.
     fn flush_or_sync_if_due(&self, written_bytes: usize) -> Result<(), StoreError> {
         let unflushed = self
             .unflushed_bytes
@@ -320,7 +327,8 @@ impl Engine for SledEngine {
     fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
         let cost = batch.iter().map(batches::write_cost).sum();
         self.mutate(|integrity| {
-            // Record the batch in the digest first, so that the next startup can verify it.
+            // First store the digests from before and after this batch. Whether or not the batch
+            // survives a crash, the contents must match one of the two at the next startup.
             let prepared = integrity.digest.prepare(&self.db, &self.trees, &batch);
             let result = prepared.and_then(|()| self.write_batch(batch));
             result.map_err(|error| sled_error("write", &self.data_path(), &error))?;
@@ -377,6 +385,7 @@ impl Engine for SledEngine {
 
 impl Drop for SledEngine {
     fn drop(&mut self) {
+        // After an error, leak the database: sled syncs when dropped, and panics if that fails.
         let has_failed = self.failure.get().is_some() || self.watchdog.has_seen_error();
         if has_failed {
             return;
@@ -423,6 +432,7 @@ mod tests {
             let mut write = |writes: Vec<Write>| {
                 for batch in batches::split(writes) {
                     engine.write(batch).unwrap();
+                    // A count of zero means that this write triggered a flush.
                     if engine.unflushed_bytes.load(Ordering::Relaxed) == 0 {
                         let position = log_position(&engine.db);
                         max_flush_bytes = max_flush_bytes.max(position - last_flush_position);

@@ -44,6 +44,7 @@ impl SledWatchdog {
         })
     }
 
+    /// Whether the watchdog has found that sled recorded an I/O error.
     pub(crate) fn has_seen_error(&self) -> bool {
         self.error_seen.load(Ordering::Acquire)
     }

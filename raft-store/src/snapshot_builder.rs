@@ -14,7 +14,8 @@ use crate::{Offload, SnapshotEncoder, StoreError, StoreMeter, StoreTypes};
 /// Encodes and stores one captured state while later entries continue to be applied.
 pub struct SnapshotBuilder<C: StoreTypes> {
     snapshots: Arc<SnapshotStore<C>>,
-    /// An encoder for the copied state, and the log position that the state reflects. The mutex is
+    /// An encoder for the copied state, with the last log ID and membership that the state
+    /// reflects. If copying failed, this holds the error until `build` can return it. The mutex is
     /// needed only because openraft requires builders to be `Sync`.
     captured: Mutex<Result<CapturedState, StoreError>>,
     /// Whether to encode on the blocking thread pool or in the calling task.
@@ -62,6 +63,8 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
             snapshot_id: applied.snapshot_id(writer.digest()),
             last_membership: applied.membership,
         };
+        // Makes this the current snapshot, unless a newer one was stored in the meantime. `stored`
+        // is whichever is then current.
         let stored = writer.commit(&meta).await?;
         self.meter
             .record_snapshot(self.position, stored.total_bytes());
@@ -69,7 +72,8 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
     }
 }
 
-/// Encodes the next chunk where `offload` says, and hands the encoder back with it.
+/// Encodes the next chunk of the snapshot, in this task or on the blocking thread pool. Returns the
+/// encoder and the chunk, which is `None` once the snapshot is complete.
 async fn next_chunk(
     mut encoder: Box<dyn SnapshotEncoder>,
     offload: Offload,

@@ -9,7 +9,8 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::StoreError;
 use crate::snapshot_store::StoredSnapshot;
 
-/// The contents of a snapshot: an ordered list of chunks and their digest.
+/// The contents of a Raft snapshot: an ordered list of chunks and their digest. Despite the name,
+/// it is not a file of its own: stored chunks are values in the Raft store's key-value engine.
 ///
 /// A snapshot received from another node is held in memory. A local one is read from disk chunk by
 /// chunk, so sending it needs no in-memory copy of the state. Its chunks are not deleted while a

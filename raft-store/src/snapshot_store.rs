@@ -1,9 +1,15 @@
 //! Stores Raft snapshots in the key-value engine and deletes the ones that have been replaced.
-//! Reads go straight to the engine; writes are sent as `Job`s to the store's I/O worker.
+//! Reads go straight to the engine. Writes are sent as `Job`s to the store's *I/O worker*, which
+//! performs all disk writes.
+//!
+//! A snapshot is stored as a series of *chunks*, which hold the encoded state machine, and one
+//! `SnapshotRecord`, which holds its Raft metadata, size and hash. A local *sequence number*
+//! prefixes the keys of its chunks, so several snapshots can be on disk at once. To *commit* a
+//! snapshot is to make it the current one by writing its record; this is unrelated to Raft commits.
 //!
 //! The engine has separate keyspaces, called *trees*, for chunks and for metadata. `keys` builds
-//! their keys, `frame` encodes a value in one of the formats named in `record`, and `parts` splits
-//! a large value across several keys.
+//! their keys, `frame` adds a checksummed header for one of the formats named in `record`, and
+//! `parts` splits a large value across several keys.
 //!
 //! A snapshot's chunks are written first, under a new sequence number. The record that points to
 //! them is written and synced last, so a crash never leaves an incomplete snapshot current.
@@ -27,7 +33,7 @@ use crate::{
 pub(crate) struct SnapshotStore<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     jobs: mpsc::Sender<Job<C>>,
-    /// Holds the first error of the store.
+    /// Holds the first error of the store, which is fatal to the node.
     health: StoreHealth,
     /// A `SnapshotWriter` buffers chunks until they total this many bytes, then writes and syncs
     /// them.
@@ -60,6 +66,7 @@ impl StoredSnapshot {
         self.record.meta()
     }
 
+    /// The hash of all chunks.
     pub(crate) fn digest(&self) -> u128 {
         self.record.digest
     }
@@ -72,6 +79,7 @@ impl StoredSnapshot {
         self.record.chunk_count as usize
     }
 
+    /// Reads the chunk at `index` from the engine and verifies its checksum.
     pub(crate) fn chunk(&self, index: usize) -> Result<Bytes, StoreError> {
         let count = self.record.chunk_count;
         let location = || {
@@ -155,8 +163,8 @@ impl<C: StoreTypes> SnapshotStore<C> {
         }
     }
 
-    /// Reports that a snapshot could not be installed. This is fatal to the node: the I/O worker
-    /// fails all waiting and future jobs.
+    /// Reports that a snapshot received from the leader could not be installed. This is fatal to
+    /// the node: the I/O worker fails all waiting and future jobs.
     pub(crate) async fn abort(&self, error: &StoreError) {
         self.health.fail(error);
         let error = error.clone();
@@ -197,6 +205,8 @@ impl<C: StoreTypes> SnapshotStore<C> {
         Ok(snapshot)
     }
 
+    /// Sends `job` to the I/O worker and waits for its result on `done`. If the worker has exited,
+    /// returns the store's first error, or `Stopped` if there was none.
     async fn send_and_wait(
         &self,
         job: Job<C>,
@@ -225,7 +235,7 @@ impl<C: StoreTypes> SnapshotStore<C> {
 
 impl State {
     /// Makes `snapshot` current. Returns the sequence numbers of replaced snapshots that are no
-    /// longer referenced.
+    /// longer referenced, whose chunks the caller must delete.
     fn set_current(&mut self, snapshot: Arc<StoredSnapshot>) -> Vec<u64> {
         if let Some(old) = self.current.replace(snapshot) {
             self.retired
@@ -239,15 +249,18 @@ impl State {
     }
 }
 
-/// Writes the chunks of one snapshot, syncing after every `sync_bytes`.
+/// Writes the chunks of one snapshot, syncing after every `sync_bytes`. If it is dropped without a
+/// commit, the chunks already written remain until recovery deletes them at the next startup.
 pub(crate) struct SnapshotWriter<'store, C: StoreTypes> {
     store: &'store SnapshotStore<C>,
     sequence: u64,
     chunk_count: u32,
+    /// Total size of the chunks pushed so far, without their headers.
     total_bytes: u64,
     hasher: ChunkHasher,
     /// Chunk writes that have not been sent to the I/O worker yet.
     pending: Vec<Write>,
+    /// Size of the values in `pending`.
     pending_bytes: usize,
 }
 
@@ -290,6 +303,7 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
         self.store.commit(record).await
     }
 
+    /// Sends the buffered writes to the I/O worker and waits until they are synced.
     async fn write_pending(&mut self) -> Result<(), StoreError> {
         if self.pending.is_empty() {
             return Ok(());
@@ -303,6 +317,7 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
     }
 }
 
+/// Wraps `stored` for openraft. Its chunks stay on disk and are read on demand.
 pub(crate) fn to_raft_snapshot<C: StoreTypes>(stored: Arc<StoredSnapshot>) -> Snapshot<C> {
     Snapshot {
         meta: stored.meta(),

@@ -3,8 +3,13 @@
 //! captures and installs snapshots.
 //!
 //! A *capture* is a cheap point-in-time copy of the state, which is encoded into a snapshot later.
-//! Most machines capture their newest state. A machine whose snapshots lag behind instead marks
-//! some entries as *snapshot points*, and captures the state as of one of those.
+//! Two machines are used in production:
+//!
+//! - The machine for the cluster's metadata captures its newest state.
+//! - The machine that stores MQTT messages for persistent sessions leaves them in the Raft log.
+//!   Entries that a snapshot covers may be purged, so its snapshots must end before the oldest
+//!   message that is still needed. It keeps a copy of its state after certain entries, the
+//!   *snapshot points*, and captures one of those earlier states.
 //!
 //! A failure to apply an entry or install a snapshot is fatal: it is recorded in `StoreHealth`, and
 //! the node then stops.
@@ -34,22 +39,24 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 /// The state machine storage handed to openraft.
 pub struct StateMachineStore<C: StoreTypes> {
     machine: SharedMachine<C>,
+    /// The snapshots on disk.
     snapshots: Arc<SnapshotStore<C>>,
+    /// How far `machine` has applied the log.
     applied: AppliedState,
-    /// Log positions at which the machine may still choose to capture a snapshot, oldest first. The
-    /// first is the position of the previous snapshot.
+    /// The value of `applied` at each snapshot point that the machine may still capture, oldest
+    /// first. The machine reports only an index, but a snapshot also needs the term and membership.
     snapshot_points: VecDeque<AppliedState>,
     /// Tracks the sizes of the log and the snapshot, which decide when the next snapshot is due.
     meter: StoreMeter,
     config: StoreConfig,
-    /// Mutation testing only: the state before the newest entry, which the deliberate bug
-    /// `Mutant::SnapshotOffByOne` puts in snapshots.
+    /// The state before the newest entry. Set only if a test enables `Mutant::SnapshotOffByOne`, a
+    /// deliberate bug that puts this outdated state in snapshots.
     stale_capture: Mutex<Option<Box<dyn SnapshotEncoder>>>,
 }
 
 pub(crate) type SharedMachine<C> = Arc<RwLock<dyn DynMachine<<C as RaftTypeConfig>::R>>>;
 
-/// A point-in-time copy of the state, and the log position that it reflects.
+/// A point-in-time copy of the state, and the last log entry and membership that it reflects.
 pub(crate) type CapturedState = (Box<dyn SnapshotEncoder>, AppliedState);
 
 /// The last log entry and the membership that a state reflects.
@@ -67,7 +74,8 @@ impl AppliedState {
         }
     }
 
-    /// Builds an ID from the log position and the digest, so that equal IDs imply equal snapshots.
+    /// Builds an ID from the last log ID and `digest`, the hash of the snapshot's contents, so that
+    /// equal IDs imply equal snapshots.
     pub(crate) fn snapshot_id(&self, digest: u128) -> String {
         let (term, index) = self
             .last_log_id
@@ -132,6 +140,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok(reply)
     }
 
+    /// Verifies a snapshot received from the leader, stores it, and replaces the machine's state
+    /// with it. Snapshots are transferred and stored in pieces, called chunks.
     async fn install(
         &mut self,
         meta: &SnapshotMeta<u64, EmptyNode>,
@@ -141,6 +151,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
             snapshot: meta.snapshot_id.clone(),
             detail,
         };
+        // A damaged snapshot is fatal too. The leader can send it again once this node restarts.
         if !file.verify()? {
             let detail = "its chunks do not match its digest; it must be sent again";
             return Err(rejected(detail.to_owned()));
@@ -156,8 +167,8 @@ impl<C: StoreTypes> StateMachineStore<C> {
         self.restore(last_index, chunks)
             .await?
             .map_err(|error| rejected(error.to_string()))?;
-        // The meter's position is the amount of log applied so far, all of which the snapshot
-        // covers.
+        // The snapshot covers everything applied so far, so the meter's count of log since the last
+        // snapshot restarts from zero. `position` is its running total of entries and bytes.
         let position = self.meter.position();
         let stored = writer.commit(meta).await?;
         self.meter.record_snapshot(position, stored.total_bytes());
@@ -188,7 +199,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         }
     }
 
-    /// Captures the state for a snapshot, with the log position and membership that it reflects.
+    /// Captures the state for a snapshot, with the last log ID and membership that it reflects.
     fn capture(&mut self) -> Result<CapturedState, StoreError> {
         if self.config.mutant.is(Mutant::SnapshotOffByOne)
             && let Some(encoder) = self.take_stale_capture()
@@ -220,7 +231,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         Ok((encoder, snapshot_point))
     }
 
-    /// Does nothing unless a mutation test has enabled the bug that uses `stale_capture`.
+    /// Does nothing unless a test has enabled the deliberate bug that uses `stale_capture`.
     fn save_stale_capture(&mut self) -> Result<(), StoreError> {
         if self.config.mutant.is(Mutant::SnapshotOffByOne) {
             let capture = write_lock(&*self.machine)?.capture();
@@ -254,7 +265,7 @@ pub(crate) fn restore_machine<R>(
         Ok(state) => state,
         Err(error) => return Ok(Err(error)),
     };
-    // Binding the old state drops it after the lock is released.
+    // Dropping the old state can be slow, so keep it in a variable until the lock is released.
     let _previous = write_lock(machine)?.replace(state);
     Ok(Ok(()))
 }
@@ -263,6 +274,8 @@ fn write_lock<M: ?Sized>(machine: &RwLock<M>) -> Result<RwLockWriteGuard<'_, M>,
     machine.write().map_err(|_| poisoned_error())
 }
 
+/// The error for a poisoned lock on the machine. It is displayed as "the state machine failed at an
+/// earlier entry: it panicked, so its state is unknown".
 fn poisoned_error() -> StoreError {
     StoreError::machine("an earlier entry", "it panicked, so its state is unknown")
 }
@@ -319,7 +332,9 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
     ) -> Result<(), StorageError<u64>> {
         let result = self.install(meta, &snapshot).await;
         if let Err(error) = &result {
-            // Fails the store, including the writes that were waiting for this snapshot.
+            // openraft may already have appended entries that follow this snapshot. The store holds
+            // those writes back until the snapshot is durable, which now will never happen. `abort`
+            // fails them and records the fatal error.
             self.snapshots.abort(error).await;
         }
         Ok(result?)

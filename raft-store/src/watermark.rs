@@ -2,10 +2,11 @@
 //! has acknowledged. Both on-disk engines use it: one writes batches to sled, and the other appends
 //! frames (groups of writes) to numbered segment files. Each batch or frame counts as one write.
 //!
-//! A log cannot tell a damaged tail from a write that a crash interrupted. The watermark can: it is
-//! written after the data is durable and before the write is acknowledged, so it is never ahead of
-//! intact data. It is not synced, so after a power loss it may lag and miss damage to the latest
-//! writes. See `docs/adr/0039`.
+//! From the data files alone, recovery cannot tell damage to the newest writes from a write that a
+//! crash interrupted. The watermark is advanced after the data is durable and before the write is
+//! acknowledged, so recovering fewer writes than it records means that data was lost. Advancing it
+//! does not sync, so after a power loss it may lag and miss damage to the latest writes. See
+//! `docs/adr/0039`.
 //!
 //! ```text
 //! "QWMARK01" | writes (8) | first segment (8) | checksum (8)
@@ -34,7 +35,8 @@ const COPY_OFFSETS: [usize; 2] = [0, 4096];
 struct Record {
     /// Durable sled batches or segment frames since the store was created.
     writes: u64,
-    /// The oldest segment file of the segment engine that must exist. Unused by the sled engine.
+    /// The number of the oldest segment file that must exist. Segments are numbered from 1. Unused
+    /// by the sled engine.
     first_segment: u64,
 }
 
@@ -88,6 +90,8 @@ impl Watermark {
         disk::rename(&temporary, &path)
     }
 
+    /// Opens the watermark and loads the newer of its valid copies. A missing file, or one without
+    /// a valid copy, is corruption.
     pub(crate) fn open(directory: &Path) -> Result<Self, StoreError> {
         let path = directory.join(FILE_NAME);
         let bytes = fs::read(&path).map_err(|error| match error.kind() {
@@ -118,8 +122,8 @@ impl Watermark {
         Ok(())
     }
 
-    /// Records that `writes` writes are durable. Does not sync: the page cache outlives the
-    /// process, and the older value left by a power loss is still a valid lower bound.
+    /// Records that a total of `writes` writes are durable. Does not sync: the page cache outlives
+    /// the process, and the older value left by a power loss is still a valid lower bound.
     pub(crate) fn advance(&mut self, writes: u64) -> Result<(), StoreError> {
         assert!(
             writes >= self.record.writes,

@@ -1,6 +1,8 @@
-//! Executes the Raft store's write jobs against the key-value storage engine, in groups that share
-//! one sync. The jobs come from the log and snapshot stores, through the I/O worker that owns the
-//! `Writer`.
+//! Executes the Raft store's write jobs against the key-value storage engine, in *write groups*
+//! that share one sync. A *job* is one requested change, such as appending entries or saving a
+//! vote. The *I/O worker* is the loop that receives the jobs and calls the `Writer`.
+//!
+//! The engine has separate keyspaces, called *trees*, for the log, snapshots and metadata.
 //!
 //! Writes are ordered so that a crash at any point leaves a log without gaps. In particular, a
 //! purge (removal of the oldest entries) is deferred until a durable snapshot covers it. A follower
@@ -52,12 +54,14 @@ pub(crate) struct Writer<C: StoreTypes> {
     /// Appends and truncations that arrived after `deferred_purge` and would leave a gap if they
     /// ran before it.
     deferred_jobs: VecDeque<Job<C>>,
-    /// Previously deferred jobs that can now run.
+    /// Previously deferred jobs whose snapshot is now durable. The I/O worker takes them with
+    /// `pop_ready_job` and passes them to `add_job` again, ahead of any new job.
     ready_jobs: VecDeque<Job<C>>,
-    /// Key ranges that remain to be deleted in the background.
+    /// Key ranges of purged entries and obsolete snapshots. They are deleted in the background,
+    /// which here means a few keys at a time between write groups.
     pending_deletes: VecDeque<RangeDelete>,
-    /// The committed log ID that was last written to the engine. openraft updates only `committed`
-    /// in `shared`, and each sync writes that value if it is newer.
+    /// The committed log ID that was last written to the engine. No job carries this ID: openraft
+    /// updates it in `shared`, and each sync writes the value from there if it is newer.
     persisted_committed: Option<LogId<u64>>,
     /// Number of keys written since background deletion last ran.
     written_keys: usize,
@@ -69,11 +73,13 @@ pub(crate) struct Writer<C: StoreTypes> {
 
 /// Jobs that are written together and share one sync.
 pub(crate) struct WriteGroup<C: StoreTypes> {
+    /// Changes that have not been passed to the engine yet.
     writes: Vec<Write>,
+    /// Estimated size of all writes added to the group.
     bytes: usize,
     /// The index of the last log entry in `writes`, if there is one.
     last_appended: Option<u64>,
-    /// The last log ID of the newest snapshot that this group commits.
+    /// The last log ID of the newest snapshot that this group commits, that is, makes current.
     snapshot_log_id: Option<LogId<u64>>,
     completions: Vec<Completion<C>>,
 }
@@ -82,6 +88,7 @@ pub(crate) struct WriteGroup<C: StoreTypes> {
 enum Completion<C: StoreTypes> {
     /// openraft's callback for an append.
     Log(LogFlushed<C>),
+    /// The reply channel of any other job whose sender waits for the sync.
     Done(oneshot::Sender<Result<(), StoreError>>),
 }
 
@@ -152,8 +159,8 @@ impl<C: StoreTypes> Writer<C> {
         self.failure.is_none() && !(self.ready_jobs.is_empty() && self.pending_deletes.is_empty())
     }
 
-    /// Whether background deletion has finished and some changes are not synced yet. The I/O worker
-    /// then syncs, because the space of deleted keys is freed only by a sync.
+    /// Whether background deletion has finished and some changes are not synced yet. An idle I/O
+    /// worker then syncs, because the space of deleted keys is freed only by a sync.
     pub(crate) fn has_unsynced_deletes(&self) -> bool {
         self.dirty && self.failure.is_none() && self.pending_deletes.is_empty()
     }
@@ -260,6 +267,7 @@ impl<C: StoreTypes> Writer<C> {
         }
     }
 
+    /// Deletes the first few keys of the oldest pending range, and requeues the rest of the range.
     fn delete_step(&mut self) {
         if self.failure.is_some() {
             return;
@@ -289,9 +297,11 @@ impl<C: StoreTypes> Writer<C> {
         }
     }
 
-    /// Writes the committed log ID if it has advanced and its entry has been written. Uses a
-    /// separate batch, because a batch that spans two trees (keyspaces) needs a slow sled
-    /// transaction.
+    /// Writes the committed log ID if it has advanced. Skips it while its entry is still unwritten,
+    /// because startup rejects a log that ends before its committed ID.
+    ///
+    /// The ID gets its own engine write, apart from the log entries, because the sled engine needs
+    /// a slow transaction for a write that spans two trees.
     fn persist_committed(&mut self) {
         let committed = self.shared.lock().committed;
         let Some(committed) = committed.filter(|committed| {
@@ -374,9 +384,9 @@ impl<C: StoreTypes> Writer<C> {
         self.log_end = self.log_end.min(since);
     }
 
-    /// Removes entries newest first. A large entry is stored in several parts, of which part 0 is
-    /// removed first. A crash then leaves a shorter log without gaps, because recovery ignores an
-    /// entry whose part 0 is missing.
+    /// Removes the entries from index `since` onwards, newest first, so that a crash leaves a
+    /// shorter log without gaps. A large entry is stored as numbered parts, one per key. Part 0 is
+    /// removed first, because recovery ignores a last entry whose part 0 is missing.
     fn remove_entries_since(&mut self, since: u64) -> Result<(), StoreError> {
         let mut keys = Vec::new();
         let mut from = keys::log(since);
@@ -390,6 +400,7 @@ impl<C: StoreTypes> Writer<C> {
         }
         let is_continuation_part =
             |key: &[u8]| keys::parse_log(key).is_some_and(|(_, part)| part > 0);
+        // Group the keys by entry, then reverse the entries but not the parts within each.
         let entries = keys.chunk_by(|_, key| is_continuation_part(key));
         let keys = entries.rev().flatten().cloned();
         self.remove(Tree::Log, keys)
@@ -412,7 +423,7 @@ impl<C: StoreTypes> Writer<C> {
         }
     }
 
-    /// Records the error, reports the store as failed and rejects all deferred jobs. Nothing is
+    /// Records the error and rejects all deferred jobs. The error is fatal to the node. Nothing is
     /// written afterwards, because the state of the disk is unknown.
     fn fail(&mut self, error: StoreError) {
         self.shared.health().fail(&error);

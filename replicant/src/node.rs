@@ -5,7 +5,8 @@
 //! cluster state) from one *core* (Raft member), its *upstream*, and may serve only while it holds
 //! a time-limited *lease* from the leader. Each restart or rejoin is a new *incarnation* of the
 //! node, which must register with the cluster. The node's *identity* is its durable record of its
-//! ID, key, incarnation and membership.
+//! ID, key, incarnation and membership. Unless qualified by "Raft", a *member* is any node of the
+//! cluster, whether core or replicant.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -37,7 +38,7 @@ use crate::platform::{DiskError, Platform};
 use crate::proposer::{Committed, ProposeError};
 use crate::readiness::Readiness;
 
-/// Members that take longer to send their status report are left out.
+/// How long `reports` waits for a member's status report before leaving that member out.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CONCURRENT_REPORTS: usize = 16;
@@ -101,6 +102,7 @@ pub enum ReplicantError {
     },
     #[error("failed to generate the node key: {0}")]
     Key(String),
+    /// The message starts with the configuration key to set, `node.token`.
     #[error("node.token: a replicant needs a join token or the cluster's cookie to join")]
     MissingCredentials,
 }
@@ -154,15 +156,16 @@ impl Replicant {
     /// Calls `read` with the cluster view, unless there is none yet. The view is locked during the
     /// call, so `read` must be quick.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
+        // The replica holds the view together with the Raft log index that it reflects.
         if let Some(replica) = &*self.inner.replica() {
             read(replica.view());
         }
     }
 
     /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
-    /// acted on it.
+    /// its broker has put the changes into effect.
     pub async fn wait_until_visible(&self, revision: Revision) {
-        // The watermark is the highest revision that all those nodes have acted on.
+        // The watermark is the highest revision that all those nodes have put into effect.
         let mut watermark = self.inner.watermark.subscribe();
         // The sender lives as long as this handle.
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
@@ -202,6 +205,7 @@ impl Replicant {
         node: NodeId,
         request: ControlRequest,
     ) -> Result<ControlResponse, String> {
+        // `origin` returns this node's ID and current incarnation.
         if node == self.inner.origin().node {
             return Ok(self.inner.handle_control(request).await);
         }
@@ -220,8 +224,8 @@ impl Replicant {
         self.inner.lag()
     }
 
-    /// When the lease expires or expired. `None` if none has been granted for the current
-    /// incarnation and view.
+    /// When the lease expires or expired. `None` until a lease is granted. The node gives up its
+    /// lease, making this `None` again, when it rejoins or reloads its view from a snapshot.
     pub fn lease_deadline(&self) -> Option<Instant> {
         lock(&self.inner.lease).deadline()
     }

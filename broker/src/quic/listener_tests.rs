@@ -48,8 +48,10 @@ fn broker_state() -> Arc<Shared> {
         first_packet_timeout: Duration::from_secs(20),
         max_bytes_rate: None,
         max_messages_rate: None,
+        // Plain TCP needs no certificate. The test starts a QUIC endpoint for it regardless.
         transport: ListenerTransport::TCP,
     };
+    // Apart from `listeners`, these settings do not affect the test.
     let config = BrokerConfig {
         listeners: vec![listener.clone()],
         authentication: AuthenticationConfig::default(),

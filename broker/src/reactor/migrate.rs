@@ -3,6 +3,9 @@
 //! The hash of the client ID determines a client's reactor, so a reconnecting client finds its
 //! session. A reactor that reads a CONNECT meant for another passes the connection on with the
 //! packet still in its input buffer.
+//!
+//! New TLS connections are also moved: they are assigned to the reactors round-robin, to spread the
+//! CPU cost of their handshakes.
 
 use mio::Interest;
 use quorate_mqtt::codec::decode_connect;
@@ -50,10 +53,11 @@ impl Reactor {
                 continue;
             }
             let mut connection = self.connections.remove(key.slot);
-            // Clear the backpressure pause and any rate-limit wait (`layers` holds the rate
-            // limiter). Only this reactor tracks them, so the new reactor would never resume
-            // reading.
+            // Clear the backpressure pause and any rate-limit wait. Only this reactor tracks them,
+            // so the new reactor would never resume reading.
             connection.is_paused = false;
+            // `layers` are the optional stages between the socket and MQTT, such as the rate
+            // limiter, TLS and WebSocket.
             if let Some(layers) = &mut connection.layers {
                 layers.end_throttle();
             }
@@ -96,7 +100,8 @@ impl Reactor {
         if let Err(error) = &registration {
             tracing::warn!(%error, "failed to register connection for polling");
         }
-        // Drop the connection if it cannot be polled or the reactor is shutting down.
+        // Drop the connection if it cannot be polled or the reactor is shutting down. It then no
+        // longer counts towards its listener's connection limit or the connections metric.
         if registration.is_err() || self.is_draining {
             return self.decrement_connection_counts(&connection);
         }
@@ -107,8 +112,9 @@ impl Reactor {
         };
         connection.phase = Phase::AwaitingConnect { deadline };
         connection.key = key;
-        // "Dirty" means listed for flushing. The flag may refer to the previous reactor's list, so
-        // it is reset before `mark_dirty` adds the connection to this one's.
+        // A connection is *dirty* while it is on a reactor's list of connections to flush. The flag
+        // may refer to the previous reactor's list, so it is reset before `mark_dirty` adds the
+        // connection to this reactor's list.
         connection.is_dirty = false;
         let has_input = !connection.input.is_empty();
         self.connections.insert(connection);

@@ -8,7 +8,8 @@
 //! time, the leader marks the node down.
 //!
 //! Nodes that serve clients have the *replicant* role. Unless they are also *cores* (Raft members),
-//! they renew their leases and report their progress through a core:
+//! they poll a core for changes to the cluster state. Each poll also asks for a lease renewal and
+//! reports the node's progress, and the core passes both on to the leader:
 //!
 //! ```text
 //! replicant ── poll ──> its core ── renewals, progress ──> leader
@@ -22,8 +23,9 @@
 //! # Visibility watermark
 //!
 //! Each serving node reports the latest *revision* (Raft index) that it has *processed*, that is,
-//! applied and acted on. The lowest of those revisions is the watermark: every serving node knows
-//! of the changes up to it. A SUBACK is delayed until the watermark reaches the revision of the
+//! applied and put into effect in its broker, for example by disconnecting a client that another
+//! node has taken over. The lowest of those revisions is the watermark: every serving node knows of
+//! the changes up to it. A SUBACK is delayed until the watermark reaches the revision of the
 //! subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,10 +52,12 @@ pub(crate) struct LeaseTable {
 #[derive(Debug, Default)]
 struct TermState {
     term: u64,
-    /// The version of the member table that `by_revision` was built from.
+    /// The version of the cluster state's list of nodes (*members*) that `by_revision` was built
+    /// from.
     members_version: Option<u64>,
     /// When each node's lease expires, and the incarnation that holds the lease.
     deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
+    /// The latest revision that each node has reported, and the node's incarnation at the time.
     processed: BTreeMap<NodeId, (Incarnation, Revision)>,
     /// The processed revisions of the nodes that serve clients, lowest first.
     by_revision: BTreeSet<(Revision, NodeId)>,

@@ -27,8 +27,8 @@ pub(super) struct IndexEntry {
 }
 
 impl OffsetIndex {
-    /// Indexes an applied entry, unless it has no messages. `next_offset` is the offset after its
-    /// last message.
+    /// Indexes an applied entry, unless it has no messages. `applied` is the result of applying
+    /// the entry, and `next_offset` is the offset after its last message.
     pub(super) fn add(&mut self, revision: Revision, applied: ShardApplied, next_offset: Offset) {
         let first_offset = applied.first_offset;
         if first_offset < next_offset {
@@ -85,6 +85,7 @@ mod tests {
         let mut next_offset = 0;
         for revision in 0..=5 {
             let applied = ShardApplied {
+                // The index ignores the outcomes of the entry's requests.
                 outcomes: Vec::new(),
                 first_offset: Offset::new(next_offset),
                 discarded: vec![Offset::new(next_offset)],
@@ -100,6 +101,7 @@ mod tests {
         };
         // Entries 1 to 5 start at offsets 0, 1, 3, 6 and 10. A result of 0 stands for `None`.
         assert_eq!(find(&index), [1, 2, 2, 3, 4, 5, 5]);
+        // A read of the messages before an offset can end at the first entry from that offset.
         let end = |offset| index.first_entry_from(Offset::new(offset));
         let ends = [1, 2, 3, 10, 11].map(|offset| end(offset).map_or(0, Revision::get));
         assert_eq!(ends, [2, 3, 3, 5, 0]);

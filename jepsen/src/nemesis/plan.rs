@@ -73,16 +73,16 @@ pub(super) const NEMESES: &[Nemesis] = &[
 const FIRST_FAULT_MS: u64 = 3_000;
 /// The load continues for at least this long after the last fault.
 const FINAL_LOAD_MS: u64 = 1_000;
-/// Ranges of fault durations. The cluster marks a silent node down after 6 s, so a node stays up
-/// through short faults but not long ones.
+/// Ranges of fault durations. The cluster marks a silent node down after 6 s, which a long
+/// fault exceeds and a short one does not.
 const SHORT_FAULT_MS: (u64, u64) = (1_000, 5_000);
 const LONG_FAULT_MS: (u64, u64) = (7_000, 12_000);
 /// A core can go two seconds without writing, so a shorter disk fault could go unnoticed.
 const MIN_DISK_FAULT_MS: u64 = 4_000;
 /// Range of the gap between faults, in which the cluster recovers.
 const RECOVERY_GAP_MS: (u64, u64) = (4_000, 8_000);
-/// Node certificates are valid only if clocks agree to within a day. This limit keeps them within a
-/// day even if two nodes are skewed in opposite directions.
+/// Node certificates are valid only if clocks agree to within a day. With this limit, two clocks
+/// differ by less than a day even if they are skewed in opposite directions.
 const MAX_CLOCK_SKEW_S: u64 = 11 * 3_600;
 
 pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<PlannedFault> {
@@ -210,7 +210,8 @@ fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {
 }
 
 fn disk(settings: &Settings, rng: &mut Rng) -> FaultKind {
-    // Simulating a power loss needs loop devices, which only a run as root has.
+    // Simulating a power loss needs loop devices, which the harness has only in the `Root` tier,
+    // its mode for running with root privileges.
     let can_lose_power = settings.tier == Tier::Root;
     FaultKind::Disk {
         target: any_core(settings, rng),
@@ -236,6 +237,8 @@ fn packet(_: &Settings, rng: &mut Rng) -> FaultKind {
     })
 }
 
+/// Picks a membership change. Two of them include a removal: an added core leaves when the fault
+/// ends, and a replaced replicant is removed and wiped before it rejoins.
 fn member(settings: &Settings, rng: &mut Rng) -> FaultKind {
     match rng.below(3) {
         0 => FaultKind::AddCore,
@@ -262,6 +265,7 @@ mod tests {
                 assert!(is_ordered, "{fault:?}");
                 previous_end_ms = fault.end_ms;
             }
+            // The last fault ends before the load does.
             assert!(previous_end_ms < settings.time * 1_000 && !plan.faults.is_empty());
         }
     }
@@ -270,6 +274,7 @@ mod tests {
     fn every_nemesis_supports_the_smallest_cluster() {
         for nemesis in super::NEMESES {
             for seed in 0..50 {
+                // `qos` is the name of a workload.
                 let mut settings = settings("qos", nemesis.name, seed);
                 (settings.cores, settings.replicants) = (1, 2);
                 assert!(!Plan::new(settings).faults.is_empty());

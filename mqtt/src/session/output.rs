@@ -70,7 +70,7 @@ pub enum Output<'a> {
     CheckpointNeeded,
     /// A persistent session received a PUBREL. The cluster remembers the packet ID to detect
     /// retransmissions through other nodes: release it there, then respond with
-    /// [`Input::ReleaseCommitted`]. The reason code is the one for the PUBCOMP.
+    /// [`Input::ReleaseCommitted`]. The reason code is `Success` if the session knew the packet ID.
     Release(AckToken, ReasonCode),
     /// The queue has room again: redeliver the messages that were deferred to the message log.
     ResumeDelivery,

@@ -95,6 +95,7 @@ fn open_writer(path: &Path) -> io::Result<File> {
     };
     #[cfg(target_os = "linux")]
     match open(OFlags::DSYNC | OFlags::DIRECT) {
+        // The file system does not support direct I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
         result => return result,
     }

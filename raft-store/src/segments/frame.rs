@@ -25,7 +25,7 @@ use crate::{Tree, Write};
 /// The alignment that direct I/O requires of offsets, lengths and buffers.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// The version that this build writes, and the newest that it reads.
+/// The format version that this build writes, and the newest that it reads.
 pub(crate) const VERSION: u16 = 1;
 
 const MAGIC: [u8; 4] = *b"QSEG";
@@ -42,7 +42,7 @@ const REMOVE_FLAG: u8 = 0x80;
 /// A buffer aligned for direct I/O.
 pub(crate) type AlignedBuffer = AlignedVec<BLOCK_BYTES>;
 
-/// The header stored in the first block of a segment.
+/// The header stored in the first block of a segment. Segments are numbered consecutively from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
@@ -179,6 +179,7 @@ impl Frame {
     }
 
     /// Fills in the header, pads the frame to whole blocks, and returns the bytes to write.
+    /// `number` is the frame's number, and `salt` is that of the segment that will hold it.
     pub(crate) fn finish(&mut self, number: u64, salt: u64) -> &[u8] {
         let Ok(length) = u32::try_from(self.bytes.len()) else {
             panic!("a frame of {} bytes is too large", self.bytes.len());
@@ -256,7 +257,8 @@ pub(crate) fn decode_writes(body: &[u8]) -> Option<Vec<DecodedWrite>> {
     Some(decoded)
 }
 
-/// The cast cannot truncate, because there are only three trees.
+/// The byte that identifies `tree` in an encoded write. There are only three trees, so the cast
+/// cannot truncate and the tag never overlaps `REMOVE_FLAG`.
 const fn tree_tag(tree: Tree) -> u8 {
     tree.index() as u8
 }

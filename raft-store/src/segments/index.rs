@@ -1,6 +1,6 @@
 //! The in-memory index of the segment engine, a key-value store that appends its writes to numbered
-//! *segment* files. The index maps each live key to the location of its value in those files, and
-//! is rebuilt from them at startup.
+//! *segment* files. The index maps each key that has not been removed to the location of its newest
+//! value in those files, and is rebuilt from them at startup.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,8 @@ impl ValueLocation {
     }
 }
 
-/// One ordered map per tree (keyspace).
+/// One ordered map per *tree*: the store has separate keyspaces for its metadata, Raft log entries
+/// and snapshot chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     trees: [BTreeMap<Key, ValueLocation>; 3],

@@ -15,8 +15,8 @@ impl Key {
     }
 
     /// Converts bytes of any length into a range bound that sorts correctly among valid keys.
-    /// Longer input is truncated, but its length byte still sorts it after the key with the same 15
-    /// bytes.
+    /// Input of more than 15 bytes is truncated. The last byte holds its original length, so the
+    /// bound still sorts after the key that consists of those first 15 bytes.
     pub(crate) fn range_bound(bytes: &[u8]) -> Self {
         let mut key = [0; MAX_KEY_BYTES + 1];
         let length = bytes.len().min(MAX_KEY_BYTES);

@@ -1,10 +1,13 @@
-//! A log-structured storage engine for data that is written once, rarely read, and deleted oldest
-//! first. See `docs/adr/0030`.
+//! A log-structured key-value engine for a Raft store whose data is written once, rarely read, and
+//! deleted oldest first. It holds the *message log*: the MQTT messages of persistent sessions,
+//! which are divided among several Raft groups (*shards*), each with its own engine. See
+//! `docs/adr/0030`.
 //!
 //! Writes are buffered in a *frame*, which a sync appends to the newest *segment* file. Segments
-//! are filled with zeroes in advance, so the append is one direct write that changes no file system
-//! metadata. When the oldest segment holds no more Raft log entries, its other live values are
-//! rewritten and the file is reused.
+//! are filled with zeroes in advance, so the append is one direct-I/O write that changes no file
+//! system metadata. Once all Raft log entries in the oldest segment have been removed, the values
+//! that it still holds, such as the vote, are copied to the newest segment and its file is reused
+//! or deleted.
 //!
 //! - `state`: the write path and segment reclamation.
 //! - `frame`, `file`: the on-disk format and block-aligned file I/O.
@@ -28,7 +31,8 @@ use crate::segments::key::Key;
 use crate::segments::state::State;
 use crate::{Engine, KeyValue, StoreError, Tree, Write, disk};
 
-/// Extension of the staging directory in which a set of engines is created.
+/// Extension of the staging directory, in which the engines of all shards are created before one
+/// rename moves them into place.
 const STAGING_EXTENSION: &str = "unfinished";
 
 /// Sizes of the segment files.
@@ -74,17 +78,16 @@ impl SegmentEngine {
         })
     }
 
-    /// Creates the staging directory, which allows [`Self::open_shards`] to create engines in
-    /// `directory` once. Called only for a brand-new node, so that lost data is never mistaken for
-    /// a first start.
+    /// Permits [`Self::open_shards`] to create the engines in `directory` once, by creating the
+    /// staging directory. Call this only for a brand-new node: on any other, lost data would be
+    /// silently replaced by empty engines.
     pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
         disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
     }
 
-    /// Opens one engine for each of the `count` shards of the message log (the Raft groups that
-    /// store messages for persistent sessions), in numbered subdirectories of `directory`. The
-    /// first call after [`Self::reserve_shards`] creates all of them atomically; at any other time
-    /// a missing engine is corruption.
+    /// Opens one engine for each of the `count` shards, in numbered subdirectories of `directory`.
+    /// The first call after [`Self::reserve_shards`] creates all of them atomically; at any other
+    /// time a missing engine is corruption.
     pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
         let names = || (0..count).map(|shard| shard.to_string());
         let staging = directory.with_extension(STAGING_EXTENSION);
@@ -129,8 +132,9 @@ impl SegmentEngine {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the values of `keys` in the keyspace `tree`. Locates them under the lock, then reads
-    /// them without it so that writers are not blocked.
+    /// Reads the values of `keys` in the keyspace `tree`, omitting keys that have been removed in
+    /// the meantime. Locates the values under the lock, then reads them after releasing it so that
+    /// writers are not blocked.
     fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
         let values: Vec<_> = {
             let state = self.lock();

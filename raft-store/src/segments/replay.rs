@@ -2,8 +2,10 @@
 //! of writes) to numbered *segment* files. Replays all frames in order to rebuild the in-memory
 //! index from keys to value locations.
 //!
-//! A torn final frame is dropped. A gap, or the loss of an acknowledged frame, is corruption. The
-//! *watermark*, a separate file, records how many frames were acknowledged.
+//! Frames are numbered consecutively across all segments. A torn (partly written) final frame is
+//! dropped. A gap in the numbers, or the loss of an acknowledged frame, is corruption. The
+//! *watermark*, a separate file, records how many frames were acknowledged and which segment is the
+//! oldest that must still exist.
 
 use std::path::Path;
 
@@ -22,16 +24,18 @@ use crate::watermark::Watermark;
 /// Recovers the engine state from `directory`, creating the first segment if there is none.
 pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, StoreError> {
     let paths = list_segments(directory)?;
-    // Validate all segment headers before any file is removed.
+    // Validate all segment headers first, so that a store with an invalid or newer header is
+    // rejected before any file is changed.
     let files = paths.iter().map(|path| open_segment(path));
     let files = files.collect::<Result<Vec<_>, _>>()?;
-    // The watermark is created before the first segment. If segments exist without one, it was
-    // lost, and opening it fails.
+    // The watermark is created before the first segment. If segments exist without a watermark, it
+    // has been lost, and `Watermark::open` fails.
     if files.is_empty() && !Watermark::exists(directory)? {
         Watermark::create(directory)?;
     }
     let watermark = Watermark::open(directory)?;
-    // Spare segments are files kept ready to become the next segment.
+    // Spare segments are files kept ready to become the next segment. `SpareSegments::open` deletes
+    // any that an earlier process left behind.
     let mut state = State::new(SpareSegments::open(directory, options)?, watermark);
     // The segment number and first frame number that the next file must have.
     let mut expected: Option<(u64, u64)> = None;
@@ -53,8 +57,10 @@ pub(crate) fn open(directory: &Path, options: SegmentOptions) -> Result<State, S
         let following_frame = replay_segment(&mut state, segment)?;
         expected = Some((number + 1, following_frame));
     }
-    // Compare with the watermark: no acknowledged frame may be missing at either end.
+    // The loop cannot notice that the oldest segments or the newest frames are missing. This call
+    // detects both by comparing with the watermark.
     state.check_complete(directory)?;
+    // Create the first segment, or start preallocating the next one if the newest is half full.
     state.prepare_for_writes()?;
     Ok(state)
 }
@@ -77,18 +83,20 @@ fn open_segment(path: &Path) -> Result<Segment, StoreError> {
     }
 }
 
-/// Applies the frames of `segment` to `state`, and returns the number of the next frame.
+/// Adds `segment` to `state` as its newest segment and applies its frames to the index. Returns the
+/// number of the next frame.
 fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError> {
     let (header, file) = (segment.header, std::sync::Arc::clone(&segment.file));
-    // The previous process may have been killed before all readable data was durable.
+    // If the previous process was killed, some data may be readable but not durable. Sync it before
+    // anything relies on it.
     file.sync()?;
     let bytes = file.read(0, file.size())?;
     state.push_replayed_segment(segment);
     // The first block holds the segment header, and each frame starts on a block boundary.
     let (mut offset, mut next_frame) = (BLOCK_BYTES, header.first_frame);
     let corrupt = |detail: String| StoreError::corrupt(file.path().display(), detail);
-    // The checksums of a frame depend on its segment's random `salt`, so a stale frame in a
-    // recycled file does not pass them.
+    // Replay until the first invalid frame. A segment may reuse the file of an obsolete one, but
+    // the old frames in it are invalid, because checksums depend on each segment's random `salt`.
     while let Some(frame) = bytes
         .get(offset..)
         .and_then(|rest| FrameHeader::decode(rest, header.salt))
@@ -98,6 +106,7 @@ fn replay_segment(state: &mut State, segment: Segment) -> Result<u64, StoreError
         let Some(decoded) = decode_writes(body) else {
             return Err(corrupt(format!("frame {next_frame} is malformed")));
         };
+        // `tree` is the key's keyspace, and `value_offset` is relative to the start of the frame.
         for write in decoded {
             match write {
                 DecodedWrite::Put {

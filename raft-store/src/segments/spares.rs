@@ -23,7 +23,7 @@ const SEGMENT_EXTENSION: &str = "segment";
 pub(crate) struct SpareSegments {
     directory: PathBuf,
     options: SegmentOptions,
-    /// Size in bytes of the next file to create.
+    /// Size in bytes of the next file to create. Segments start small and double up to a maximum.
     next_size: usize,
     /// An obsolete segment file that is kept as the spare. Never set together with `preallocation`.
     recycled: Option<PathBuf>,
@@ -80,7 +80,8 @@ impl SpareSegments {
     }
 
     /// Creates a segment file of at least `min_bytes` with the given header, using the spare file
-    /// if it is large enough.
+    /// if it is large enough. The file gets its segment name only after the header is durable, so
+    /// a crash cannot leave a segment without one.
     pub(crate) fn create_segment(
         &mut self,
         header: SegmentHeader,
@@ -130,7 +131,7 @@ impl SpareSegments {
             return self.recycled.take();
         };
         match preallocation.join() {
-            // Ignore a failure: the caller creates a file itself, which may succeed by now.
+            // Ignore a failure: the caller then tries to create a file itself.
             Ok(result) => result.ok(),
             Err(_) => panic!("the segment preallocation thread panicked"),
         }
@@ -152,6 +153,7 @@ impl Drop for SpareSegments {
     }
 }
 
+/// The number is zero-padded, so that sorting by name puts the oldest segment first.
 pub(crate) fn segment_file_name(number: u64) -> String {
     format!("{number:016x}.{SEGMENT_EXTENSION}")
 }

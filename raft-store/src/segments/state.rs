@@ -2,10 +2,11 @@
 //! replica's data. It buffers writes in the *pending frame* (a frame is an atomic group of writes),
 //! appends frames to the newest segment file, and reclaims old segments.
 //!
-//! Keys belong to one of three *trees* (keyspaces): `Log` for Raft entries, `Meta` and `Snapshot`.
-//! A value is *live* until it is overwritten or removed. Segments are reclaimed strictly oldest
-//! first, once they hold no live log entries and their other live values have been durably
-//! rewritten.
+//! Keys belong to one of three *trees* (keyspaces): `Log` for Raft entries, `Meta` for small
+//! records such as the vote, and `Snapshot` for snapshot data. A value is *live* until it is
+//! overwritten or removed. Segments are *reclaimed* (their files reused or deleted) strictly oldest
+//! first, once they hold no live log entries and their other live values have been durably copied
+//! to the newest segment.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -41,8 +42,8 @@ pub(crate) struct State {
     write_offset: usize,
     /// Supplies the file for the next segment, either recycled or preallocated.
     spares: SpareSegments,
-    /// A separate file that records which frames were acknowledged and which segment is the oldest
-    /// still needed, so that recovery can detect the loss of either.
+    /// A separate file that records how many frames were acknowledged and the oldest segment that
+    /// must still exist, so that recovery can detect lost frames and lost segments.
     watermark: Watermark,
 }
 
@@ -60,6 +61,7 @@ pub(crate) struct Segment {
 pub(crate) enum ValueRef {
     /// Copied from the pending frame.
     Buffered(Vec<u8>),
+    /// Holding `file` keeps it from being overwritten, even if its segment is reclaimed meanwhile.
     OnDisk {
         file: Arc<SegmentFile>,
         location: ValueLocation,
@@ -104,16 +106,18 @@ impl State {
 
     /// Registers an existing segment as the newest, before its frames are replayed.
     pub(crate) fn push_replayed_segment(&mut self, segment: Segment) {
-        // The next file is sized relative to this one.
+        // Segment files double in size up to a maximum, so continue from the size of this one.
         self.spares.grow_from(segment.file.size());
         self.segments.push_back(segment);
     }
 
+    /// Called during replay, to make writing resume after the last intact frame.
     pub(crate) fn set_write_position(&mut self, write_offset: usize, next_frame: u64) {
         (self.write_offset, self.next_frame) = (write_offset, next_frame);
     }
 
-    /// Fails if the replayed segments lack acknowledged frames at either end.
+    /// Fails if replay found less than the watermark requires: the oldest segment is missing, or
+    /// the newest acknowledged frames are.
     pub(crate) fn check_complete(&self, directory: &Path) -> Result<(), StoreError> {
         let first_required = self.watermark.first_segment();
         if self
@@ -127,8 +131,8 @@ impl State {
         self.watermark.check(directory, self.next_frame)
     }
 
-    /// Creates the first segment if there is none; otherwise preallocates the next file if it is
-    /// due.
+    /// Completes startup. Creates the first segment if there is none; otherwise starts
+    /// preallocating the next file if the newest segment is more than half full.
     pub(crate) fn prepare_for_writes(&mut self) -> Result<(), StoreError> {
         match self.segments.is_empty() {
             true => self.add_segment(0),
@@ -146,6 +150,7 @@ impl State {
         }
     }
 
+    /// Removes `key` from the index and updates the live counts. Writes nothing to disk.
     pub(crate) fn remove(&mut self, tree: Tree, key: Key) {
         let previous = self.index.remove(tree, key);
         self.mark_dead(tree, previous);
@@ -155,7 +160,8 @@ impl State {
         let location = self.index.get(tree, key)?;
         let segment = self.segment(location.segment)?;
         let offset = location.offset as usize;
-        // A location past the write offset of the newest segment is still in the pending frame.
+        // A value is indexed at the offset that it will have on disk. If that is at or past
+        // `write_offset` in the newest segment, the value is still in the pending frame.
         if Some(location.segment) == self.newest().map(|newest| newest.header.number)
             && offset >= self.write_offset
         {
@@ -264,8 +270,8 @@ impl State {
         Ok(())
     }
 
-    /// Reclaims segments, oldest first. The order matters: if a segment that records a removal went
-    /// before an older one that holds the value, recovery would bring the value back.
+    /// Reclaims segments, oldest first. The order matters: if a segment that records a removal were
+    /// reclaimed before the older one that holds the value, recovery would bring the value back.
     fn reclaim_oldest_segments(&mut self) -> Result<(), StoreError> {
         while let Some(oldest) = self.segments.front()
             && self.segments.len() > 1

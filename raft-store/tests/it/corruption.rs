@@ -78,7 +78,8 @@ fn healthy_engine() -> &'static MemoryEngine {
             // The store performs its writes in order, so this also waits for the earlier ones.
             log.save_vote(&Vote::new_committed(3, 7)).await.unwrap();
             store.close();
-            // Reopen to delete leftover purged entries, whose corruption would go unreported.
+            // Purged entries may still be in the engine. Nothing reads them, so damage to them
+            // would go unreported. Reopening the store deletes them.
             let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
             open_store(dyn_engine).unwrap().close();
         });
@@ -156,6 +157,7 @@ fn error_location(tree: Tree, key: &[u8]) -> String {
             let index = key.first_chunk().unwrap();
             format!("log entry {}", u64::from_be_bytes(*index))
         }
+        // Snapshots are numbered from 1, and the store has only one.
         Tree::Snapshot => "snapshot 1, chunk ".to_owned(),
     }
 }
@@ -164,8 +166,8 @@ fn error_location(tree: Tree, key: &[u8]) -> String {
 fn missing_records_are_detected() {
     for (tree, key, _) in records(healthy_engine()) {
         let name = format!("{tree}/{}", key.escape_ascii());
-        // The committed log ID is optional: it only lets entries be re-applied right away, and the
-        // leader sends it again.
+        // The committed log ID is optional. Without it, a restarted node only has to wait for the
+        // leader's commit index before it re-applies its entries.
         let is_required = key != b"committed";
         match error_after_change(Write::Remove { tree, key }) {
             None => assert!(!is_required, "the loss of {name} was not detected"),

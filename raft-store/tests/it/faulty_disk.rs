@@ -67,6 +67,7 @@ fn io_error_stops_process_without_data_loss() {
             // Vary the delay, so that the fault hits different operations.
             let latest = run_with_fault(&shim, engine_name, fault, round * 37);
             assert_disk_error(&latest, &operations, &path, "Input/output error");
+            // All rounds write to the same store, so the earlier rounds' writes must survive too.
             acknowledged = latest.merge(&acknowledged);
             verify(&path, &acknowledged)
                 .unwrap_or_else(|error| panic!("{engine_name}, {fault}, round {round}: {error}"));
@@ -98,6 +99,7 @@ fn full_disk_stops_process_without_data_loss() {
         let disk = SmallDisk::new(96).unwrap();
         let path = disk.mount_point().join(engine_name);
         let environment = [(common::child::KEEP_ALL_ENV, "1")];
+        // `None` means that the child has no entry limit.
         let acknowledged = WriterProcess::start(&path, None, &environment).wait();
         println!("{engine_name}, full: {acknowledged:?}");
         assert_disk_error(&acknowledged, &["write"], &path, "No space left on device");

@@ -2,8 +2,9 @@
 //! refuses to open.
 //!
 //! An engine is the key-value store under the Raft log, backed by either sled or segment files. It
-//! has three keyspaces, called trees. To notice that synced writes have vanished from its data
-//! files, it counts them in a separate *watermark* file.
+//! has three keyspaces, called trees. A write is *acknowledged* once its sync has returned. To
+//! notice that such writes have vanished from its data files, the engine counts them in a separate
+//! *watermark* file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -102,6 +103,7 @@ fn flip_value(directory: &Path, value: &[u8]) {
 /// The files of an engine after `WRITE_COUNT` synced writes, and its expected contents.
 struct Fixture {
     open: OpenFn,
+    /// The files after the last write.
     files: TempDir,
     expected: [Vec<KeyValue>; 3],
     /// The files as they were before the last write.
@@ -130,7 +132,8 @@ impl Fixture {
     }
 
     /// Applies `damage` to a copy of the files and returns whether the engine refuses to open.
-    /// Panics if it opens with different contents, or refuses only the first time.
+    /// Panics if it opens with different contents, if it fails with anything but `Corrupt`, or if a
+    /// second attempt succeeds where the first failed.
     fn refuses_to_open(&self, damage: impl FnOnce(&Path)) -> bool {
         let damaged = copy_directory(self.files.path());
         damage(damaged.path());
@@ -167,6 +170,7 @@ fn flips_and_truncations_never_lose_data_silently() {
         let name = file.file_name().unwrap();
         let bytes = fs::read(&file).unwrap();
         let last_nonzero = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        // Damage nine evenly spaced offsets in the used part of the file, before its zero padding.
         // Either result is fine: `refuses_to_open` panics if the engine opens with data missing.
         for offset in (0..=8).map(|step| last_nonzero * step / 8) {
             fixture
@@ -231,7 +235,8 @@ fn torn_unacknowledged_write_is_dropped() {
         let watermark = fixture.previous.path().join(WATERMARK_FILE);
         fs::copy(watermark, files.path().join(WATERMARK_FILE)).unwrap();
         flip_value(files.path(), &value(WRITE_COUNT - 1));
-        // The sync after the first recovery must not count the torn write.
+        // Open twice. If the sync after the first recovery counted the torn write in the watermark,
+        // the second open would report that write as lost.
         for _ in 0..2 {
             let engine = (fixture.open)(files.path()).unwrap();
             assert_eq!(contents(&*engine).concat().len(), WRITE_COUNT - 1);

@@ -38,6 +38,7 @@ async fn forget_vote_does_not_persist_vote() {
         let engine = Arc::new(MemoryEngine::new());
         let mut store = open_with_mutant(&engine, mutant);
         store.log.save_vote(&Vote::new(3, 1)).await.unwrap();
+        // The vote is read from memory, so the mutant shows only in the engine's contents.
         assert_eq!(store.log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
         store.close();
         assert_eq!(

@@ -4,7 +4,9 @@
 //! its journal. As in a real power loss, all unsynced data is discarded. `verify` then reopens the
 //! store and compares it with the writes that the child reported as acknowledged.
 //!
-//! `DISK_ENGINES` names the store's on-disk storage engines. `Random` takes an arbitrary seed.
+//! `DISK_ENGINES` names the store's on-disk storage engines, `sled` and `segments`. The name of the
+//! store's directory selects the engine, and any other name selects sled. `Random` takes an
+//! arbitrary seed and supplies the delays, in milliseconds, before the power is cut.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -57,6 +59,7 @@ fn power_loss_on_existing_database_loses_nothing() {
         for round in 0..ROUNDS {
             let latest = lose_power(&mut disk, &path, random.below(600));
             println!("{engine_name}, round {round}: {latest:?}");
+            // The store must also still hold what earlier children acknowledged.
             acknowledged = latest.merge(&acknowledged);
             verify(&path, &acknowledged)
                 .unwrap_or_else(|error| panic!("{engine_name}, round {round}: {error}"));
@@ -65,7 +68,7 @@ fn power_loss_on_existing_database_loses_nothing() {
     }
 }
 
-/// sled stores large values in blob files that it never syncs, so the engine must sync them.
+/// sled stores large values in blob files that it never syncs, so `SledEngine` must sync them.
 #[test]
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_preserves_sled_blobs() {
@@ -93,7 +96,8 @@ fn power_loss_preserves_sled_blobs() {
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_loses_data_when_disk_ignores_syncs() {
     let disk = LoopDisk::new().unwrap();
-    // The shim is an `LD_PRELOAD` library that injects disk faults into the child.
+    // The shim is an `LD_PRELOAD` library that injects disk faults into the child. With
+    // `no-sync`, the child's syncs do nothing but report success.
     let shim = Shim::new();
     shim.set_fault("no-sync");
     let environment = shim.environment(&disk.mount_point());
@@ -112,6 +116,8 @@ fn power_loss_loses_data_acknowledged_before_sync() {
     assert_data_loss_is_detected(LoopDisk::new().unwrap(), &environment);
 }
 
+/// Cuts the power under a child run with `environment`, up to `ROUNDS` times, and asserts that
+/// `verify` fails at least once.
 fn assert_data_loss_is_detected(mut disk: LoopDisk, environment: &[(&str, &str)]) {
     let mut random = Random(47);
     let failure = (0..ROUNDS).find_map(|round| {

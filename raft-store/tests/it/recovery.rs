@@ -7,7 +7,10 @@
 //! `log_id` and `entry` take a term and an index. `Vote::new` takes a term and a node ID. `entry`
 //! derives the payload size from the index; entry 5, for example, is large enough to be stored in
 //! several parts. `vote_and_append` saves a vote for the entries' term before appending them,
-//! because the store rejects a log that is newer than its vote.
+//! because the store rejects a log whose last term is later than that of its vote.
+//!
+//! `open_store` runs recovery. In the `TestStore` that it returns, `log` and `state_machine`
+//! implement openraft's storage traits, and `machine` is the application state.
 
 use std::sync::Arc;
 
@@ -119,8 +122,7 @@ async fn synced_state_survives_power_loss() {
         store.state_machine.applied_state().await.unwrap().0,
         Some(log_id(1, 9))
     );
-    // Applying entries 10 to 19 again restores the original state. `state_machine` is the adapter
-    // for openraft, and `machine` is the application state behind it.
+    // Applying entries 10 to 19 again restores the original state.
     store
         .state_machine
         .apply(entries.into_iter().skip(5))
@@ -301,7 +303,7 @@ async fn missing_last_part_is_detected_on_read() {
     let mut store = open_store(Arc::new(broken)).unwrap();
     let error = store.log.try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
-    // The store also records the error, and reports it through `health`.
+    // The store also keeps its first error in `health`, so that the node can report it and stop.
     assert!(store.log.health().error().is_some());
 }
 
@@ -348,8 +350,8 @@ async fn newer_formats_are_rejected_without_changes() {
         let newer = engine.after_crash();
         let encoded = frame::encode_raw(Format::new(*magic, 2), b"future data");
         put(&newer, Tree::Meta, key, encoded);
-        // A leftover of purged entry 1, which a successful open would delete. A failed one must
-        // not.
+        // Add a leftover of purged entry 1. A successful open would delete it, but a failed open
+        // must leave it alone.
         put(&newer, Tree::Log, log_key(1, 0), vec![1]);
         let error = open_error(newer);
         assert!(
@@ -364,6 +366,7 @@ async fn newer_formats_are_rejected_without_changes() {
     assert!(matches!(open_error(newer), StoreError::NewerFormat { .. }));
 }
 
+/// The `format` record holds the version of the store's layout. Only an empty store may lack it.
 #[tokio::test]
 async fn missing_format_record_is_rejected() {
     let engine = populated_engine().await.after_crash();

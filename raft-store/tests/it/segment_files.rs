@@ -149,7 +149,8 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
         engine.write(batch).unwrap();
         engine.sync().unwrap();
     }
-    // The 50 live entries take one block each, 200 KiB in total. The watermark file is not counted.
+    // The 50 live entries take one block each, 200 KiB in total, so a few 32 KiB segments suffice.
+    // The `- 1` excludes the watermark file.
     let file_count = std::fs::read_dir(directory.path()).unwrap().count() - 1;
     assert!(file_count <= 10, "{file_count} files");
     drop(engine);
@@ -158,7 +159,8 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
     assert_eq!(contents(&engine).len(), 51);
 }
 
-/// A concurrent reader must never see the contents of a recycled segment.
+/// The file of an obsolete segment is reused for a new one. A concurrent reader of an old value
+/// must never see the data that overwrites it.
 #[test]
 fn reads_are_correct_during_segment_reuse() {
     let directory = tempfile::tempdir().unwrap();
@@ -236,6 +238,7 @@ fn torn_unacknowledged_frame_is_dropped() {
     let last_block = last_block.unwrap() as u64 * BLOCK_BYTES;
     overwrite(&newest, last_block + 500, &[0xa5; 100]);
     let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    // Only the torn frame is gone, and the engine accepts new writes in its place.
     assert_eq!(contents(&engine).len(), 40);
     engine.write(vec![put(Tree::Log, 77, 10)]).unwrap();
     engine.sync().unwrap();
@@ -254,6 +257,7 @@ fn corruption_is_reported_without_changes() {
         }
         open_error(directory.path())
     };
+    // Damage to the segment header's magic bytes, then to one of its checksummed fields.
     assert!(error_for_damage_at(0).contains("segment header is invalid"));
     assert!(error_for_damage_at(20).contains("segment header is invalid"));
     // Damage to a frame's header, then to its body.
@@ -261,6 +265,7 @@ fn corruption_is_reported_without_changes() {
     assert!(error_for_damage_at(2 * BLOCK_BYTES + 500).contains("is damaged, but the later frame"));
 
     let directory = populated_directory();
+    // A segment is missing from the middle of the sequence.
     std::fs::remove_file(&segment_paths(directory.path())[1]).unwrap();
     assert!(open_error(directory.path()).contains("was expected"));
 }
@@ -274,13 +279,14 @@ fn newer_version_is_rejected() {
 }
 
 /// The log of messages for persistent sessions is split into shards, each with its own engine.
-/// Recreating a missing one would hide the loss of its data.
+/// Recreating a missing engine would hide the loss of its data.
 #[test]
 fn shards_are_created_together_and_never_recreated() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("shards");
-    // `open_shards` creates the engines only if this staging directory exists, and then renames it.
-    // Here it holds the leftovers of an earlier attempt that was interrupted by a crash.
+    // `open_shards` creates the engines only if the staging directory `shards.unfinished` exists,
+    // and then renames that to `shards`. Here it holds the leftovers of an attempt that was
+    // interrupted by a crash.
     std::fs::create_dir_all(parent.path().join("shards.unfinished/0/junk")).unwrap();
     for expected_len in 0..2 {
         // Three shards. The first round creates them, and the second reopens them.

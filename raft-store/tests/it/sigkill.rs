@@ -6,6 +6,9 @@
 //! stop, and extra environment variables. Each test covers every storage engine in `DISK_ENGINES`;
 //! the directory's name selects the engine.
 //!
+//! `verify` reopens the store and checks that it holds everything in an `Acknowledged`. When
+//! several children have written to one store, `merge` combines their reports.
+//!
 //! `scale::rounds(quick, full)` selects the number of rounds for a quick or a full test run.
 #![allow(clippy::print_stdout)]
 
@@ -36,8 +39,8 @@ fn sigkill_on_existing_database_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let mut random = Random(23);
     for path in DISK_ENGINES.map(|name| directory.path().join(name)) {
-        // Write enough entries to trigger a snapshot, since the rounds below may be killed too
-        // early to reach one.
+        // Write enough entries to trigger a snapshot, since the children below may be killed too
+        // early to take one.
         let mut acknowledged = WriterProcess::start(&path, Some(200), &[]).wait();
         // `done` means that the child wrote all its entries without an error.
         assert!(acknowledged.done, "{acknowledged:?}");
@@ -78,6 +81,8 @@ fn kill_after_first_ack(path: &Path, delay_ms: u64) -> Acknowledged {
     )
 }
 
+/// Kills `writer` after `delay_ms` and returns what it acknowledged. Panics if it had reported an
+/// error.
 fn kill_after(writer: WriterProcess, delay_ms: u64) -> Acknowledged {
     std::thread::sleep(Duration::from_millis(delay_ms));
     let acknowledged = writer.kill();

@@ -1,4 +1,5 @@
-//! Tests how the sled engine handles crash leftovers, corrupt files and incompatible layouts.
+//! Tests how `SledEngine`, the Raft store's key-value engine on the sled database, handles crash
+//! leftovers, corrupt files and incompatible layouts.
 //!
 //! sled keeps its data in `db` and `blobs`, and its settings in `conf`. The engine adds two files:
 //! `unfinished`, which exists only while the database is being created, and `watermark`, which
@@ -14,6 +15,8 @@ fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
     engine.write(vec![Write::Put { tree, key, value }]).unwrap();
 }
 
+/// sled writes snapshots of its own page table, unrelated to Raft snapshots. A crash can leave one
+/// half written, under a name that ends in `.generating`.
 #[test]
 fn partial_sled_snapshot_is_removed() {
     let directory = tempfile::tempdir().unwrap();
@@ -37,6 +40,7 @@ fn partially_created_database_is_recreated() {
         std::fs::write(directory.path().join(name), b"half of it").unwrap();
     }
     std::fs::create_dir(directory.path().join("blobs")).unwrap();
+    // The first open starts an empty database. The second must keep what the first wrote.
     for value in [1, 2] {
         let engine = open_sled(directory.path()).unwrap();
         let before = engine.get(Tree::Log, b"key").unwrap();

@@ -5,7 +5,7 @@
 //! keyspaces are called trees. `store.state_machine` is the openraft interface to `store.machine`,
 //! the replicated test state: a hash chain of the applied entries. `MemoryEngine` can return what
 //! would survive a process crash (all writes) or a power loss (only synced writes). `entry` and
-//! `log_id` take a term and an index.
+//! `log_id` take a term and an index; `Vote::new` takes a term and a node ID.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -97,6 +97,8 @@ async fn nothing_is_acknowledged_before_the_sync() {
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(5, 1)));
 }
 
+/// `limited_get_log_entries`, with which openraft reads entries to send to followers, returns at
+/// most `MAX_READ_BYTES`, but always at least one entry.
 #[tokio::test]
 async fn replication_reads_are_bounded() {
     const MAX_READ_BYTES: usize = 4 << 20;
@@ -119,7 +121,7 @@ async fn replication_reads_are_bounded() {
         store.log.blocking_append(entries.clone()).await.unwrap();
         for from in 0..30 {
             let entries_per_read = MAX_READ_BYTES / ENTRY_BYTES;
-            // The last entry exceeds the limit on its own.
+            // Entry 29 exceeds the limit on its own, so it is only ever returned alone.
             let end = (from + entries_per_read).min(29).max(from + 1);
             let actual = store.log.limited_get_log_entries(from as u64, 30).await;
             assert_eq!(actual.unwrap(), entries[from..end], "from {from}");
@@ -164,17 +166,20 @@ async fn large_and_uncached_entries_are_read_back() {
             .len()
             > 10
     );
+    // Even the 8 MiB entries must stay out of sled's blob files, which sled never syncs.
     assert_eq!(engine.blob_count().unwrap(), 0);
     store.close();
 }
 
-/// sled writes pages larger than a quarter of a segment to blob files, which it never syncs. No mix
-/// of entry sizes may cause that.
+/// sled moves a page larger than a quarter of its segment size to a separate blob file, which it
+/// never syncs. The store avoids that by splitting values into parts of 8 KiB, whatever the mix of
+/// entry sizes.
 #[tokio::test]
 async fn store_values_never_become_sled_blobs() {
     let directory = tempfile::tempdir().unwrap();
     let engine = Arc::new(SledEngine::open(directory.path()).unwrap());
     let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
+    // Adds filler to the test machine's snapshots, so that they contain large values too.
     store.machine.write().unwrap().snapshot_padding_bytes = 4_000_000;
     let mut random = common::Random(41);
     let mut next_index = 0;
@@ -221,6 +226,9 @@ async fn snapshot_and_purge(store: &mut TestStore, next_index: &mut u64) {
     store.log.purge(log_id(1, *next_index - 3)).await.unwrap();
 }
 
+/// A follower with entries 0 to 9 installs the leader's snapshot, which ends at entry 49. Until
+/// that snapshot is durable, neither the purge nor a later append may reach the disk, or a crash
+/// would leave a gap in the log.
 #[tokio::test]
 async fn purge_waits_for_covering_snapshot() {
     let engine = Arc::new(MemoryEngine::new());
@@ -259,6 +267,7 @@ async fn purge_waits_for_covering_snapshot() {
         .install_snapshot(&leader_snapshot.meta, leader_snapshot.snapshot)
         .await
         .unwrap();
+    // The snapshot is now durable, so the purge and the append can complete.
     drop(append_task.await.unwrap());
     let mut crashed = open_store(Arc::new(engine.after_power_loss())).unwrap();
     let state = crashed.log.get_log_state().await.unwrap();
@@ -394,6 +403,8 @@ async fn meter_counts_log_since_snapshot() {
     store.close();
 }
 
+/// A local snapshot that finishes after a newer one was installed must not disturb the count of
+/// entries applied since the installed one.
 #[tokio::test]
 async fn meter_handles_snapshot_install_during_build() {
     let mut leader = open_store(Arc::new(MemoryEngine::new())).unwrap();
@@ -426,6 +437,7 @@ async fn first_error_fails_all_later_writes() {
     let first_error = StoreError::disk("fdatasync", "/data/db", "Input/output error");
     engine.fail_with(first_error.clone());
     store.log.blocking_append([entry(1, 3)]).await.unwrap_err();
+    // `failed` waits for the store's first error.
     assert_eq!(health.failed().await, first_error);
     engine.fail_with(StoreError::disk("write", "/data/db", "another one"));
     let error = store
@@ -465,8 +477,9 @@ async fn undecodable_entry_fails_the_store() {
     store.close();
 }
 
-/// A state machine may snapshot an older state than its current one, so that the later log entries
-/// are not purged. They must be replayable after a restart.
+/// A state machine that still needs its recent log entries may snapshot an older state than its
+/// current one, which keeps those entries from being purged. They must be replayable after a
+/// restart.
 #[tokio::test]
 async fn snapshot_may_end_before_newest_entry() {
     let engine = Arc::new(MemoryEngine::new());

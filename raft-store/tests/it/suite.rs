@@ -14,11 +14,13 @@ use crate::common::{HashChainMachine, TestLog, TestStateMachine, TestTypes, open
 struct OnDisk(&'static str);
 struct InMemory;
 
+/// Opens a store on `engine` and starts its I/O worker, which performs the store's writes.
 fn open_store(engine: Arc<dyn Engine>, config: StoreConfig) -> (TestLog, TestStateMachine) {
     let machine = Arc::new(RwLock::new(HashChainMachine::default()));
     let run_inline = config.offload == Offload::Inline;
     let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
-    // The worker performs the store's writes. It runs as a task or on a thread of its own.
+    // `Offload::Inline` keeps snapshot work off other threads, so the worker then runs as a task
+    // too. Otherwise it has its own thread, as in production.
     if run_inline {
         // The worker awaits `yield_now` between each write and its sync.
         tokio::spawn(worker.run_paced(tokio::task::yield_now));

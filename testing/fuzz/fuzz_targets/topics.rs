@@ -8,7 +8,7 @@ use quorate_model::topic::index::FilterIndex;
 use quorate_model::topic::name::TopicName;
 
 fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
-    // Each byte of `removals` selects a filter to remove from the index again.
+    // The valid filters are inserted into the index; then each byte of `removals` removes one.
     let (filters, topics, removals) = input;
     let mut valid_filters: Vec<TopicFilter> = filters
         .into_iter()
@@ -29,6 +29,7 @@ fuzz_target!(|input: (Vec<String>, Vec<String>, Vec<u8>)| {
             assert!(index.remove(filter.pattern()).is_some());
         }
     }
+    // Panics if an internal invariant of the index is broken.
     index.validate();
     assert_eq!(index.len(), valid_filters.len());
 

@@ -38,9 +38,11 @@ const CLIENT_IDS_PER_WINDOW: u64 = 2;
 /// A workload client, bound to one incarnation of a node. It is not an MQTT client: in this file,
 /// `Object::Client` and variables named `client` are numbers that stand for MQTT client IDs.
 pub struct Client {
-    /// State shared by the whole run, including its plan and the oracle.
+    /// State shared by the whole run, including the oracle and the *plan*, which specifies the
+    /// run's nodes, load and faults.
     world: Arc<World>,
     core: Core,
+    /// The node process in which this client runs, identified by node ID and incarnation.
     process: NodeIncarnation,
     rng: Rng,
     /// Cluster-wide index of this client, which determines the objects that it shares with others.
@@ -97,7 +99,7 @@ impl Client {
         }
     }
 
-    /// Registers this incarnation with the cluster, retrying until it succeeds.
+    /// Registers this incarnation with the cluster by proposing `MemberUp` until it succeeds.
     pub async fn register_incarnation(&mut self) {
         while self.perform(Action::MemberUp).await != Some(Response::Done) {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -152,7 +154,8 @@ impl Client {
         }
     }
 
-    /// Picks an object. Clients with adjacent indices share objects, about four clients per object.
+    /// Picks an object from one of two adjacent *slots* (object numbers within the window). There
+    /// are half as many slots as clients, so about four clients contend for each slot.
     fn choose_object(&mut self) -> Object {
         let plan = &self.world.plan;
         let slot_count = (plan.nodes().len() as u64 * plan.load.clients_per_node / 2).max(2);
@@ -169,6 +172,7 @@ impl Client {
 
     /// Returns the number of the object at `slot` in the current time window.
     fn object_number(&self, slot: u64) -> u32 {
+        // The oracle's clock is in microseconds.
         let now_ms = lock(&self.world.oracle).now() / 1_000;
         (now_ms / WINDOW_MS * OBJECTS_PER_WINDOW + slot) as u32
     }
@@ -224,10 +228,9 @@ impl Client {
             Reply::Rejected(Rejection::ClaimLost { current }) => {
                 Response::ClaimLost(current.map(|epoch| epoch.revision().get()))
             }
-            // The only other rejection that these commands can get is for a superseded incarnation.
-            // `HandoverPending` means that another node was asked to hand over the client's
-            // session. The history has no response for either, so the outcome is recorded as
-            // unknown.
+            // The history has no response for these two replies, so the outcome is unknown:
+            // - `Rejected`: for these commands, it means that the incarnation was superseded.
+            // - `HandoverPending`: another node was asked to hand over the client's session.
             Reply::Rejected(_) | Reply::HandoverPending => return Err(FailureEffect::Unknown),
         };
         Ok((committed.revision, response))
@@ -281,6 +284,8 @@ fn failure_effect(error: ProposeError) -> FailureEffect {
         | ProposeError::TooLarge { .. }
         | ProposeError::TooMany { .. }
         | ProposeError::NoCommands => FailureEffect::None,
+        // Unlike `Reply::Rejected`, the answer to one command, this `Rejected` refuses a whole
+        // request. The request may have been a retry of one that was already applied.
         ProposeError::Timeout | ProposeError::Rejected(_) | ProposeError::Stopped => {
             FailureEffect::Unknown
         }

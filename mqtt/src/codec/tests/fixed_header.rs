@@ -1,4 +1,5 @@
-//! Codec tests for the first byte of the fixed header: the packet type and its flags.
+//! Codec tests for the first byte of the fixed header: the packet type and its flags. Also
+//! covers the ping packets, which are only a fixed header, and the names of packet types.
 //!
 //! Packets are written as hex bytes, where `[text]` is a length-prefixed MQTT string: `[a]` stands
 //! for `00 01 61`.
@@ -29,6 +30,8 @@ fn is_valid_first_byte(version: Version, first_byte: u8) -> bool {
     }
 }
 
+/// Whether the error is about the type or the flags. `AuthInVersion3` is an AUTH packet before
+/// MQTT 5, and `DuplicateQoS0` is a PUBLISH with the DUP flag at QoS 0.
 fn is_first_byte_error(error: DecodeError) -> bool {
     matches!(
         error,

@@ -39,6 +39,7 @@ fn try_write(stream: &mut TcpStream, bytes: &[u8]) {
     let _ = stream.write_all(bytes);
 }
 
+/// Sends FIN, but leaves the socket open for reading.
 fn half_close(stream: &TcpStream) {
     let _ = stream.shutdown(Shutdown::Write);
 }
@@ -64,7 +65,8 @@ fn check_connections_released(
     // The node must close the connections without help from the clients.
     target.wait_connections_closed();
     target.assert_serves();
-    // The node's peak memory must not grow by more than the allowance for connection churn.
+    // The node's peak memory may grow only by `BASE_GROWTH_MB`, the allowance for any test in which
+    // many clients connect and disconnect.
     target.assert_growth_below(attack, BASE_GROWTH_MB);
     drop(open_streams);
 }

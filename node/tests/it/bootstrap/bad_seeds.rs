@@ -3,7 +3,8 @@
 //! other clusters, incompatible nodes, and ports that respond with garbage or not at all. None may
 //! count as a core of the new cluster, and the node's status must explain each one.
 //!
-//! `Node::new` configures a core that, without discovery settings, forms a cluster of its own.
+//! A seed is written `name@host:port`, which is what `core_address` returns. `Node::new` takes the
+//! name, and configures a core that, without discovery settings, forms a cluster of its own.
 
 use std::net::UdpSocket;
 
@@ -71,7 +72,7 @@ fn unsuitable_seeds_do_not_count_as_cores() {
     // The core also finds itself among the seeds, and counts itself only once.
     assert!(status.contains("found 1 of 2 cores"), "{status}");
     // The core stays `Idle` (in no cluster) well beyond `bootstrap_settle`, the time for which a
-    // new core waits for further peers before it forms one.
+    // new core waits for further peers before it forms a cluster.
     let phase = |node: &Node| node.status().unwrap().this_node.phase;
     holds_for(3 * Timing::FAST.bootstrap_settle, || {
         assert_eq!(phase(&core), Phase::Idle);
@@ -79,11 +80,14 @@ fn unsuitable_seeds_do_not_count_as_cores() {
     assert_eq!(foreign.status().unwrap().nodes.len(), 1);
     // A second core completes the expected count, but must not form a cluster yet. Its garbage seed
     // gives no valid response, so it cannot rule out that a cluster already exists at that address.
+    // The core with the lowest name creates the cluster, so the decision falls to `core0`.
     let mut second = Node::new(dir.path(), "core0");
     second.settings = core_settings(&[&seeds[..], &[garbage_seed]].concat());
     second.start();
     wait_until("the unresponsive seed is reported", || {
         let status = second.run_cli(&["cluster", "discovery", "status"]).stdout;
+        // The first string is the status of the seed `core1`. The second starts the line that says
+        // why `core0` itself is still waiting, which must give the garbage seed's address.
         let is_reported = status.contains("core1@127.0.0.1, not in a cluster yet")
             && status.contains("not in a cluster yet: 127.0.0.1:")
             && status.contains("connection timed out");
@@ -117,6 +121,7 @@ fn version_cookie_and_name_mismatches_are_reported() {
     }
     wait_until("both mismatches are reported", || {
         let status = core.run_cli(&["cluster", "discovery", "status"]).stdout;
+        // The message gives the range of protocol versions that each side supports.
         let version_error = "it speaks protocols 9 to 9, this build 1 to 1; upgrade the older one";
         let is_reported = status.contains(version_error)
             && status.contains("it has a different node.cookie, or none");
@@ -130,6 +135,7 @@ fn version_cookie_and_name_mismatches_are_reported() {
     other_cluster.start();
     let mut replicant = Node::new(dir.path(), "rep1");
     replicant.settings = core_settings(&[other_cluster.core_address()]);
+    // Later settings win, so this turns the core's settings into a replicant's.
     let port = crate::support::ports::free_port();
     replicant.settings.extend([
         "node.roles=replicant".to_owned(),
@@ -152,7 +158,7 @@ fn core_joins_despite_ten_thousand_dead_seeds() {
     existing_core.start();
     existing_core.wait_until_member();
     // Nothing listens at these addresses. Discovery sorts the seeds and uses only the first 1,000.
-    // The one live seed is among those, because `host@` sorts before `n@`.
+    // The one live seed is among those, because its node's name, `host`, sorts before `n`.
     let dead_seeds = (0..10_000).map(|i| format!("n@127.1.{}.{}:9", i / 250, 1 + i % 250));
     let seeds: Vec<String> = dead_seeds.chain([existing_core.core_address()]).collect();
     let config_path = dir.path().join("core.toml");

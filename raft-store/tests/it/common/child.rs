@@ -1,6 +1,7 @@
-//! The child process of the crash tests. It writes to a store until it is killed, fails or reaches
-//! its entry limit, and reports each acknowledged write on standard output. Environment variables
-//! configure it.
+//! The child process of the crash tests. It writes to a Raft store until it is killed, fails or
+//! reaches its entry limit, and reports each acknowledged write on standard output, so that the
+//! parent can check afterwards that none was lost. The parent starts it by re-running the test
+//! binary with only `child_main` selected, and configures it through environment variables.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -18,7 +19,8 @@ pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
 pub const ENTRIES_ENV: &str = "QUORATE_TEST_ENTRIES";
 /// If set, the child takes no snapshots, so the log only grows.
 pub const KEEP_ALL_ENV: &str = "QUORATE_TEST_KEEP_ALL";
-/// If set, the child writes values so large that sled stores them in blob files.
+/// If set, the child writes values so large that sled stores them in separate blob files, which
+/// sled itself never syncs.
 pub const LARGE_VALUES_ENV: &str = "QUORATE_TEST_LARGE_VALUES";
 /// If set, the store has a deliberate bug: it acknowledges writes before syncing them.
 pub const ACKNOWLEDGE_EARLY_ENV: &str = "QUORATE_TEST_ACKNOWLEDGE_EARLY";
@@ -119,6 +121,7 @@ fn config() -> StoreConfig {
 async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), StorageError<u64>> {
     let vote = store.log.read_vote().await?.unwrap_or_default();
     let term = vote.leader_id.term + 1;
+    // Node 1 is the leader of the new term.
     store.log.save_vote(&Vote::new_committed(term, 1)).await?;
     report(&format!("vote {term}"));
     reapply(store).await?;
@@ -167,6 +170,8 @@ async fn reapply(store: &mut TestStore) -> Result<(), StorageError<u64>> {
     Ok(())
 }
 
+/// Appends five entries and removes them again, as a follower does with entries that conflict with
+/// the leader's. They are not reported, because they need not survive.
 async fn append_and_truncate(
     store: &mut TestStore,
     term: u64,

@@ -39,6 +39,9 @@ pub type TestLog = LogStore<TestTypes>;
 pub type TestStateMachine = StateMachineStore<TestTypes>;
 
 /// A state machine that folds every entry into a hash chain, so equal hashes imply equal histories.
+///
+/// Its snapshot is a series of chunks: a 16-byte header that holds `applied` and `chain_hash`, then
+/// optional filler.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HashChainMachine {
     /// One past the index of the last applied entry.
@@ -49,14 +52,14 @@ pub struct HashChainMachine {
     /// If set, snapshots lag behind the newest entry: they capture the state after the last entry
     /// whose index is a multiple of this.
     pub snapshot_interval: Option<u64>,
-    /// The state after the last entry whose index is a multiple of `snapshot_interval`.
+    /// The copy of the state that the next snapshot captures, if `snapshot_interval` is set.
     pub snapshot_point: Option<Box<HashChainMachine>>,
 }
 
 /// The size of each filler chunk in a snapshot.
 const CHUNK_BYTES: usize = 200_000;
 
-/// The chunks of a snapshot, in reverse order.
+/// Hands out the chunks of a snapshot. They are held in reverse order, so `pop` yields the next.
 struct ChunkEncoder(Vec<Vec<u8>>);
 
 impl SnapshotEncoder for ChunkEncoder {
@@ -100,17 +103,20 @@ impl Machine for HashChainMachine {
         index
     }
 
+    /// A membership entry is hashed like a blank one.
     fn apply_voters(&mut self, index: u64, _: &BTreeSet<u64>) -> u64 {
         self.skip(index)
     }
 
+    /// Whether the state after the entry just applied is the one to keep in `snapshot_point`.
     fn is_snapshot_point(&self) -> bool {
         let snapshot_interval = self.snapshot_interval;
         snapshot_interval
             .is_some_and(|snapshot_interval| (self.applied - 1).is_multiple_of(snapshot_interval))
     }
 
-    /// Captures `snapshot_point` if there is one, and otherwise the current state.
+    /// Copies the state for a snapshot: `snapshot_point` if there is one, and otherwise the current
+    /// state.
     fn capture(&self) -> Capture {
         if let Some(snapshot_point) = &self.snapshot_point {
             let last_index = Some(snapshot_point.applied - 1);
@@ -123,7 +129,7 @@ impl Machine for HashChainMachine {
                 ..captured.capture()
             };
         }
-        // The header is `applied` and `chain_hash`. It is pushed last so that it is encoded first.
+        // The header is pushed last so that `ChunkEncoder` returns it first.
         let mut header = Vec::from(self.applied.to_le_bytes());
         header.extend_from_slice(&self.chain_hash.to_le_bytes());
         let mut chunks =
@@ -136,6 +142,8 @@ impl Machine for HashChainMachine {
         }
     }
 
+    /// Decodes a snapshot, which must end at entry `last_index`. Keeps this machine's padding and
+    /// interval settings.
     fn restore(&self, last_index: Option<u64>, chunks: &[Bytes]) -> Result<Self, MachineError> {
         let header = chunks.first().filter(|header| header.len() == 16);
         let header =
@@ -161,6 +169,7 @@ impl Machine for HashChainMachine {
 /// An open store whose I/O worker, which performs all of its disk writes, runs on a thread.
 pub struct TestStore {
     pub log: TestLog,
+    /// The store's implementation of openraft's `RaftStateMachine`.
     pub state_machine: TestStateMachine,
     /// The application state to which `state_machine` applies entries.
     pub machine: Arc<RwLock<HashChainMachine>>,
@@ -186,8 +195,9 @@ pub fn open_store_with_config(
     })
 }
 
-/// Names of the on-disk engines. Tests use them as directory names, from which `open_disk_engine`
-/// selects the engine.
+/// Names of the on-disk *engines*, the key-value stores under the Raft store: sled, and append-only
+/// segment files. Tests use them as directory names, from which `open_disk_engine` selects the
+/// engine.
 pub const DISK_ENGINES: [&str; 2] = ["sled", "segments"];
 
 /// Opens a sled database once its previous instance has released the file lock.
@@ -196,6 +206,7 @@ pub fn open_sled(path: &Path) -> Result<SledEngine, StoreError> {
     SledEngine::open(path)
 }
 
+/// Opens the segment engine if the directory is named `segments`, and sled for any other name.
 pub fn open_disk_engine(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     match path.ends_with("segments") {
         true => Ok(Arc::new(SegmentEngine::open(path)?)),
@@ -216,6 +227,7 @@ impl TestStore {
             worker,
             ..
         } = self;
+        // The worker exits once both have been dropped.
         drop((log, state_machine));
         worker.join().unwrap();
     }

@@ -31,6 +31,7 @@ pub struct Acknowledged {
     pub done: bool,
     /// The error that stopped the child, if any.
     pub failure: Option<String>,
+    /// The number of acknowledged appends, each of which may hold several entries.
     pub append_count: u64,
 }
 
@@ -45,7 +46,7 @@ pub struct WriterProcess {
 
 impl WriterProcess {
     /// Starts a child whose disk I/O goes through `shim`, an `LD_PRELOAD` library that injects
-    /// faults.
+    /// faults. `engine_name` selects the storage engine: "sled" or "segments".
     pub fn start_with_shim(shim: &Shim, engine_name: &str, max_entries: Option<u64>) -> Self {
         let environment = shim.environment(&shim.data_dir());
         let environment = environment
@@ -54,7 +55,8 @@ impl WriterProcess {
         Self::start(&shim.database_dir(engine_name), max_entries, &environment)
     }
 
-    /// Starts the child by re-running this test binary with only the `child_main` test.
+    /// Starts the child by re-running this test binary with only the `child_main` test. The child
+    /// writes to the store in `directory`, and exits once it has appended at least `max_entries`.
     pub fn start(directory: &Path, max_entries: Option<u64>, environment: &[(&str, &str)]) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command

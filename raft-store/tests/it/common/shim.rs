@@ -18,10 +18,12 @@ impl Shim {
         Self { directory, disk }
     }
 
+    /// The directory of the store called `name`, inside `data_dir`.
     pub fn database_dir(&self, name: &str) -> PathBuf {
         self.data_dir().join(name)
     }
 
+    /// The parent directory of all stores that the child writes.
     pub fn data_dir(&self) -> PathBuf {
         self.directory.path().join("data")
     }
@@ -36,7 +38,8 @@ impl Shim {
     /// under `root`.
     pub fn environment(&self, root: &Path) -> [(&'static str, String); 3] {
         let to_string = |path: &Path| path.to_str().unwrap().to_owned();
-        // Each is a name and a path: the file that selects the fault, and the affected directory.
+        // Each variable is a pair of a name and a path. `control_var` points to the file that
+        // selects the fault, and `root_var` to the affected directory.
         let [control_var, root_var] = self.disk.environment(root);
         let library = preload(&[self.disk.library()]);
         [

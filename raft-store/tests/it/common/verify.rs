@@ -1,7 +1,9 @@
 //! Checks that, after a crash, a Raft store still holds every write that it had acknowledged.
 //!
-//! The crash tests write from a child process, which reports its progress as `Acknowledged`. The
-//! child writes `payload(index)` as each entry, so the expected contents can be recomputed here.
+//! The crash tests write from a child process, which reports its progress as `Acknowledged`: the
+//! `term` of its last vote, `log_end` (one past the index of its last entry), and `snapshot` (the
+//! last index in its newest snapshot). The store may hold more than was acknowledged, but not less.
+//! The child writes `payload(index)` as each entry, so the expected contents can be computed here.
 
 use std::path::Path;
 
@@ -72,8 +74,8 @@ async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(
              and the log starts at {start}"
         ));
     }
-    // The test state machine hashes every entry that it applies, so replaying them must give the
-    // same state.
+    // `store.machine` is the state restored from the snapshot: a hash of every entry applied so
+    // far. Hashing the expected entries again must give the same state.
     let actual_machine = store.machine.read().unwrap().clone();
     let mut expected_machine = HashChainMachine::default();
     for index in 0..applied.map_or(0, |index| index + 1) {

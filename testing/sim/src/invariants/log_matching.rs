@@ -9,7 +9,7 @@ use crate::event::{Event, Observation};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// By revision: the hash of all entries up to it, and the node that reported it first.
+    /// Maps a revision to the hash of all entries up to it and the first node to report that hash.
     chain_hashes: BTreeMap<u64, (u128, u64)>,
 }
 
@@ -40,8 +40,10 @@ impl Invariant for LogMatching {
     /// Compares the logs on disk. Skipped if the cluster did not recover, as uncommitted entries
     /// may then differ.
     fn check_final(&mut self, record: &RunRecord<'_>) -> Result<(), String> {
-        // The log is stored as key-value rows. By key: the value, and the first node seen with it.
+        // The log is stored as key-value rows. This maps each key to its value and to the first
+        // node on which the key was found.
         let mut rows: BTreeMap<&[u8], (&[u8], u64)> = BTreeMap::new();
+        // `recovery` is the time that the cluster took to recover, if it did.
         if record.recovery.is_none() {
             return Ok(());
         }
