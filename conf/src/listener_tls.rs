@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// The paths name PEM files. Loading the configuration checks only that they are readable; the
-/// broker parses them.
+/// The TLS settings of one listener. All paths name PEM files. Loading the configuration checks
+/// only that the files are readable; the broker parses them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerTls {
     /// The server certificate, followed by any intermediate certificates.
@@ -13,7 +13,7 @@ pub struct ListenerTls {
     pub client_certificates: ClientCertificates,
 }
 
-/// Whether clients must present a certificate (the listener's `verify` key).
+/// Whether clients must present a certificate (the listener's `verify` setting).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
     NotRequested,
@@ -33,7 +33,7 @@ pub enum TlsVersion {
 }
 
 impl ClientCertificates {
-    /// The values of the `verify` key, in variant order.
+    /// The values of the `verify` setting, in variant order.
     pub const NAMES: [&str; 3] = ["none", "optional", "required"];
 
     pub const fn as_str(&self) -> &'static str {

@@ -2,14 +2,15 @@
 //! their checkers work. They can be enabled only in debug builds.
 //!
 //! Cores are the Raft members; in a new cluster, they agree on one *founder* that creates it.
-//! Replicants serve MQTT clients and follow a core's *feed* of state changes. The sharded *message
-//! log* stores messages for persistent sessions. A session's *cursors* mark how far it has read,
-//! and a *checkpoint* saves them in the cluster.
+//! Replicants serve MQTT clients and follow a core's *feed* of state changes. The node that serves
+//! a client is the *owner* of its client ID. The sharded *message log* stores messages for
+//! persistent sessions. A session's *cursors* mark how far it has read, and a *checkpoint* saves
+//! them in the cluster.
 
 /// A deliberate bug. A node runs with at most one, chosen at startup.
 ///
-/// The variant names are also the values accepted on the command line and in
-/// `PLANT_QUORATE_MUTANT`, so renaming one changes that interface.
+/// The variant names are also the values that select a mutant on the command line and in the
+/// environment variable `PLANT_QUORATE_MUTANT`, so renaming one changes that interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// The Raft log store acknowledges a write before it is synced.
@@ -22,14 +23,15 @@ pub enum Mutant {
     NondeterministicApply,
     /// A retried request is applied again.
     NoDeduplication,
-    /// A node's compare-and-set claim to own a client ID succeeds without comparing the current
-    /// owner.
+    /// A node's claim to become the owner of a client ID, normally a compare-and-set, succeeds even
+    /// if the owner has changed since the node last looked.
     ClaimWithoutCompare,
     /// A snapshot claims to cover one more entry than it does.
     SnapshotOffByOne,
     /// A publish is acknowledged before peer nodes have received the message.
     AckBeforePeerAck,
-    /// Replicants occasionally miss a change in the feed.
+    /// A core occasionally starts a feed update one change too late, so the replicant misses that
+    /// change.
     FeedOffByOne,
     /// A node keeps serving clients after its lease (its time-limited permission to serve) has
     /// expired.
@@ -37,10 +39,11 @@ pub enum Mutant {
     /// A node forgets which batches of forwarded messages it has received, so resent batches are
     /// delivered twice.
     ForgetBatches,
-    /// SUBACK is sent once the subscription is committed, before the other nodes have applied it.
+    /// SUBACK is sent as soon as the subscription is committed, before the other nodes have applied
+    /// it. The subscriber can then miss messages published on those nodes after the SUBACK.
     SubackAtCommit,
-    /// Retained messages are not ordered by Raft index. Stands in for ordering by wall clock: the
-    /// state machine has no clock, so it compares payloads.
+    /// A topic keeps the retained message with the latest timestamp instead of the one committed
+    /// last. The state machine has no clock, so the last byte of the payload acts as the timestamp.
     RetainedByClock,
     /// Each node independently picks a member of a shared subscription group.
     SharedPerNode,
@@ -73,7 +76,7 @@ pub enum Mutant {
     AckBeforeLogged,
     /// A session's cursor is checkpointed past messages not yet sent to the client.
     EarlyCheckpoint,
-    /// Checkpoints omit the QoS 2 messages that the client has confirmed receiving.
+    /// Checkpoints omit the record of which QoS 2 messages the client has answered with PUBREC.
     OmitQos2Receipts,
     /// The node that previously served a session can still modify it.
     StaleOwnerWrites,
@@ -85,7 +88,8 @@ pub enum Mutant {
     CursorRegression,
     /// A session lasts ten times its requested expiry interval.
     LateSessionExpiry,
-    /// The message log shard is chosen by topic instead of by publisher.
+    /// The message log shard is chosen by topic instead of by publisher. Ordering and deduplication
+    /// rely on all of a publisher's messages going to one shard.
     ShardByTopic,
     /// A message dispatched to a shared subscription member is never redelivered, even if the
     /// member does not acknowledge it.
@@ -97,7 +101,7 @@ pub enum Mutant {
     PromiseNotSynced,
     /// Cores form a cluster without waiting for the set of discovered cores to stop changing.
     NoSettleDelay,
-    /// Replicants are counted as cores during bootstrap.
+    /// Replicants count towards the number of cores that are needed to form a cluster.
     ReplicantsCounted,
 }
 

@@ -4,8 +4,8 @@ use tokio::sync::watch;
 
 use crate::StoreError;
 
-/// Holds the first error of the store. Every store error is fatal: the node waits for one with
-/// `failed`, then stops and reports it. Clones share the same state.
+/// Holds the first error of the store. Every store error is fatal: the node awaits `failed()`, then
+/// stops and reports the error. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct StoreHealth {
     first_error: watch::Sender<Option<StoreError>>,

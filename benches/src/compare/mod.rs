@@ -2,10 +2,11 @@
 //! interleaved on one machine, so that background noise affects all brokers alike.
 //!
 //! ```text
-//! for each scenario, round and broker:
-//!     BrokerProcess (CPU 0) <-- quorate-bench --json (CPU 1) --> Sample
-//!     (retried if the hypervisor stole too much CPU time)
-//! samples --> Comparison --> Markdown table, SVG plot, raw JSON
+//! for each scenario, round (repetition) and broker:
+//!     start a BrokerProcess on CPU 0
+//!     run the load generator, quorate-bench --json, against it on CPU 1
+//!     keep the result as a Sample, or retry if the hypervisor stole too much CPU time
+//! combine the samples into a Comparison; write a Markdown table, an SVG plot and raw JSON
 //! ```
 //!
 //! - `cli`, `scenario`: options, the main loop, and the metric compared for each scenario.

@@ -20,7 +20,8 @@ fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
         allow_anonymous,
         scram_users: None,
     };
-    // A user file entry whose keys are derived with 4,096 iterations.
+    // `scram_users` is the path from which `users` is normally loaded; build the user file in
+    // memory instead. Its one entry holds SCRAM keys derived from the password in 4,096 iterations.
     let line = user_line("alice", "secret", 4096).unwrap();
     let file = UserFile::parse(Path::new("users"), &line).unwrap();
     Authenticator {
@@ -73,6 +74,7 @@ fn decision_depends_on_users_anonymous_access_and_credentials() {
             Some(&long_password),
             bad_credentials(),
         ),
+        // A user name cannot contain a colon, which separates the fields of the user file.
         (
             true,
             true,
@@ -119,7 +121,7 @@ fn auth_method_takes_precedence_over_password_and_certificate() {
             AuthDecision::Method { name, initial_data }
         );
     }
-    // SCRAM is not offered without a user file.
+    // SCRAM is not offered without a user file, so the first step of its exchange is refused.
     let step = new_authenticator(false, true).begin_exchange(name, initial_data, "nonce");
     assert!(matches!(step, Step::Refused(Refusal::UnknownMethod)));
 }

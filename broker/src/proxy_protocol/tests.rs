@@ -1,6 +1,8 @@
 //! Tests of PROXY protocol parsing, for the text (version 1) and binary (version 2) formats.
 //!
-//! `read` is the parser under test. It returns `Ok(None)` while the header is incomplete.
+//! `read` is the parser under test. It returns `Ok(None)` while the header is incomplete, and
+//! `ProxyError::Missing` if the input does not start with a PROXY header. A text header is a single
+//! line, so its errors are named `Line*`.
 
 use proptest::prelude::*;
 
@@ -11,9 +13,11 @@ use super::*;
 /// The address block for 192.0.2.1:50123 to 198.51.100.2:1883.
 const TCP4_ADDRESSES: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 2, 0xc3, 0xcb, 0x07, 0x5b];
 
-/// Builds a version 2 header with the correct length field. `command` is 0x20 for LOCAL or 0x21 for
-/// PROXY. `family` has the address family in its high nibble (1 IPv4, 2 IPv6, 3 Unix) and the
-/// transport in its low nibble (1 stream, 2 datagram).
+/// Builds a version 2 header with the correct length field. `command` has the version in its high
+/// nibble and the command in its low nibble: 0x20 is LOCAL and 0x21 is PROXY. `family` has the
+/// address family in its high nibble (1 IPv4, 2 IPv6, 3 Unix) and the transport in its low nibble
+/// (1 stream, 2 datagram). `body` starts with the address block, which has 12 bytes for IPv4, 36
+/// for IPv6 and 216 for Unix sockets.
 fn binary_header(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).unwrap().to_be_bytes();
     [SIGNATURE, &[command, family], &length, body].concat()
@@ -65,6 +69,7 @@ fn parse_valid(input: &[u8]) -> ProxyHeader {
     for end in 0..input.len() {
         assert_eq!(read(&input[..end]), Ok(None), "{end} of {input:02x?}");
     }
+    // The start of an MQTT CONNECT, then a CRLF that must not be taken for the end of the header.
     let with_payload = [input, b"\x10\x0c\r\n"].concat();
     let header = read(&with_payload).unwrap().unwrap();
     assert_eq!(header.consumed, input.len());
@@ -109,6 +114,7 @@ fn parses_text_headers() {
         );
         assert_eq!(header.tls, None);
     }
+    // The specification requires ignoring everything after `UNKNOWN`, even invalid text.
     assert!(read(b"PROXY UNKNOWN \xff\x00\r\n").unwrap().is_some());
 }
 
@@ -153,11 +159,13 @@ fn rejects_invalid_text_headers() {
 fn rejects_other_protocols_immediately() {
     let cases: [&[u8]; 8] = [
         b"\x10\x0c\x00\x04MQTT",
+        // The start of a TLS handshake.
         b"\x16\x03\x01",
         b"GET / HTTP/1.1\r\n",
         b"PRI * HTTP/2",
         b"PROXY\r",
         b"proxy ",
+        // These two differ from the version 2 signature only in their last byte.
         b"\r\n\r\n\r",
         b"\r\n\r\n\0\r\nQUIT\r",
     ];
@@ -237,6 +245,7 @@ fn rejects_invalid_binary_headers() {
 
 #[test]
 fn unknown_tlvs_are_skipped() {
+    // The parser ignores padding (no-op), ALPN and application-specific fields.
     let noop = tlv(0x04, &[0; 300]);
     let alpn = tlv(0x01, b"mqtt");
     let custom = tlv(0xe0, b"");
@@ -295,6 +304,7 @@ fn parses_tls_tlv() {
         ),
         // The name in an unverified certificate is dropped.
         (tls_tlv(3, 1, &[&name]), proxy_tls(true, false, None)),
+        // All four bytes of `verify_result` count, not just the lowest.
         (
             tls_tlv(3, 0x0100_0000, &[&name]),
             proxy_tls(true, false, None),
@@ -400,6 +410,7 @@ fn any_binary_header() -> impl Strategy<Value = Vec<u8>> {
                 0x31 => 216,
                 _ => 0,
             };
+            // The filler value 7 is arbitrary; 3 bytes are too few for any address block.
             let mut body = vec![7; if has_addresses { length } else { 3 }];
             for (kind, value) in fields {
                 body.extend(tlv(kind, &value));

@@ -22,7 +22,8 @@ pub(crate) struct Section {
 pub(crate) struct Key {
     pub(crate) name: &'static str,
     pub(crate) value_type: ValueType,
-    /// The default value, in environment variable syntax.
+    /// The default value, written as it would be in an environment variable: a TOML value, except
+    /// that strings need no quotes.
     pub(crate) default: Option<&'static str>,
 }
 
@@ -39,7 +40,7 @@ pub(crate) enum ValueType {
     StringList,
     /// An array of integers, or one comma-separated string.
     NumberList,
-    /// A table of strings. Layers are merged entry by entry.
+    /// A table of strings. If several layers set it, their tables are merged entry by entry.
     Table,
 }
 
@@ -130,7 +131,7 @@ pub(crate) fn children(path: &[&str]) -> Vec<&'static str> {
     names
 }
 
-/// Whether the next segment after `path` is a user-chosen name.
+/// Whether the next part after `path` is a user-chosen name.
 pub(crate) fn has_named_children(path: &[&str]) -> bool {
     children(path).contains(&ANY_NAME)
 }
@@ -207,9 +208,11 @@ mod tests {
             ("listeners", PathKind::Section),
             ("listeners.tcp", PathKind::Section),
             ("listeners.tcp.any_name", PathKind::Section),
+            // Listener names must be in lower case.
             ("listeners.tcp.No", PathKind::Unknown),
             ("listeners.tcp.*", PathKind::Unknown),
             ("listeners.sctp.a", PathKind::Unknown),
+            // Only listeners that use TLS have a `cert` key.
             ("listeners.tcp.a.cert", PathKind::Unknown),
             ("node.name.a", PathKind::Unknown),
             ("node.bind", PathKind::Unknown),

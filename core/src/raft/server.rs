@@ -4,6 +4,10 @@
 //! Besides appends and votes, peers forward proposals and read-index requests to the leader. A
 //! snapshot arrives in several calls: a beginning, numbered chunks and a finish. Each
 //! `SnapshotNext` response names the chunk to send next.
+//!
+//! As in openraft, a *vote* is a term together with the node voted for in that term. A leader or
+//! candidate sends its own vote where the Raft paper sends its term and ID. Votes are ordered, by
+//! term first, so a sender is out of date if this node's vote is higher.
 
 use std::fmt;
 use std::sync::Arc;
@@ -30,11 +34,14 @@ pub(crate) struct PeerServer {
     group: Arc<Group>,
     /// Proposals that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
-    /// Read-index requests that wait for this node to confirm its leadership.
+    /// Read-index requests that wait for this node to confirm its leadership. They are served in
+    /// *rounds*: all requests in a round share one confirmation.
     leader_reads: ReadRounds,
-    /// Starts an election after this node has rejected a candidate with a stale log.
+    /// Starts an election when this node rejects a candidate whose log is behind its own, because
+    /// this node is then better placed to win.
     campaign_trigger: Arc<CampaignTrigger>,
-    /// Asks the leader transfer task to replace the given leader.
+    /// Starts a leader transfer to this node. Carries the ID of the current leader to a task that
+    /// campaigns until that leader has been replaced.
     leader_transfer_tx: mpsc::Sender<NodeId>,
     snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
 }
@@ -87,7 +94,7 @@ impl PeerServer {
             }
             PeerRequest::Propose { request } => self.propose(&request).await,
             PeerRequest::ReadIndex => {
-                // `join` waits for the next leadership check, which concurrent reads share.
+                // Join the next round, and wait until it has confirmed this node's leadership.
                 let read_index = self.leader_reads.join().await?;
                 Ok(PeerResponse::ReadIndex { read_index })
             }
@@ -138,7 +145,7 @@ impl PeerServer {
             .vote(request)
             .await
             .map_err(|_| Refusal::Stopped)?;
-        // The candidate's log is behind this node's, so this node is better placed to win.
+        // If the rejected candidate's log is behind this node's, campaign in its place.
         if !response.vote_granted && last_log_id < response.last_log_id {
             self.campaign_trigger.record_rejected_candidate(candidate);
         }
@@ -162,7 +169,8 @@ impl PeerServer {
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotFinished { vote });
         }
-        // If this is a retry of a transfer that has already been installed, repeat the response.
+        // If this is a retry of a transfer whose snapshot is already installed, repeat the
+        // response. `installed_vote` returns the vote that the original response carried.
         let mut snapshot_receiver = self.snapshot_receiver.lock().await;
         match snapshot_receiver.installed_vote(from, begin.transfer_id) {
             Some(vote) => Ok(PeerResponse::SnapshotFinished { vote }),
@@ -173,8 +181,8 @@ impl PeerServer {
         }
     }
 
-    /// Installs a fully received snapshot. Holds the receiver's lock throughout, so that a retry
-    /// waits for the first call.
+    /// Installs a fully received snapshot. Holds the lock on `snapshot_receiver` throughout, so
+    /// that a retried RPC waits for the first one and then repeats its response.
     async fn install_snapshot(
         &self,
         from: NodeId,
@@ -191,8 +199,9 @@ impl PeerServer {
         };
         let (raft, campaign_trigger) =
             (self.group.raft.clone(), Arc::clone(&self.campaign_trigger));
-        // Installing may outlast the call. A task finishes it even if the call is cancelled, so
-        // that the leader's retry finds the result instead of sending the snapshot again.
+        // Installing may take longer than the leader waits for this RPC. A separate task finishes
+        // even if the RPC is cancelled, so that the leader's retry finds the result instead of
+        // sending the snapshot again.
         let installation = crate::spawn(async move {
             let result = raft.install_full_snapshot(received.vote, snapshot).await;
             let vote = result.map_err(|_| Refusal::Stopped)?.vote;
@@ -229,10 +238,11 @@ impl PeerServer {
             });
         }
         let request = wire::decode_request(bytes)?;
-        // Waiting longer than `call_timeout` is pointless: the caller then retries, and the retry
-        // waits for the request that is already queued. Passing the encoded length saves the queue
-        // from estimating the request's size.
+        // Passing the encoded length saves the queue from estimating the request's size.
         let submission = self.leader_queue.submit(request, Some(bytes.len()));
+        // After `call_timeout`, the sender gives up on this RPC and retries, so waiting longer is
+        // pointless. The request stays queued: the queue recognises the retry as a duplicate and
+        // gives it the original's outcome.
         let result = tokio::time::timeout(self.group.call_timeout(), submission).await;
         let outcome = result.map_err(|_| Refusal::NoQuorum)??;
         Ok(PeerResponse::Proposed {

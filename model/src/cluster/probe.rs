@@ -11,7 +11,8 @@ use crate::ids::{ClusterId, NodeId};
 /// learns of it.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct BootstrapPromise {
-    /// The node that will create the cluster. It makes this promise itself before asking others.
+    /// The node that will create the cluster. It makes this promise itself before it asks the other
+    /// cores to make it too.
     pub founder: NodeId,
     pub founder_name: NodeName,
     pub cluster: ClusterId,
@@ -22,8 +23,10 @@ pub struct BootstrapPromise {
 pub struct ProbeResponse {
     pub node: NodeId,
     pub name: NodeName,
+    /// Whether the node is a core, a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
-    /// The cluster that the node belongs to or has started to form.
+    /// The cluster that the node belongs to or is already creating. A promise alone does not set
+    /// this field.
     pub cluster: Option<ClusterId>,
     /// The node is in the process of joining a cluster that it has found.
     pub is_joining: bool,

@@ -26,6 +26,7 @@ impl Backoff {
 
     /// Like [`Self::next_delay`], for callers whose maximum depends on the error.
     pub(crate) fn next_delay_up_to(&mut self, max: Duration) -> Duration {
+        // Limit the exponent so that the shift cannot overflow.
         let delay = self.initial.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
         delay.min(max)

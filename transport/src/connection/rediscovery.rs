@@ -20,10 +20,11 @@ const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// Connects to each address in `candidates`, and adds those that lead to members of `cluster` to
 /// `directory`, this node's table of peer addresses. It connects as a joining node would, only to
-/// read the identity in the server's certificate.
+/// read the identity in the server's certificate. The candidates come from node discovery, such as
+/// DNS or a static list. `environment` provides the async runtime, clock and DNS resolver.
 ///
-/// The certificates read here are not verified. That is safe because the addresses are only hints:
-/// a later peer connection verifies the certificate.
+/// The servers are not authenticated: `Trust::AnyCa` accepts whichever CA a server presents. That
+/// is safe because the addresses are only hints: a later peer connection verifies the certificate.
 pub async fn find_members(
     environment: &Environment,
     config: &TransportConfig,
@@ -55,7 +56,8 @@ pub async fn find_members(
             )) if peer_cluster == cluster => {
                 directory.add_address(node, address);
             }
-            // A certificate from an external CA carries only the node's name.
+            // The cluster's built-in CA puts the cluster and node IDs in a certificate (above), but
+            // a certificate from an external CA carries only the node's name.
             Some((address, Subject::Name(name))) => {
                 if let Some(node) = directory.find_by_name(&name) {
                     directory.add_address(node, address);

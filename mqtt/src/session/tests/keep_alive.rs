@@ -3,9 +3,12 @@
 //!
 //! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0, by default with a Keep Alive of 0.
 //! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. The `wait_*` calls advance a simulated clock. `publish` takes a topic, a QoS and a
-//! packet ID (0 for none), `test_message` a topic and a QoS, and `puback` and `accept_publish` a
-//! packet ID. `disconnect` sends the client's DISCONNECT, whereas `close` drops the connection.
+//! is none. The `wait_*` calls advance a simulated clock.
+//!
+//! `Client` plays both sides of the session. As the MQTT client, it sends packets with
+//! `publish(topic, qos, packet_id)` (0 for no ID), `puback(packet_id)` and `disconnect`, or drops
+//! the connection with `close`. As the broker, it completes a client's publish with
+//! `accept_publish(packet_id)`, or passes a `test_message(topic, qos)` to `deliver`.
 
 use super::harness::{Client, test_message, v3, v5};
 use crate::packet::Packet;
@@ -38,6 +41,7 @@ fn any_client_packet_resets_timer() {
         client.wait_s(14);
         client.publish("a", 0, 0);
         client.wait_s(14);
+        // Even a PUBACK for an unknown packet ID counts as activity.
         client.puback(9);
     }
     assert_eq!(client.wait_s(15), TIMEOUT_TRACE);
@@ -49,7 +53,8 @@ fn outbound_messages_do_not_reset_timer() {
     for _ in 0..14 {
         assert_eq!(client.wait_s(1), "");
         client.deliver(&test_message("a", 0));
-        // Tells the session that the connection is writable, which is not client activity either.
+        // Makes room in the outgoing packet buffer and tells the session that the connection is
+        // writable, which is not client activity either.
         client.set_outbox_capacity(usize::MAX);
     }
     assert_eq!(client.wait_s(1), TIMEOUT_TRACE);
@@ -106,6 +111,7 @@ fn timer_stops_on_disconnect() {
 #[test]
 fn early_tick_has_no_effect() {
     let mut client = client_with_10s_keep_alive();
+    // A tick tells the session to fire a timer that has expired; none has yet.
     assert_eq!(client.handle(crate::session::Input::Tick), "");
     assert_eq!(client.wait_s(15), TIMEOUT_TRACE);
 }

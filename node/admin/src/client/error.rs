@@ -9,6 +9,8 @@ use thiserror::Error;
 use crate::api::{Code, Problem};
 use crate::socket_path::PathTooLong;
 
+/// A failed admin API request. The client connects through a Unix socket or over TCP. `socket` is
+/// the path of the Unix socket; `target` is either that path or the `http://` URL.
 #[derive(Debug, Error)]
 pub enum ClientError {
     #[error("no node is running at {}", socket.display())]

@@ -1,10 +1,11 @@
 //! Tests of clients that never read from their socket. The node must apply backpressure or limit
 //! their queues instead of buffering without bound.
 //!
-//! `TargetNode` is the node under attack. `start_cpu_heavy` starts it with a list of extra
-//! settings, once no other CPU-heavy test is running. `assert_serves` checks that it still serves
-//! well-behaved clients, and `assert_growth_below` checks that its peak memory has grown by less
-//! than a limit in MB. `BASE_GROWTH_MB` is the part of each limit that covers ordinary overheads.
+//! `TargetNode` is the node under attack. `start_cpu_heavy` waits until no other CPU-heavy test is
+//! running, then starts the node with a list of extra settings. `assert_serves` checks that it
+//! still serves well-behaved clients, and `assert_growth_below` checks that its peak memory has
+//! grown by less than a limit in MB. `BASE_GROWTH_MB` is the part of each limit that covers
+//! ordinary overheads.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -24,8 +25,9 @@ use crate::support::wait::WAIT_TIMEOUT;
 const MB: usize = 1024 * 1024;
 /// A write that makes no progress for this long means that the node has stopped reading.
 const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most that a non-reading publisher tries to send. The acknowledgements for this much far
-/// exceed the socket buffers (4 MB at the node, plus the client's small receive buffer).
+/// The most that a non-reading publisher tries to send. Acknowledging this much data takes far more
+/// space than the socket buffers have: the node's send buffer (at most 4 MB by default on Linux)
+/// and the client's small receive buffer.
 const FLOOD_MB: usize = 48;
 
 /// Connects with a 4 KB receive buffer, so that the kernel absorbs little unread data.
@@ -40,7 +42,8 @@ fn connect_with_small_buffer(address: SocketAddr) -> TcpStream {
 }
 
 /// Publishes without reading until the node stops accepting data or `FLOOD_MB` is reached, and
-/// returns the bytes sent. Minimal messages cause the most acknowledgements per byte.
+/// returns the bytes sent. The messages are as small as possible, to cause the most
+/// acknowledgements per byte.
 fn publish_without_reading(address: SocketAddr, qos: QoS) -> usize {
     let mut client = Client::from_stream(connect_with_small_buffer(address), Version::V3_1_1);
     client.send(&Packet::Connect(Connect::new(
@@ -91,8 +94,8 @@ fn qos_2_publisher_that_never_reads_gets_backpressure() {
     check_non_reading_publisher(QoS::ExactlyOnce);
 }
 
-/// Floods subscribers that never read. The node queues at most 1 MB for each of them, excluding
-/// messages in flight.
+/// Floods subscribers that never read. The node queues at most 1 MB for each of them (the default
+/// `mqtt.max_queue_bytes`), excluding messages in flight.
 #[track_caller]
 fn check_non_reading_subscribers(qos: QoS) {
     const SUBSCRIBERS: usize = 10;
@@ -144,6 +147,7 @@ fn check_non_reading_subscribers(qos: QoS) {
         assert_eq!(puback_count, expected_acks);
     }
     target.assert_serves();
+    // The 1 MB queue, plus a margin for what it excludes, such as messages in flight.
     let mb_per_subscriber = 3;
     let attack = format!("{SUBSCRIBERS} subscribers that never read, {qos:?}");
     target.assert_growth_below(
@@ -197,5 +201,6 @@ fn topic_alias_amplification_uses_bounded_memory() {
     }
     target.assert_serves();
     subscribers.clear();
+    // Without a bound, 4,000 copies of the topic alone would take 250 MB.
     target.assert_growth_below("topic alias amplification", BASE_GROWTH_MB + 80);
 }

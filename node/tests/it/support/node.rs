@@ -18,7 +18,8 @@ use super::wait::{WAIT_TIMEOUT, wait_until};
 use super::{block_on_timeout, signal};
 use crate::common::{CommandOutput, quorate, run_to_exit};
 
-/// Timeout for read-only admin API requests.
+/// Timeout for requests for the status, the token list and the HTTP endpoints. Other admin API
+/// requests use the longer `WAIT_TIMEOUT`.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
 
@@ -39,14 +40,14 @@ pub(crate) struct Node {
     /// Additional `key=value` settings, each passed with `--set`. They override the name and
     /// addresses derived from the fields above.
     pub(crate) settings: Vec<String>,
-    /// Name of the fault injection point (a `FaultPoint`) at which the process crashes. Takes
-    /// effect at the next start.
+    /// Name of the protocol step at which the process crashes: a variant of `FaultPoint` in
+    /// `quorate_core`, such as `JoinAdmitted`. Takes effect at the next start.
     pub(crate) crash_at: Option<&'static str>,
     pub(crate) environment: Vec<(&'static str, String)>,
     pub(crate) config_file: Option<PathBuf>,
     /// Linux network namespace to run in. `None` uses that of the test process.
     pub(crate) namespace: Option<String>,
-    /// File that receives the stderr of every start of this node.
+    /// File to which the node's stderr is appended, across restarts.
     pub(crate) log_path: PathBuf,
     child: Option<Child>,
 }
@@ -124,7 +125,7 @@ impl Node {
     }
 
     /// Runs a node that is expected to fail at startup, and returns its exit code and output. If it
-    /// starts after all, it exits at once because its stdin is closed, so the test does not hang.
+    /// starts after all, it exits at once because its stdin is empty, so the test does not hang.
     pub(crate) fn start_expecting_failure(&self) -> CommandOutput {
         let mut command = self.command();
         command.arg("--until-stdin-closes");
@@ -224,7 +225,7 @@ impl Node {
         value.trim().parse().unwrap()
     }
 
-    /// The cluster's recent events, such as a node joining or going down.
+    /// The cluster's last 1,000 membership events, such as a node joining or going down.
     pub(crate) fn history(&self) -> Vec<HistoryEvent> {
         let client = self.admin_client();
         flatten_response(

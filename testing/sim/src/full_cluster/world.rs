@@ -1,5 +1,6 @@
-//! State shared by the machines and MQTT clients of one full-cluster simulation run, and by the
-//! driver, the loop that advances simulated time and injects faults.
+//! State shared by the parts of one full-cluster simulation run: the machines (simulated hosts that
+//! each run a node), the MQTT clients and the driver. The *driver* is the loop that advances
+//! simulated time in steps and injects faults.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,14 +22,18 @@ pub struct World {
     /// Receives all events and checks the invariants.
     pub oracle: Mutex<Oracle>,
     pub network_faults: Arc<NetworkFaults>,
+    /// Set when the run's *load stage* ends. In that stage, the clients generate traffic while the
+    /// driver injects faults; afterwards, the cluster is left to recover.
     load_finished: AtomicBool,
-    /// Starts the load of the replication lag benchmark (`feed_lag`), which sets this flag once all
-    /// nodes are serving.
+    /// The start signal of the replication lag benchmark (module `feed_lag`), which has no load
+    /// stage and no MQTT clients. The benchmark sets this flag once the cluster is ready. Its load
+    /// generators wait for the flag, then start to propose changes. Other runs never set it.
     pub is_measuring: AtomicBool,
 }
 
 impl World {
-    /// If `log_events` is set, the oracle also keeps a log of the events.
+    /// Creates the state for a new run. `log_events` makes the oracle keep a human-readable log of
+    /// the events that it checks.
     pub fn new(plan: FullClusterPlan, mutant: ActiveMutant, log_events: bool) -> Self {
         Self {
             oracle: Mutex::new(Oracle::new(log_events)),
@@ -55,12 +60,13 @@ impl World {
         !self.load_finished.load(Ordering::Relaxed)
     }
 
-    /// Marks the end of the stage in which load and faults are applied.
+    /// Marks the end of the load stage.
     pub fn end_load(&self) {
         self.load_finished.store(true, Ordering::Relaxed);
     }
 
-    /// Tells the oracle the simulated time, for events reported between simulation steps.
+    /// Sets the simulated time with which the oracle stamps events that are reported between steps.
+    /// During a step, the oracle reads the simulator's clock instead.
     pub fn set_time(&self, elapsed: Duration) {
         lock(&self.oracle).set_time(elapsed);
     }

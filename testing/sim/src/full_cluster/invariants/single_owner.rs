@@ -1,6 +1,6 @@
-//! Full-cluster simulation invariant: only one connection at a time is served for a client ID. Once
-//! a client has connected, no node accepts its publishes or delivers its stored messages on an
-//! older connection, and all older connections are eventually closed.
+//! Full-cluster simulation invariant: a client ID has a single *owner*, the node that serves its
+//! latest connection. Once a client has connected, no node accepts its publishes or delivers its
+//! stored messages on an older connection, and all older connections are eventually closed.
 //!
 //! A *stored message* is a QoS 1 or 2 message for a persistent session. Other messages may keep
 //! arriving on the old connection until its node learns of the new one.
@@ -62,8 +62,8 @@ impl Invariant for SingleOwner {
     }
 
     fn check_final(&mut self, history: &History, summary: &RunSummary) -> Result<(), String> {
-        // The cluster never recovered from the faults, so old connections need not have been closed
-        // yet.
+        // `settle_time` is `None` if the cluster never recovered from the faults. In that case, old
+        // connections may still be open.
         if summary.settle_time.is_none() {
             return Ok(());
         }

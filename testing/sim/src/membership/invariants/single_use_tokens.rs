@@ -1,6 +1,8 @@
-//! An invariant of the simulation in which cores (Raft members) join and leave a cluster: a join
-//! token, the credential with which a core asks to join, admits only one node, even if several
-//! nodes present it.
+//! Membership simulation invariant: a join token admits only one node, even if several nodes
+//! present it.
+//!
+//! In this simulation, cores (Raft members) join and leave a cluster. A *join token* is the
+//! credential with which a core asks to join.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +25,8 @@ impl Invariant for SingleUseTokens {
     }
 
     fn observe(&mut self, event: &Event) -> Result<(), String> {
-        // A node applied a Raft entry; `membership_events` are the changes that the entry recorded.
+        // A node has advanced its state. `membership_events` lists the resulting membership
+        // changes.
         let Observation::Applied(state) = &event.observation else {
             return Ok(());
         };

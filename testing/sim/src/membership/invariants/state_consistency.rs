@@ -1,6 +1,7 @@
-//! An invariant of the simulation of cluster membership changes: nodes of one cluster that have
-//! applied the same revision (Raft index) have the same digest (hash) of their state. Each node
-//! runs on a numbered simulated machine.
+//! Membership simulation invariant: nodes of one cluster that have applied the same revision (Raft
+//! index) have the same digest (hash) of their state.
+//!
+//! In this simulation, nodes join and leave a cluster. Each runs on a numbered simulated machine.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +39,8 @@ impl Invariant for StateConsistency {
         ))
     }
 
+    /// Checks the states read directly from the nodes at the end of the run. `observe` sees only
+    /// what a node reports at the moment it applies a revision.
     fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
         for state in &summary.final_states {
             let expected = self.digests.get(&(state.cluster, state.revision));
