@@ -166,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns a shared filter, or an ordinary one that sorts after `$share/`. `shared` must stop
-    /// before the ordinary ones, even those that also start with `$`.
+    /// Returns a shared filter, or an ordinary one that sorts after `$share/`. The `shared`
+    /// iterator must yield no ordinary filter, even if the filter starts with `$`.
     fn filter(number: u16) -> TopicFilter {
         let text = match number % 3 {
             0 => format!("$share/g/{number}"),

@@ -7,7 +7,7 @@ use quorate_mqtt::session::DropReason;
 
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Open client connections, including those that have not completed a CONNECT.
+    /// Open client connections, whether or not their CONNECT has been accepted.
     pub connections: AtomicUsize,
     /// Connections whose CONNECT has been accepted.
     pub clients: AtomicUsize,

@@ -194,7 +194,7 @@ async fn run_until_signal(
     }
 }
 
-/// Sends SIGTERM to all `nodes`, then kills those that are still running when `STOP_TIMEOUT`
+/// Sends SIGTERM to all `nodes`, then kills any node that is still running when `STOP_TIMEOUT`
 /// expires or a further signal (such as a second Ctrl-C) arrives.
 async fn stop(nodes: &mut [NodeProcess], signals: &mut Signals, output: &Output) {
     for node in &*nodes {

@@ -228,7 +228,7 @@ impl Sequencer {
         self.is_stalled = true;
     }
 
-    /// Clears the stalled flag and returns whether it was set.
+    /// Ends a stall. Returns `true` if the connection was stalled.
     pub(crate) fn unstall(&mut self) -> bool {
         mem::take(&mut self.is_stalled)
     }

@@ -204,9 +204,9 @@ impl Reactor {
                     // Stops waiting for the client's previous node to hand over its session, and
                     // takes ownership of the session regardless.
                     Timer::SessionHandover(key) => self.claim_after_handover(key),
-                    // Both checkpoint timers commit the delivery progress of persistent sessions:
-                    // the first for those that have received messages, the second for idle ones.
+                    // Commits the progress of persistent sessions that have received messages.
                     Timer::Checkpoint => self.on_checkpoint_timer(),
+                    // Commits the progress of idle persistent sessions.
                     Timer::IdleCheckpoint => self.checkpoint_idle_sessions(),
                     // Polls for the stored messages of shared subscriptions.
                     Timer::GroupFetch => self.on_group_timer(),

@@ -303,9 +303,8 @@ impl Reactor {
                     tracing::debug!("client disconnected before CONNACK");
                     return self.abort_connection(key);
                 }
-                // `is_forced` is set once this node has given up waiting for a handover, and takes
-                // the session without one. The owner has changed since, so give the new owner a
-                // chance to hand over.
+                // A handover timeout sets `is_forced`, which takes the session without a handover.
+                // The session now has a different owner, so wait for that owner's handover first.
                 pending.is_forced = false;
                 self.propose_claim(key, pending, current_epoch);
             }

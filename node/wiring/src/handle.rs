@@ -158,7 +158,7 @@ impl ClusterHandle {
 
     /// Whether this node, having lost its lease, is cut off from a cluster that could serve its
     /// clients. Probes some of the other nodes, and returns `true` if one of them is ready to serve
-    /// or if this node and those that respond are not a majority.
+    /// or if the responding nodes, counting this one, are not a majority.
     ///
     /// Cores that serve no clients are not probed, because losing them affects all nodes equally.
     pub async fn is_isolated(&self) -> bool {

@@ -39,8 +39,8 @@ const DELIVERY_WAIT: Duration = Duration::from_millis(500);
 /// Time allowed for retained messages to be delivered. It is longer than `DELIVERY_WAIT` because a
 /// node may first have to time out waiting for a delayed message.
 const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
-/// How often the cluster trims the *message log*, which stores messages for persistent sessions, by
-/// deleting those that have been consumed.
+/// How often the cluster deletes consumed messages from the *message log*, which stores messages
+/// for persistent sessions.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The result of one run.
