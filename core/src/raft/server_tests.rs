@@ -14,6 +14,7 @@ use quorate_model::state::ClusterState;
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
 
 use super::*;
+use crate::raft::election::higher_vote;
 use crate::raft::io_mode::IoMode;
 use crate::raft::wire::message::SnapshotChunk;
 use crate::raft::wire::raft::{WireMembership, WireSnapshotMeta};
@@ -43,8 +44,9 @@ async fn start_follower() -> Core {
     let engine = Arc::new(MemoryEngine::new());
     // An observer is notified of each applied entry; these tests need none.
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
-    // `IoMode::Thread` runs disk I/O on a thread of its own.
-    let starting = Core::start(config, engine, IoMode::Thread, link, clock, observer);
+    // Disk I/O runs in a task instead of a thread, so that tests can pause the clock.
+    let io = IoMode::Paced(Box::new(|| Box::pin(std::future::ready(()))));
+    let starting = Core::start(config, engine, io, link, clock, observer);
     starting.await.unwrap()
 }
 
@@ -174,5 +176,39 @@ async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
     tokio::time::timeout(Duration::from_secs(30), campaign_started)
         .await
         .expect("the follower should start its own election");
+    core.shutdown().await;
+}
+
+/// A leader that resumes after a pause learns of its successor from a response, and only then reads
+/// the vote request that the successor sent during the pause. That election is over, so a campaign
+/// would depose a healthy leader.
+#[tokio::test(start_paused = true)]
+async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
+    let core = start_follower().await;
+    // The snapshot gives this node a longer log than the empty one in the vote request.
+    send_snapshot_without_finish(&core).await;
+    call(&core, FINISH).await;
+    let group = core.replica().group();
+    let timing = group.config.election_timing();
+    // Let the last contact with a leader expire, as it does during a pause.
+    tokio::time::sleep(timing.max + Duration::from_millis(1)).await;
+
+    higher_vote::inject_vote(group, vote(6).into()).await;
+    let late_request = PeerRequest::Vote {
+        vote: WireVote {
+            committed: false,
+            ..vote(6)
+        },
+        last_log_id: None,
+    };
+    let response = call(&core, late_request).await;
+    assert!(matches!(
+        response,
+        PeerResponse::Voted { granted: false, .. }
+    ));
+
+    // No election timeout can expire within this time.
+    tokio::time::sleep(timing.min).await;
+    assert_eq!(core.metrics().term, 6);
     core.shutdown().await;
 }

@@ -107,7 +107,7 @@ impl CampaignTrigger {
         }
     }
 
-    /// Whether there is a leader, a term after the candidate's has begun, or this node is yielding.
+    /// Whether there is a leader, the candidate's election is over, or this node is yielding.
     /// Queries openraft's task directly, because its metrics lag behind its responses.
     async fn should_skip_campaign(&self, group: &Group, candidate: Vote) -> bool {
         let vote_and_state = |state: &RaftState| (*state.vote_ref(), state.server_state);
@@ -115,7 +115,7 @@ impl CampaignTrigger {
             return true;
         };
         state == ServerState::Leader
-            || vote.leader_id.term > candidate.leader_id.term
+            || is_election_over(candidate, vote)
             || self.has_live_leader(group.config.election_timing().max)
             || self.is_yielding.load(Ordering::SeqCst)
     }
@@ -131,6 +131,13 @@ impl CampaignTrigger {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether this node's own `vote` shows that the candidate's term already has a leader or has been
+/// superseded. A vote request can arrive long after its election, for example after a pause.
+fn is_election_over(candidate: Vote, vote: Vote) -> bool {
+    let (term, candidate_term) = (vote.leader_id.term, candidate.leader_id.term);
+    term > candidate_term || (term == candidate_term && vote.is_committed())
 }
 
 impl Drop for YieldGuard {
