@@ -24,7 +24,7 @@
 //! - `session_addr`: the location of a session within the node.
 //! - `resume_merge`: orders the stored messages of a persistent session that has just reconnected.
 //! - `proposals`: queues the commands that change the cluster state. `in_flight_commands` counts
-//!   those that have not completed.
+//!   the commands still awaiting a result.
 //! - `filter_set`: the topic filters of one session.
 //! - `ban_set`: new bans, used to find the clients that must be disconnected.
 //! - `partial_packets`: limits the memory used by partially received packets.

@@ -336,7 +336,7 @@ impl TransportInner {
                 is_persistent: false,
             });
         };
-        // The operator can configure an address to use instead of those that the node advertises.
+        // A configured override replaces all of the peer's advertised addresses.
         let addresses = match self.config.dial_overrides.get(&entry.name) {
             Some(address) => std::slice::from_ref(address),
             None => &entry.addresses[..],

@@ -257,7 +257,7 @@ impl Reactor {
     }
 
     /// Undoes the routing for a grant that will not be used. The claim added a route for each live
-    /// subscription; only those that local subscribers need are kept.
+    /// subscription; a route is kept only if a local subscriber needs it.
     pub(super) fn drop_unused_routes(&self, grant: &SessionGrant) {
         let unlogged = grant
             .subscriptions

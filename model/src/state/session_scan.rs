@@ -245,8 +245,8 @@ impl SessionsSnapshot {
     /// Returns up to `limit` offline sessions whose cursor in `shard` is at least `min_lag` below
     /// `end`, highest lag first. The caller advances their cursors past non-matching messages.
     ///
-    /// Skips sessions with a QoS 2 delivery in progress, whose cursors must not be advanced, and
-    /// those that `is_candidate` rejects, given their client ID, epoch and cursor.
+    /// Skips sessions with a QoS 2 delivery in progress, whose cursors must not be advanced.
+    /// `is_candidate` filters the remaining sessions by client ID, epoch and cursor.
     pub fn lagging_offline(
         &self,
         shard: u8,

@@ -112,9 +112,8 @@ impl Session {
     }
 
     /// Starts the expiry and will timers, and hands two kinds of outbound message back to the
-    /// caller: those that other members of a shared subscription can take (`redispatch`), and those
-    /// that can be read again from the cluster's store of messages for persistent sessions
-    /// (`deferred`).
+    /// caller. `redispatch` messages can go to another member of their shared subscription.
+    /// `deferred` messages can be read again from the cluster's message log.
     fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
         self.phase = Phase::Detached;
         self.timers = Timers::new();

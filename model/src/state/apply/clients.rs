@@ -7,8 +7,8 @@
 //! of the state before publishing it, so that only one node does.
 //!
 //! `Execution` is the context of one request, which is a list of commands from the node `origin`.
-//! Its `core` holds the tables that only Raft members store, its `view` those that all nodes hold,
-//! and its `notices` collects notifications for individual nodes.
+//! Its `core` field holds the tables stored only on Raft members, `view` holds the tables
+//! replicated to every node, and `notices` collects notifications for individual nodes.
 
 use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;

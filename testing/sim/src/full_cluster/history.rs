@@ -57,7 +57,7 @@ pub struct Session {
     pub is_persistent: bool,
     /// The IDs of its connections, oldest first.
     pub connections: Vec<u32>,
-    /// Every subscription that was acknowledged, including those that have since ended.
+    /// Every acknowledged subscription, whether or not it is still active.
     pub subscriptions: Vec<Subscription>,
     /// The messages that the client received, with their arrival times.
     pub deliveries: Vec<(Micros, Delivery)>,

@@ -264,7 +264,7 @@ fn promise_is_held_until_founder_drops_it() {
         settled_action(2, held.clone(), &[response(3)]),
         wait_unreachable
     );
-    // The founder responds without a promise, so it has given up its proposal.
+    // The founder responds without a promise, which means that it has abandoned its proposal.
     assert_eq!(
         settled_action(2, held.clone(), &[response(1)]),
         BootstrapAction::ReleasePromise
