@@ -62,7 +62,7 @@ async fn run() {
 async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
     // The last argument staggers election timeouts, which is irrelevant for a single node.
-    let config = CoreConfig::new(NODE, Incarnation::new(incarnation), 0);
+    let config = CoreConfig::new(NODE, Incarnation::new(incarnation));
     let network = MemoryNetwork::default();
     let link = network.link(NODE);
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));

@@ -24,11 +24,8 @@ pub struct CoreConfig {
     /// Restart counter. It must be higher than at the previous start, so that the cluster can
     /// reject requests left over from earlier runs.
     pub incarnation: Incarnation,
-    /// Staggers election timeouts: a lower slot has a shorter timeout. Slots start at 0 and are
-    /// unique to each core; see [`ElectionTiming`].
-    pub election_slot: u32,
-    /// openraft's heartbeat interval, which is also its AppendEntries timeout. It must exceed a
-    /// typical disk sync. Heartbeats are actually sent once per tick, every 1.5 intervals.
+    /// The interval between a leader's heartbeats, and the timeout of each. It must exceed a typical
+    /// disk sync. The election timeout is derived from it.
     pub heartbeat_interval: Duration,
     /// Default timeout for `Core::propose`.
     pub propose_timeout: Duration,
@@ -93,9 +90,8 @@ pub struct CoreLimits {
     pub entries_in_flight: usize,
     /// Readers waiting for a read index.
     pub waiting_reads: usize,
-    /// Entries and payload bytes in one AppendEntries request.
+    /// Entries in one AppendEntries request. `StoreConfig` limits their size.
     pub append_entries: u64,
-    pub append_bytes: usize,
     /// Size of one peer message, sent or received.
     pub message_bytes: usize,
     /// Size of a snapshot that this node accepts from a leader.
@@ -118,29 +114,11 @@ pub struct CompactionConfig {
     pub tail_bytes: u64,
 }
 
-/// The range of a core's election timeout.
-///
-/// openraft 0.9 picks its election timeout once, at startup, and checks it only on ticks, which
-/// occur every 1.5 heartbeat intervals. Two cores whose timeouts fell into the same tick would
-/// split the vote repeatedly. Each election slot therefore owns one tick: slot `s` has a timeout
-/// between `s + 2 1/3` and `s + 2 2/3` ticks.
-///
-/// After the last message from a leader, a core waits for openraft's leader lease, which lasts
-/// `max`, and then for its own timeout. With a 100 ms heartbeat interval, and including one tick,
-/// that is at most 950 ms in slot 0, 1.25 s in slot 1 and 1.55 s in slot 2. The live core with the
-/// lowest slot usually wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ElectionTiming {
-    pub min: Duration,
-    pub max: Duration,
-}
-
 impl CoreConfig {
-    pub fn new(node: NodeId, incarnation: Incarnation, election_slot: u32) -> Self {
+    pub fn new(node: NodeId, incarnation: Incarnation) -> Self {
         Self {
             node,
             incarnation,
-            election_slot,
             heartbeat_interval: Duration::from_millis(100),
             propose_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(10),
@@ -160,14 +138,11 @@ impl CoreConfig {
         }
     }
 
-    pub fn election_timing(&self) -> ElectionTiming {
-        let third_of_tick = self.heartbeat_interval / 2;
-        // `s + 2 1/3` ticks is `3s + 7` thirds of a tick.
-        let min_thirds = self.election_slot * 3 + 7;
-        ElectionTiming {
-            min: third_of_tick * min_thirds,
-            max: third_of_tick * (min_thirds + 1),
-        }
+    /// openraft's leader lease. For this long after hearing from the leader, a follower grants no
+    /// votes; it then waits for a random time between half a lease and a whole one before it
+    /// campaigns. A leader that no quorum has acknowledged for this long accepts no writes.
+    pub fn leader_lease(&self) -> Duration {
+        self.heartbeat_interval * 7
     }
 
     /// Checks that the settings are consistent. In particular, every request or entry that a core
@@ -177,7 +152,7 @@ impl CoreConfig {
         let limits = &self.limits;
         let payload_limits = [
             ("request_bytes", limits.request_bytes),
-            ("append_bytes", limits.append_bytes),
+            ("replication_read_bytes", self.store.replication_read_bytes),
             ("the largest entry", MAX_ENTRY_BYTES),
         ];
         for (name, bytes) in payload_limits {
@@ -211,12 +186,19 @@ impl CoreConfig {
     /// Builds the openraft configuration. Automatic snapshots and purges are disabled because
     /// `Compactor` triggers them.
     pub(crate) fn raft_config(&self) -> openraft::Config {
-        let timing = self.election_timing();
+        let lease = millis(self.leader_lease());
         openraft::Config {
             cluster_name: String::from("quorate"),
             heartbeat_interval: millis(self.heartbeat_interval),
-            election_timeout_min: millis(timing.min),
-            election_timeout_max: millis(timing.max),
+            election_timeout_min: lease / 2,
+            election_timeout_max: lease,
+            enable_pre_vote: Some(true),
+            // A leader that can send but not receive would keep its followers from electing
+            // another, so it pauses its heartbeats for long enough to allow an election.
+            quorum_loss_probe_interval: Some(lease * 5),
+            // The commit index on disk may be lower than what a leader acknowledged before it
+            // restarted. If it resumed its term, it could serve stale reads.
+            enable_leader_restore: Some(false),
             max_payload_entries: self.limits.append_entries,
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
@@ -238,7 +220,6 @@ impl Default for CoreLimits {
             entries_in_flight: 1,
             waiting_reads: 65_536,
             append_entries: 64,
-            append_bytes: 8 * MIB,
             message_bytes: 24 * MIB,
             snapshot_bytes: 4 * 1024 * MIB as u64,
         }
@@ -268,33 +249,29 @@ mod tests {
 
     #[test]
     fn inconsistent_limits_are_rejected() {
-        let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), 0);
+        let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1));
         assert_eq!(config.validate(), Ok(()));
-        let assert_rejected = |change: fn(&mut CoreLimits), expected: &str| {
+        let assert_rejected = |change: fn(&mut CoreConfig), expected: &str| {
             let mut config = config.clone();
-            change(&mut config.limits);
+            change(&mut config);
             let error = config.validate().unwrap_err();
             assert!(error.contains(expected), "{error}");
         };
         assert_rejected(
-            |limits| limits.message_bytes = 1024,
+            |config| config.limits.message_bytes = 1024,
             "message_bytes is 1024",
         );
-        assert_rejected(|limits| limits.append_bytes = usize::MAX, "append_bytes");
-        assert_rejected(|limits| limits.request_bytes = 16 << 20, "request_bytes");
-        assert_rejected(|limits| limits.waiting_reads = 0, "waiting_reads is 0");
-    }
-
-    #[test]
-    fn election_slots_never_share_a_tick() {
-        let tick = Duration::from_millis(150);
-        for slot in 0..7 {
-            let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), slot);
-            let timing = config.election_timing();
-            let tick_index = |time: Duration| time.as_nanos() / tick.as_nanos();
-            assert_eq!(tick_index(timing.min), u128::from(slot) + 2);
-            assert_eq!(tick_index(timing.max), u128::from(slot) + 2);
-            assert!(config.raft_config().validate().is_ok());
-        }
+        assert_rejected(
+            |config| config.store.replication_read_bytes = usize::MAX,
+            "replication_read_bytes",
+        );
+        assert_rejected(
+            |config| config.limits.request_bytes = 16 << 20,
+            "request_bytes",
+        );
+        assert_rejected(
+            |config| config.limits.waiting_reads = 0,
+            "waiting_reads is 0",
+        );
     }
 }

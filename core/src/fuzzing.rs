@@ -7,7 +7,7 @@ use quorate_model::protocol::wire;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, cluster_state_validator};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::raft::wire::check;
-use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
+use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal, RequestVote};
 
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
 
@@ -53,7 +53,8 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
                 drop(entry.into_entry());
             }
         }
-        PeerRequest::Vote { vote, .. } => {
+        PeerRequest::Vote(RequestVote { vote, .. })
+        | PeerRequest::PreVote(RequestVote { vote, .. }) => {
             check::check_candidate(from, vote)?;
             // openraft campaigns with the highest term seen plus one, which must not overflow.
             assert!(
@@ -69,12 +70,12 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
             // No chunks were sent, so this exercises how an incomplete snapshot is rejected.
             receiver.finish(from, begin.transfer_id)?;
         }
+        PeerRequest::TransferLeader { vote, .. } => check::check_leader(from, vote)?,
         // A write forwarded to the leader. Its payload has an encoding of its own.
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
-        | PeerRequest::ReadIndex
-        | PeerRequest::TransferLeadership => {}
+        | PeerRequest::ReadIndex => {}
     }
     Ok(())
 }

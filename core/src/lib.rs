@@ -52,7 +52,7 @@ pub use api::queries::{ClusterReport, QueryError};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
 pub use bootstrap::mode::{BootstrapDiscovery, BootstrapMode};
-pub use config::{BacklogQuota, CompactionConfig, CoreConfig, CoreLimits, ElectionTiming};
+pub use config::{BacklogQuota, CompactionConfig, CoreConfig, CoreLimits};
 pub use membership::join::JoinOptions;
 pub use membership::join_error::JoinError;
 pub use membership::leave::LeaveError;

@@ -35,9 +35,9 @@ pub struct CoreMetrics {
     pub store: StoreMetrics,
 }
 
-/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft 0.9 does
-/// not make it step down.
-pub(crate) const QUORUM_TIMEOUT_MS: u64 = 2_000;
+/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft does not
+/// make it step down.
+const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {
     /// Whether this node is still leader but can no longer commit entries.

@@ -5,15 +5,17 @@
 //! a trait object rather than a type parameter so that this crate and openraft are compiled once,
 //! not once per dependent crate.
 
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::sync::OnceLock;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use openraft::{AsyncRuntime, OptionalSend, TokioInstant};
+use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, Sleep, Timeout};
+use tokio::time::{Sleep, Timeout};
 
 /// The environment of a task, inherited by the tasks that it spawns.
 pub trait TaskContext: Send {
@@ -66,13 +68,22 @@ impl AsyncRuntime for RaftRuntime {
     type JoinError = tokio::task::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
     type Sleep = Sleep;
-    type Instant = Instant;
+    type Instant = TokioInstant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = RaftRng;
-    type OneshotSender<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotSender<T>;
-    type OneshotReceiver<T: OptionalSend> = <TokioRuntime as AsyncRuntime>::OneshotReceiver<T>;
-    type OneshotReceiverError = <TokioRuntime as AsyncRuntime>::OneshotReceiverError;
+    type Mpsc = TokioMpsc;
+    type Watch = TokioWatch;
+    type Oneshot = TokioOneshot;
+    type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
+
+    fn new(_threads: usize) -> Self {
+        Self
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        tokio::runtime::Handle::current().block_on(future)
+    }
 
     fn spawn<T>(future: T) -> JoinHandle<T::Output>
     where
@@ -86,8 +97,8 @@ impl AsyncRuntime for RaftRuntime {
         tokio::time::sleep(duration)
     }
 
-    fn sleep_until(deadline: Instant) -> Sleep {
-        tokio::time::sleep_until(deadline)
+    fn sleep_until(deadline: TokioInstant) -> Sleep {
+        TokioRuntime::sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -98,10 +109,10 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
-        deadline: Instant,
+        deadline: TokioInstant,
         future: F,
     ) -> Timeout<F> {
-        tokio::time::timeout_at(deadline, future)
+        TokioRuntime::timeout_at(deadline, future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {
@@ -111,31 +122,29 @@ impl AsyncRuntime for RaftRuntime {
     fn thread_rng() -> RaftRng {
         RaftRng
     }
-
-    fn oneshot<T: OptionalSend>() -> (Self::OneshotSender<T>, Self::OneshotReceiver<T>) {
-        TokioRuntime::oneshot()
-    }
 }
 
 /// Draws from the task's context if there is one, and from the thread's generator otherwise.
 #[derive(Debug)]
 pub struct RaftRng;
 
-impl rand08::RngCore for RaftRng {
-    fn next_u32(&mut self) -> u32 {
-        (self.next_u64() >> 32) as u32
+impl rand010::TryRng for RaftRng {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok((random_u64() >> 32) as u32)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        current_context().map_or_else(rand08::random, |context| context.random_u64())
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(random_u64())
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
-        bytes.fill_with(|| self.next_u64() as u8);
-    }
-
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), rand08::Error> {
-        self.fill_bytes(bytes);
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        bytes.fill_with(|| random_u64() as u8);
         Ok(())
     }
+}
+
+fn random_u64() -> u64 {
+    current_context().map_or_else(rand010::random, |context| context.random_u64())
 }

@@ -12,6 +12,8 @@ pub struct StoreConfig {
     /// Maximum total size of the cached entries. This limit is reached first under load, when one
     /// entry holds thousands of requests.
     pub cache_bytes: usize,
+    /// Maximum size of the entries in one AppendEntries request. A single entry may exceed it.
+    pub replication_read_bytes: usize,
     /// Capacity of the job queue of the I/O worker, which performs all of the store's disk writes
     /// in order. Senders wait while it is full.
     pub queue_capacity: usize,
@@ -39,6 +41,7 @@ impl Default for StoreConfig {
         Self {
             cache_entries: 256,
             cache_bytes: 32 << 20,
+            replication_read_bytes: 4 << 20,
             queue_capacity: 1024,
             snapshot_sync_bytes: 1 << 20,
             offload: Offload::Blocking,

@@ -1,8 +1,8 @@
 //! Errors of the Raft store, and the recovery advice shown to operators when it is corrupt.
 
 use std::fmt::Display;
+use std::io;
 
-use openraft::{AnyError, StorageError, StorageIOError};
 use quorate_model::protocol::frame::FrameError;
 
 /// What an operator can safely do about a core (Raft member) whose store is unusable. The data
@@ -94,16 +94,10 @@ impl StoreError {
             detail: detail.to_string(),
         }
     }
-
-    pub(crate) fn into_io(self) -> std::io::Error {
-        std::io::Error::other(self)
-    }
 }
 
-/// openraft stops the node on any storage error, so all are reported as write errors. The wrapped
-/// message names the actual operation.
-impl From<StoreError> for StorageError<u64> {
+impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
-        StorageIOError::write(AnyError::new(&error)).into()
+        Self::other(error)
     }
 }

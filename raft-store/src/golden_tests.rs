@@ -7,14 +7,10 @@
 //! segment file.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::Path;
 
-use openraft::{
-    CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, SnapshotMeta,
-    StoredMembership, Vote,
-};
 use quorate_model::protocol::frame;
 
 use crate::record::{SnapshotRecord, StoreRecord};
@@ -22,18 +18,8 @@ use crate::segments::frame::{
     BLOCK_BYTES, DecodedWrite, Frame, FrameHeader, SegmentHeader, decode_writes,
 };
 use crate::segments::key::Key;
-use crate::{Payload, SnapshotFile, Tree, Write, record};
-
-openraft::declare_raft_types!(
-    pub(crate) GoldenTypes:
-        D = Payload,
-        R = (),
-        NodeId = u64,
-        Node = EmptyNode,
-        Entry = Entry<GoldenTypes>,
-        SnapshotData = SnapshotFile,
-        AsyncRuntime = openraft::TokioRuntime,
-);
+use crate::types::{Entry, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
+use crate::{Payload, Tree, Write, record};
 
 /// Checks encoding and decoding against the golden file `name`. Creates the file if it is missing
 /// and `QUORATE_WRITE_GOLDEN` is set.
@@ -59,17 +45,17 @@ fn assert_golden<T: PartialEq + Debug>(
     assert_eq!(encoded, golden, "the encoding of {name} has changed");
 }
 
-fn log_id(term: u64, index: u64) -> LogId<u64> {
-    LogId::new(CommittedLeaderId::new(term, 0), index)
+fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new_term_index(term, index)
 }
 
 /// A joint configuration with one learner.
-fn joint_membership() -> Membership<u64, EmptyNode> {
+fn joint_membership() -> Membership {
     let configs = vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([2, 3, u64::MAX])];
-    Membership::new(configs, BTreeMap::from([(77, EmptyNode {})]))
+    Membership::new_with_defaults(configs, [77])
 }
 
-fn assert_golden_entry(name: &str, payload: EntryPayload<GoldenTypes>) {
+fn assert_golden_entry(name: &str, payload: EntryPayload) {
     let log_id = log_id(0x0102_0304_0506_0708, 0x1112_1314_1516_1718);
     let decode = |bytes: &[u8]| record::decode_entry(bytes).unwrap();
     assert_golden(
@@ -94,17 +80,11 @@ fn entry_encoding_is_stable() {
 #[test]
 fn vote_encoding_is_stable() {
     let decode = |bytes: &[u8]| record::decode_vote(bytes).unwrap();
-    let mut vote = Vote::new(7, 0x1234_5678_9abc_def0);
+    let vote = Vote::new(7, 0x1234_5678_9abc_def0);
     assert_golden("vote-v1.bin", &vote, record::encode_vote, decode);
     // A vote is committed once a quorum has granted it.
-    vote.commit();
+    let vote = Vote::new_committed(7, 0x1234_5678_9abc_def0);
     assert_golden("vote-committed-v1.bin", &vote, record::encode_vote, decode);
-    assert_golden(
-        "vote-empty-v1.bin",
-        &Vote::default(),
-        record::encode_vote,
-        decode,
-    );
 }
 
 /// These records hold the IDs of the last committed and the last purged log entry.
@@ -114,7 +94,7 @@ fn committed_and_purged_encoding_is_stable() {
         ("committed-v1.bin", record::COMMITTED),
         ("purged-v1.bin", record::PURGED),
     ] {
-        let encode = |log_id: &LogId<u64>| record::encode_log_id(format, *log_id);
+        let encode = |log_id: &LogId| record::encode_log_id(format, *log_id);
         let decode = |bytes: &[u8]| record::decode_log_id(format, bytes).unwrap();
         assert_golden(name, &log_id(3, 1_000_000_007), encode, decode);
     }
@@ -133,7 +113,6 @@ fn snapshot_encoding_is_stable() {
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(5, 500)),
         last_membership: StoredMembership::new(Some(log_id(4, 400)), joint_membership()),
-        snapshot_id: "5-500-0123456789abcdef".to_owned(),
     };
     // After the metadata: sequence number, chunk count, total bytes and digest.
     let value = SnapshotRecord::new(

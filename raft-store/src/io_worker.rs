@@ -38,7 +38,7 @@ impl<C: StoreTypes> IoWorker<C> {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
         jobs: mpsc::Receiver<Job<C>>,
-        shared: Arc<SharedLog<C>>,
+        shared: Arc<SharedLog>,
         recovered: &RecoveredState,
         config: &StoreConfig,
     ) -> Self {

@@ -2,10 +2,10 @@
 //! disk writes. A `Write` puts or removes one key in a `Tree`, a keyspace of the underlying
 //! key-value engine.
 
-use openraft::LogId;
-use openraft::storage::LogFlushed;
+use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
+use crate::types::LogId;
 use crate::{StoreError, StoreTypes, Tree, Write};
 
 /// A request to the I/O worker. Jobs run in order unless a variant says otherwise.
@@ -16,7 +16,7 @@ pub(crate) enum Job<C: StoreTypes> {
         writes: Vec<Write>,
         first_index: u64,
         last_index: u64,
-        callback: LogFlushed<C>,
+        callback: IOFlushed<C>,
     },
     /// Writes a vote or some snapshot chunks. `done` is signalled after the sync.
     WriteSynced {
@@ -28,7 +28,7 @@ pub(crate) enum Job<C: StoreTypes> {
     /// last entry that the snapshot covers.
     CommitSnapshot {
         writes: Vec<Write>,
-        last_log_id: Option<LogId<u64>>,
+        last_log_id: Option<LogId>,
         done: oneshot::Sender<Result<(), StoreError>>,
     },
     /// Removes the entries from index `since` onwards, newest first so that a crash leaves no gap.
@@ -40,7 +40,7 @@ pub(crate) enum Job<C: StoreTypes> {
     /// Records `up_to` as purged, then deletes the entries up to and including it in the
     /// background. The job is deferred until a durable snapshot covers those entries, because
     /// openraft requests the purge before the snapshot that it is installing has been stored.
-    Purge { up_to: LogId<u64> },
+    Purge { up_to: LogId },
     /// Deletes a range of keys, such as the chunks of an obsolete snapshot, incrementally in the
     /// background.
     DeleteRange(RangeDelete),

@@ -58,7 +58,7 @@ mod snapshot_builder;
 mod snapshot_file;
 mod snapshot_store;
 mod state_machine_store;
-mod types;
+pub mod types;
 mod watermark;
 mod writer;
 

@@ -2,9 +2,7 @@
 
 use std::collections::VecDeque;
 
-use openraft::Entry;
-
-use crate::StoreTypes;
+use crate::types::Entry;
 
 /// The newest log entries, contiguous up to the end of the log.
 ///
@@ -12,9 +10,9 @@ use crate::StoreTypes;
 /// It is never evicted before that write, so any entry that is not cached can be read from the
 /// engine.
 #[derive(Debug)]
-pub(crate) struct LogCache<C: StoreTypes> {
+pub(crate) struct LogCache {
     /// Oldest first.
-    entries: VecDeque<CachedEntry<C>>,
+    entries: VecDeque<CachedEntry>,
     bytes: usize,
     limits: CacheLimits,
     /// Entries below this index have been written to the engine (or purged), and may be evicted.
@@ -29,12 +27,12 @@ pub(crate) struct CacheLimits {
 }
 
 #[derive(Debug)]
-struct CachedEntry<C: StoreTypes> {
-    entry: Entry<C>,
+struct CachedEntry {
+    entry: Entry,
     bytes: usize,
 }
 
-impl<C: StoreTypes> LogCache<C> {
+impl LogCache {
     pub(crate) fn new(limits: CacheLimits, written_end: u64) -> Self {
         Self {
             entries: VecDeque::new(),
@@ -49,12 +47,12 @@ impl<C: StoreTypes> LogCache<C> {
         self.entries.front().map(|cached| cached.entry.log_id.index)
     }
 
-    pub(crate) fn last(&self) -> Option<&Entry<C>> {
+    pub(crate) fn last(&self) -> Option<&Entry> {
         self.entries.back().map(|cached| &cached.entry)
     }
 
     /// Appends `entry`, which must directly follow the last one. `bytes` is its size on disk.
-    pub(crate) fn push(&mut self, entry: Entry<C>, bytes: usize) {
+    pub(crate) fn push(&mut self, entry: Entry, bytes: usize) {
         if let Some(last) = self.last() {
             let (last, next) = (last.log_id.index, entry.log_id.index);
             assert!(
@@ -101,7 +99,7 @@ impl<C: StoreTypes> LogCache<C> {
     }
 
     /// Returns the cached entries with indexes in `from..to`.
-    pub(crate) fn range(&self, from: u64, to: u64) -> Vec<Entry<C>> {
+    pub(crate) fn range(&self, from: u64, to: u64) -> Vec<Entry> {
         let Some(first_index) = self.first_index() else {
             return Vec::new();
         };
@@ -122,23 +120,21 @@ impl<C: StoreTypes> LogCache<C> {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{CommittedLeaderId, EntryPayload, LogId};
 
     use super::*;
-    use crate::golden_tests::GoldenTypes;
+    use crate::types::{EntryPayload, LogId};
 
     const LIMITS: CacheLimits = CacheLimits {
         entries: 10,
         bytes: 1_000,
     };
 
-    /// A cache of the unwritten entries in `range`, each of size `bytes`. `GoldenTypes` is an
-    /// openraft type configuration for tests.
-    fn cache_with(range: std::ops::Range<u64>, bytes: usize) -> LogCache<GoldenTypes> {
+    /// A cache of the unwritten entries in `range`, each of size `bytes`.
+    fn cache_with(range: std::ops::Range<u64>, bytes: usize) -> LogCache {
         let mut cache = LogCache::new(LIMITS, range.start);
         for index in range {
             let entry = Entry {
-                log_id: LogId::new(CommittedLeaderId::new(1, 1), index),
+                log_id: LogId::new_term_index(1, index),
                 payload: EntryPayload::Blank,
             };
             cache.push(entry, bytes);

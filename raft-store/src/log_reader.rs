@@ -6,58 +6,59 @@
 
 use std::fmt;
 use std::fmt::Debug;
+use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use openraft::{Entry, LogId, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::{OptionalSend, RaftLogReader};
 
 use crate::log_cache::LogCache;
+use crate::types::{Entry, EntryPayload, LogId, Vote};
 use crate::{Engine, StoreError, StoreHealth, StoreTypes, Tree, keys, parts, record};
 
-/// Maximum size of the entries returned by one read for replication.
-const MAX_REPLICATION_READ_BYTES: usize = 4 << 20;
-
 /// A read handle to the log; each replication task has one. It does not keep the I/O worker alive.
-pub struct LogReader<C: StoreTypes> {
-    shared: Arc<SharedLog<C>>,
+#[derive(Clone)]
+pub struct LogReader {
+    shared: Arc<SharedLog>,
+    replication_read_bytes: usize,
 }
 
 /// Log state shared by the `LogStore` (through which openraft changes the log), the readers and the
 /// I/O worker.
-pub(crate) struct SharedLog<C: StoreTypes> {
+pub(crate) struct SharedLog {
     engine: Arc<dyn Engine>,
     /// Records the store's first error, which the node reports when it stops.
     health: StoreHealth,
-    view: Mutex<LogView<C>>,
+    view: Mutex<LogView>,
 }
 
 /// The current state of the log, including changes that are not durable yet.
 #[derive(Debug)]
-pub(crate) struct LogView<C: StoreTypes> {
-    pub(crate) vote: Option<Vote<u64>>,
+pub(crate) struct LogView {
+    pub(crate) vote: Option<Vote>,
     /// The ID of the last entry known to be committed.
-    pub(crate) committed: Option<LogId<u64>>,
+    pub(crate) committed: Option<LogId>,
     /// The ID of the last entry purged from the start of the log because a snapshot covers it.
-    pub(crate) purged: Option<LogId<u64>>,
+    pub(crate) purged: Option<LogId>,
     /// The first index that can be read. Earlier entries may still be on disk, because purged
     /// entries are deleted in the background.
     pub(crate) first_index: u64,
     /// The ID of the last entry, or the last purged ID if the log is empty.
-    pub(crate) last: Option<LogId<u64>>,
+    pub(crate) last: Option<LogId>,
     /// The newest entries, including all that have not been written to the engine yet.
-    pub(crate) cache: LogCache<C>,
+    pub(crate) cache: LogCache,
 }
 
-impl<C: StoreTypes> LogView<C> {
+impl LogView {
     /// One past the index of the last entry.
     pub(crate) fn end_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index + 1)
     }
 }
 
-impl<C: StoreTypes> SharedLog<C> {
-    pub(crate) fn new(engine: Arc<dyn Engine>, health: StoreHealth, view: LogView<C>) -> Self {
+impl SharedLog {
+    pub(crate) fn new(engine: Arc<dyn Engine>, health: StoreHealth, view: LogView) -> Self {
         let view = Mutex::new(view);
         Self {
             engine,
@@ -72,7 +73,7 @@ impl<C: StoreTypes> SharedLog<C> {
 
     /// Ignores poisoning: nothing under the lock is expected to panic, and a partial update would
     /// be no worse than the panic that caused it.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, LogView<C>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LogView> {
         self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -83,7 +84,7 @@ impl<C: StoreTypes> SharedLog<C> {
         from: u64,
         to: u64,
         max_bytes: usize,
-    ) -> Result<Vec<Entry<C>>, StoreError> {
+    ) -> Result<Vec<Entry>, StoreError> {
         let (engine_from, engine_to, cached) = {
             let view = self.lock();
             let from = from.max(view.first_index);
@@ -122,7 +123,7 @@ impl<C: StoreTypes> SharedLog<C> {
     /// Reads one entry and its stored size from the engine. Returns `None` if the entry was purged
     /// or truncated concurrently. Any other failure is recorded in `health`, and is fatal to the
     /// node.
-    fn read_entry(&self, index: u64) -> Result<Option<(Entry<C>, usize)>, StoreError> {
+    fn read_entry(&self, index: u64) -> Result<Option<(Entry, usize)>, StoreError> {
         let result = read_entry(self.engine.as_ref(), index);
         // The engine is read without the lock, so the entry may have left the log in the meantime.
         if result.is_err() {
@@ -135,30 +136,15 @@ impl<C: StoreTypes> SharedLog<C> {
             .map(Some)
             .inspect_err(|error| self.health.fail(error))
     }
-
-    /// Returns the log ID at `index` if that entry is in the log or is the last purged one.
-    pub(crate) fn log_id(&self, index: u64) -> Result<Option<LogId<u64>>, StoreError> {
-        let purged = self.lock().purged;
-        if let Some(purged) = purged
-            && purged.index >= index
-        {
-            return Ok((purged.index == index).then_some(purged));
-        }
-        let entries = self.read(index, index + 1, usize::MAX)?;
-        Ok(entries.first().map(|entry| entry.log_id))
-    }
 }
 
 /// Reads and decodes the entry at `index` from `engine`, and returns it with its stored size.
-pub(crate) fn read_entry<C: StoreTypes>(
-    engine: &dyn Engine,
-    index: u64,
-) -> Result<(Entry<C>, usize), StoreError> {
+pub(crate) fn read_entry(engine: &dyn Engine, index: u64) -> Result<(Entry, usize), StoreError> {
     let location = || format!("log entry {index}");
     // A large entry is stored in parts under consecutive keys, which `parts::get` joins.
     let bytes = parts::get(engine, Tree::Log, &keys::log(index))?;
     let bytes = bytes.ok_or_else(|| StoreError::corrupt(location(), "it is missing"))?;
-    let entry: Entry<C> = record::decode_entry(&bytes)
+    let entry: Entry = record::decode_entry(&bytes)
         .map_err(|error| StoreError::from_frame_error(location(), &error))?;
     if entry.log_id.index != index {
         let found_index = entry.log_id.index;
@@ -168,10 +154,10 @@ pub(crate) fn read_entry<C: StoreTypes>(
     Ok((entry, bytes.len()))
 }
 
-fn payload_bytes<C: StoreTypes>(entry: &Entry<C>) -> usize {
+fn payload_bytes(entry: &Entry) -> usize {
     match &entry.payload {
-        openraft::EntryPayload::Normal(payload) => payload.0.len(),
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
+        EntryPayload::Normal(payload) => payload.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
 
@@ -190,9 +176,12 @@ pub(crate) fn half_open_bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to)
 }
 
-impl<C: StoreTypes> LogReader<C> {
-    pub(crate) fn new(shared: Arc<SharedLog<C>>) -> Self {
-        Self { shared }
+impl LogReader {
+    pub(crate) fn new(shared: Arc<SharedLog>, replication_read_bytes: usize) -> Self {
+        Self {
+            shared,
+            replication_read_bytes,
+        }
     }
 
     /// Returns the index and payload of the entries in `from..to`, skipping blank and membership
@@ -211,39 +200,33 @@ impl<C: StoreTypes> LogReader<C> {
             .zip(entries)
             .take_while(|(index, entry)| entry.log_id.index == *index);
         let payloads = contiguous.filter_map(|(index, entry)| match entry.payload {
-            openraft::EntryPayload::Normal(payload) => Some((index, payload.0)),
-            openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => None,
+            EntryPayload::Normal(payload) => Some((index, payload.0)),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
         Ok(payloads.collect())
     }
 }
 
-impl<C: StoreTypes> Clone for LogReader<C> {
-    fn clone(&self) -> Self {
-        Self::new(Arc::clone(&self.shared))
-    }
-}
-
-impl<C: StoreTypes> Debug for LogReader<C> {
+impl Debug for LogReader {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("LogReader").finish_non_exhaustive()
     }
 }
 
-impl<C: StoreTypes> RaftLogReader<C> for LogReader<C> {
+impl<C: StoreTypes> RaftLogReader<C> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
+    ) -> io::Result<Vec<Entry>> {
         let (from, to) = half_open_bounds(&range);
         Ok(self.shared.read(from, to, usize::MAX)?)
     }
 
-    async fn limited_get_log_entries(
-        &mut self,
-        from: u64,
-        to: u64,
-    ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
-        Ok(self.shared.read(from, to, MAX_REPLICATION_READ_BYTES)?)
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.shared.lock().vote)
+    }
+
+    async fn limited_get_log_entries(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        Ok(self.shared.read(from, to, self.replication_read_bytes)?)
     }
 }

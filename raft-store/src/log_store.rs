@@ -9,16 +9,17 @@
 
 use std::fmt;
 use std::fmt::Debug;
-use std::ops::RangeBounds;
+use std::io;
 use std::sync::Arc;
 
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend};
 use quorate_model::mutant::Mutant;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::Job;
 use crate::log_reader::SharedLog;
+use crate::types::{Entry, LogId, Vote};
 use crate::{
     LogReader, StoreConfig, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys,
     parts, record,
@@ -26,8 +27,8 @@ use crate::{
 
 /// The Raft log and vote storage handed to openraft.
 pub struct LogStore<C: StoreTypes> {
-    shared: Arc<SharedLog<C>>,
-    reader: LogReader<C>,
+    shared: Arc<SharedLog>,
+    reader: LogReader,
     jobs: mpsc::Sender<Job<C>>,
     meter: StoreMeter,
     config: StoreConfig,
@@ -35,13 +36,13 @@ pub struct LogStore<C: StoreTypes> {
 
 impl<C: StoreTypes> LogStore<C> {
     pub(crate) fn new(
-        shared: Arc<SharedLog<C>>,
+        shared: Arc<SharedLog>,
         jobs: mpsc::Sender<Job<C>>,
         meter: StoreMeter,
         config: StoreConfig,
     ) -> Self {
         Self {
-            reader: LogReader::new(Arc::clone(&shared)),
+            reader: LogReader::new(Arc::clone(&shared), config.replication_read_bytes),
             shared,
             jobs,
             meter,
@@ -55,7 +56,7 @@ impl<C: StoreTypes> LogStore<C> {
     }
 
     /// Returns a handle for reading log entries outside openraft.
-    pub fn reader(&self) -> LogReader<C> {
+    pub fn reader(&self) -> LogReader {
         self.reader.clone()
     }
 
@@ -65,7 +66,7 @@ impl<C: StoreTypes> LogStore<C> {
     }
 
     /// The newest log ID known to be committed, as recovered at startup or saved since.
-    pub fn committed(&self) -> Option<LogId<u64>> {
+    pub fn committed(&self) -> Option<LogId> {
         self.shared.lock().committed
     }
 
@@ -89,7 +90,7 @@ impl<C: StoreTypes> LogStore<C> {
     /// Adds the entries to the in-memory log and encodes them as engine writes.
     fn stage_entries(
         &self,
-        entries: impl Iterator<Item = Entry<C>>,
+        entries: impl Iterator<Item = Entry>,
     ) -> Result<StagedAppend, StoreError> {
         let mut staged = StagedAppend::default();
         for entry in entries {
@@ -166,27 +167,10 @@ impl<C: StoreTypes> Debug for LogStore<C> {
     }
 }
 
-impl<C: StoreTypes> RaftLogReader<C> for LogStore<C> {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
-    ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
-        self.reader.try_get_log_entries(range).await
-    }
-
-    async fn limited_get_log_entries(
-        &mut self,
-        from: u64,
-        to: u64,
-    ) -> Result<Vec<Entry<C>>, StorageError<u64>> {
-        self.reader.limited_get_log_entries(from, to).await
-    }
-}
-
 impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
-    type LogReader = LogReader<C>;
+    type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<u64>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let log = self.shared.lock();
         Ok(LogState {
             last_purged_log_id: log.purged,
@@ -194,11 +178,11 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         })
     }
 
-    async fn get_log_reader(&mut self) -> LogReader<C> {
+    async fn get_log_reader(&mut self) -> LogReader {
         self.reader.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         if !self.is_forget_vote_mutant() {
             let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
             let (done, synced) = oneshot::channel();
@@ -209,39 +193,28 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(self.shared.lock().vote)
-    }
-
     /// The committed log ID never decreases. It need not be durable on return, so the I/O worker
     /// persists it with its next sync.
-    async fn save_committed(
-        &mut self,
-        committed: Option<LogId<u64>>,
-    ) -> Result<(), StorageError<u64>> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut log = self.shared.lock();
         log.committed = log.committed.max(committed);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.shared.lock().committed)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<C>,
-    ) -> Result<(), StorageError<u64>>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<C>> + OptionalSend,
+        I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let staged = self
             .stage_entries(entries.into_iter())
             .inspect_err(|error| self.shared.health().fail(error))?;
         let Some((first_index, last_index)) = staged.index_range else {
-            callback.log_io_completed(Ok(()));
+            callback.io_completed(Ok(()));
             return Ok(());
         };
         let writes = staged.writes;
@@ -254,20 +227,15 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
         Ok(self.send(job).await?)
     }
 
-    async fn truncate(&mut self, since: LogId<u64>) -> Result<(), StorageError<u64>> {
-        let since = since.index;
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> io::Result<()> {
+        let since = last_kept.map_or(0, |last_kept| last_kept.index + 1);
         if since >= self.shared.lock().end_index() {
             return Ok(());
         }
-        // The entry before `since` becomes the last one.
-        let previous = match since.checked_sub(1) {
-            Some(index) => self.shared.log_id(index)?,
-            None => None,
-        };
         {
             let mut log = self.shared.lock();
             log.cache.truncate(since);
-            log.last = previous;
+            log.last = last_kept;
         }
         let (done, synced) = oneshot::channel();
         Ok(self
@@ -277,7 +245,7 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
 
     /// Takes effect for readers at once. Does not wait for the I/O worker to delete the entries
     /// from disk.
-    async fn purge(&mut self, up_to: LogId<u64>) -> Result<(), StorageError<u64>> {
+    async fn purge(&mut self, up_to: LogId) -> io::Result<()> {
         {
             let mut log = self.shared.lock();
             if log.purged >= Some(up_to) {

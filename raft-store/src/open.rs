@@ -9,7 +9,7 @@ use crate::log_cache::{CacheLimits, LogCache};
 use crate::log_reader::{LogView, SharedLog};
 use crate::machine::DynMachine;
 use crate::recovery::RecoveredState;
-use crate::snapshot_store::{SnapshotStore, StoredSnapshot};
+use crate::snapshot_store::{SnapshotStore, StoredSnapshot, snapshot_name};
 use crate::state_machine_store::{AppliedState, SharedMachine};
 use crate::{
     Engine, IoWorker, LogStore, Machine, StateMachineStore, StoreConfig, StoreError, StoreHealth,
@@ -30,7 +30,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
     config: StoreConfig,
 ) -> Result<OpenedStore<C>, StoreError> {
     let machine: SharedMachine<C> = machine;
-    let recovered = recovery::recover::<C>(engine.as_ref())?;
+    let recovered = recovery::recover(engine.as_ref())?;
     // Shared by all parts of the store, to record the first error that any of them encounters.
     let health = StoreHealth::new();
     // Tracks the log and snapshot sizes, which decide when the next snapshot is due.
@@ -83,7 +83,7 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
 }
 
 /// Builds the in-memory state of the log from what recovery found on disk.
-fn initial_log_view<C: StoreTypes>(recovered: &RecoveredState, config: &StoreConfig) -> LogView<C> {
+fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView {
     let last = recovered.last_log_id();
     let end = last.map_or(0, |last| last.index + 1);
     let purged_end = recovered.purged.map_or(0, |purged| purged.index + 1);
@@ -111,7 +111,7 @@ fn restore_snapshot<R>(
     let file = crate::SnapshotFile::stored(Arc::clone(snapshot));
     let chunks = file.chunks()?;
     let loaded = crate::SnapshotFile::with_digest(chunks, file.digest());
-    let location = || format!("snapshot {}", snapshot.meta().snapshot_id);
+    let location = || format!("snapshot {}", snapshot_name(&snapshot.meta()));
     if !loaded.verify()? {
         let detail = "its chunks do not match its digest";
         return Err(StoreError::corrupt(location(), detail));

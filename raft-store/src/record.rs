@@ -4,18 +4,17 @@
 //! files in `tests/golden` freeze the layouts: changing one requires a new format version, and the
 //! old version must stay readable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use openraft::{
-    CommittedLeaderId, EmptyNode, Entry, EntryPayload, LeaderId, LogId, Membership, SnapshotMeta,
-    StoredMembership, Vote,
-};
 use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::{Format, FrameError};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::{Payload, StoreTypes};
+use crate::Payload;
+use crate::types::{
+    Entry, EntryPayload, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Vote,
+};
 
 // The magic bytes and current format version of each kind of record. `frame::encode` puts both in a
 // checksummed header before the record. `COMMITTED` and `PURGED` hold the IDs of the last committed
@@ -48,7 +47,7 @@ pub(crate) struct LogIdRecord {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VoteRecord {
     term: u64,
-    voted_for: Option<u64>,
+    voted_for: u64,
     /// Whether a quorum has granted the vote, making `voted_for` the leader of `term`.
     committed: bool,
 }
@@ -83,8 +82,6 @@ pub(crate) struct SnapshotRecord {
     pub(crate) total_bytes: u64,
     /// Hash of the snapshot's chunks.
     pub(crate) digest: u128,
-    /// openraft's name for the snapshot. Unlike `sequence`, it is sent to other nodes.
-    snapshot_id: String,
     /// The last entry that the snapshot covers.
     last_log_id: Option<LogIdRecord>,
     /// The entry that established `membership`.
@@ -92,8 +89,8 @@ pub(crate) struct SnapshotRecord {
     membership: MembershipRecord,
 }
 
-impl From<LogId<u64>> for LogIdRecord {
-    fn from(log_id: LogId<u64>) -> Self {
+impl From<LogId> for LogIdRecord {
+    fn from(log_id: LogId) -> Self {
         Self {
             term: log_id.leader_id.term,
             index: log_id.index,
@@ -101,15 +98,14 @@ impl From<LogId<u64>> for LogIdRecord {
     }
 }
 
-impl From<LogIdRecord> for LogId<u64> {
+impl From<LogIdRecord> for LogId {
     fn from(record: LogIdRecord) -> Self {
-        // There is at most one leader per term, so openraft ignores the node ID, given here as 0.
-        Self::new(CommittedLeaderId::new(record.term, 0), record.index)
+        Self::new_term_index(record.term, record.index)
     }
 }
 
-impl From<&Vote<u64>> for VoteRecord {
-    fn from(vote: &Vote<u64>) -> Self {
+impl From<&Vote> for VoteRecord {
+    fn from(vote: &Vote) -> Self {
         Self {
             term: vote.leader_id.term,
             voted_for: vote.leader_id.voted_for,
@@ -118,7 +114,7 @@ impl From<&Vote<u64>> for VoteRecord {
     }
 }
 
-impl From<VoteRecord> for Vote<u64> {
+impl From<VoteRecord> for Vote {
     fn from(record: VoteRecord) -> Self {
         Self {
             leader_id: LeaderId {
@@ -130,8 +126,8 @@ impl From<VoteRecord> for Vote<u64> {
     }
 }
 
-impl From<&Membership<u64, EmptyNode>> for MembershipRecord {
-    fn from(membership: &Membership<u64, EmptyNode>) -> Self {
+impl From<&Membership> for MembershipRecord {
+    fn from(membership: &Membership) -> Self {
         let voters = membership.get_joint_config().iter();
         Self {
             configs: voters.map(|ids| ids.iter().copied().collect()).collect(),
@@ -140,21 +136,20 @@ impl From<&Membership<u64, EmptyNode>> for MembershipRecord {
     }
 }
 
-impl From<MembershipRecord> for Membership<u64, EmptyNode> {
+impl From<MembershipRecord> for Membership {
     fn from(record: MembershipRecord) -> Self {
         let configs = record
             .configs
             .into_iter()
             .map(BTreeSet::from_iter)
             .collect();
-        let nodes = record.nodes.into_iter().map(|id| (id, EmptyNode {}));
-        Self::new(configs, BTreeMap::from_iter(nodes))
+        Self::new_with_defaults(configs, record.nodes)
     }
 }
 
 impl SnapshotRecord {
     pub(crate) fn new(
-        meta: &SnapshotMeta<u64, EmptyNode>,
+        meta: &SnapshotMeta,
         sequence: u64,
         chunk_count: u32,
         total_bytes: u64,
@@ -165,24 +160,22 @@ impl SnapshotRecord {
             chunk_count,
             total_bytes,
             digest,
-            snapshot_id: meta.snapshot_id.clone(),
             last_log_id: meta.last_log_id.map(LogIdRecord::from),
             membership_log_id: meta.last_membership.log_id().map(LogIdRecord::from),
             membership: meta.last_membership.membership().into(),
         }
     }
 
-    pub(crate) fn meta(&self) -> SnapshotMeta<u64, EmptyNode> {
+    pub(crate) fn meta(&self) -> SnapshotMeta {
         let log_id = self.membership_log_id.map(LogId::from);
         SnapshotMeta {
             last_log_id: self.last_log_id.map(LogId::from),
             last_membership: StoredMembership::new(log_id, self.membership.clone().into()),
-            snapshot_id: self.snapshot_id.clone(),
         }
     }
 }
 
-pub(crate) fn encode_entry<C: StoreTypes>(entry: &Entry<C>) -> Vec<u8> {
+pub(crate) fn encode_entry(entry: &Entry) -> Vec<u8> {
     let payload = match &entry.payload {
         EntryPayload::Blank => PayloadRecord::Blank,
         EntryPayload::Normal(payload) => PayloadRecord::Normal(payload.0.to_vec()),
@@ -192,7 +185,7 @@ pub(crate) fn encode_entry<C: StoreTypes>(entry: &Entry<C>) -> Vec<u8> {
     frame::encode(LOG, &EntryRecord { log_id, payload })
 }
 
-pub(crate) fn decode_entry<C: StoreTypes>(bytes: &[u8]) -> Result<Entry<C>, FrameError> {
+pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, FrameError> {
     let record: EntryRecord = frame::decode(LOG, bytes)?;
     let payload = match record.payload {
         PayloadRecord::Blank => EntryPayload::Blank,
@@ -203,18 +196,18 @@ pub(crate) fn decode_entry<C: StoreTypes>(bytes: &[u8]) -> Result<Entry<C>, Fram
     Ok(Entry { log_id, payload })
 }
 
-pub(crate) fn encode_log_id(format: Format, log_id: LogId<u64>) -> Vec<u8> {
+pub(crate) fn encode_log_id(format: Format, log_id: LogId) -> Vec<u8> {
     frame::encode(format, &LogIdRecord::from(log_id))
 }
 
-pub(crate) fn decode_log_id(format: Format, bytes: &[u8]) -> Result<LogId<u64>, FrameError> {
+pub(crate) fn decode_log_id(format: Format, bytes: &[u8]) -> Result<LogId, FrameError> {
     frame::decode::<LogIdRecord>(format, bytes).map(LogId::from)
 }
 
-pub(crate) fn encode_vote(vote: &Vote<u64>) -> Vec<u8> {
+pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
     frame::encode(VOTE, &VoteRecord::from(vote))
 }
 
-pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote<u64>, FrameError> {
+pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, FrameError> {
     frame::decode::<VoteRecord>(VOTE, bytes).map(Vote::from)
 }

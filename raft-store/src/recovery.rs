@@ -11,12 +11,12 @@
 //! constants in `keys` are the keys of these records, and those in `record` are their formats
 //! (magic bytes and version).
 
-use openraft::{LogId, Vote};
 use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::{Format, FrameError};
 
 use crate::record::{SnapshotRecord, StoreRecord};
-use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, log_reader, record};
+use crate::types::{LogId, Vote};
+use crate::{Engine, StoreError, Tree, Write, batches, keys, log_reader, record};
 
 /// Upper bound on log indexes and snapshot sequence numbers. No real store reaches it.
 const MAX_PLAUSIBLE_INDEX: u64 = u64::MAX >> 1;
@@ -26,11 +26,11 @@ const KEY_SCAN_LIMIT: usize = 10_000;
 /// The validated contents of a store.
 #[derive(Debug)]
 pub(crate) struct RecoveredState {
-    pub(crate) vote: Option<Vote<u64>>,
+    pub(crate) vote: Option<Vote>,
     /// The last entry known to be committed.
-    pub(crate) committed: Option<LogId<u64>>,
+    pub(crate) committed: Option<LogId>,
     /// The last entry that was removed from the front of the log.
-    pub(crate) purged: Option<LogId<u64>>,
+    pub(crate) purged: Option<LogId>,
     /// The first and last entry after `purged`, or `None` if the log is empty.
     pub(crate) log: Option<LogBounds>,
     /// Describes the current snapshot, if there is one.
@@ -38,16 +38,16 @@ pub(crate) struct RecoveredState {
 }
 
 /// The IDs of the first and last log entry.
-type LogBounds = (LogId<u64>, LogId<u64>);
+type LogBounds = (LogId, LogId);
 
 impl RecoveredState {
     /// The ID of the last entry, or the last purged ID if the log is empty.
-    pub(crate) fn last_log_id(&self) -> Option<LogId<u64>> {
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.log.map(|(_, last)| last).or(self.purged)
     }
 
     /// The ID of the last entry included in the snapshot.
-    pub(crate) fn snapshot_last_log_id(&self) -> Option<LogId<u64>> {
+    pub(crate) fn snapshot_last_log_id(&self) -> Option<LogId> {
         self.snapshot.as_ref()?.meta().last_log_id
     }
 }
@@ -55,7 +55,7 @@ impl RecoveredState {
 /// Reads and validates the metadata and the log's keys, then removes what a crash left behind. Only
 /// the first, last and committed entries are decoded; other entries and snapshot chunks are
 /// verified when they are read.
-pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredState, StoreError> {
+pub(crate) fn recover(engine: &dyn Engine) -> Result<RecoveredState, StoreError> {
     let is_new = check_format(engine)?;
     let mut recovered = RecoveredState {
         vote: read_meta(engine, keys::VOTE, record::decode_vote)?,
@@ -68,9 +68,9 @@ pub(crate) fn recover<C: StoreTypes>(engine: &dyn Engine) -> Result<RecoveredSta
     };
     check_index_ranges(&recovered)?;
     check_purged(&recovered)?;
-    recovered.log = read_log_bounds::<C>(engine, recovered.purged)?;
+    recovered.log = read_log_bounds(engine, recovered.purged)?;
     check_vote(&recovered)?;
-    check_committed::<C>(engine, &recovered)?;
+    check_committed(engine, &recovered)?;
     let purge_write = discard_superseded_log(&mut recovered);
     // Record the purge before `remove_leftovers` deletes the entries.
     if let Some(write) = purge_write {
@@ -122,7 +122,7 @@ fn format_record() -> Write {
 /// Rejects indexes and sequence numbers so large that incrementing them could overflow. No store
 /// writes such values, so the record is corrupt even if its checksum is valid.
 fn check_index_ranges(recovered: &RecoveredState) -> Result<(), StoreError> {
-    let index = |id: Option<LogId<u64>>| id.map_or(0, |id| id.index);
+    let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let sequence = recovered.snapshot.as_ref().map(|record| record.sequence);
     let numbers = [
         (keys::PURGED, index(recovered.purged)),
@@ -179,9 +179,9 @@ fn discard_superseded_log(recovered: &mut RecoveredState) -> Option<Write> {
 }
 
 /// Returns the first and last entry after `purged`. Fails if the log has a gap.
-fn read_log_bounds<C: StoreTypes>(
+fn read_log_bounds(
     engine: &dyn Engine,
-    purged: Option<LogId<u64>>,
+    purged: Option<LogId>,
 ) -> Result<Option<LogBounds>, StoreError> {
     let start = purged.map_or(0, |purged| purged.index + 1);
     let mut from = keys::log(start);
@@ -199,8 +199,8 @@ fn read_log_bounds<C: StoreTypes>(
     if checker.next_index == start {
         return Ok(None);
     }
-    let (first, _) = log_reader::read_entry::<C>(engine, start)?;
-    let (last, _) = log_reader::read_entry::<C>(engine, checker.next_index - 1)?;
+    let (first, _) = log_reader::read_entry(engine, start)?;
+    let (last, _) = log_reader::read_entry(engine, checker.next_index - 1)?;
     Ok(Some((first.log_id, last.log_id)))
 }
 
@@ -257,7 +257,7 @@ impl LogKeyChecker {
 /// Checks that the vote is not older than the log or snapshot. Entries and snapshots of a term are
 /// only written after a vote for that term.
 fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
-    let vote_term = recovered.vote.unwrap_or_default().leader_id.term;
+    let vote_term = recovered.vote.map_or(0, |vote| vote.leader_id.term);
     let newest = recovered
         .last_log_id()
         .max(recovered.snapshot_last_log_id());
@@ -274,10 +274,7 @@ fn check_vote(recovered: &RecoveredState) -> Result<(), StoreError> {
 /// Checks that the committed entry is in the snapshot or the log. The committed ID is written after
 /// the entries it covers, and those are never truncated, so a missing entry means that data was
 /// lost. A store without a committed ID is valid, because the leader sends the ID again.
-fn check_committed<C: StoreTypes>(
-    engine: &dyn Engine,
-    recovered: &RecoveredState,
-) -> Result<(), StoreError> {
+fn check_committed(engine: &dyn Engine, recovered: &RecoveredState) -> Result<(), StoreError> {
     let Some(committed) = recovered.committed else {
         return Ok(());
     };
@@ -290,7 +287,7 @@ fn check_committed<C: StoreTypes>(
         let detail = format!("entry {committed} was committed, but the last one is {last}");
         return Err(StoreError::corrupt(meta_location(keys::COMMITTED), detail));
     }
-    let (entry, _) = log_reader::read_entry::<C>(engine, committed.index)?;
+    let (entry, _) = log_reader::read_entry(engine, committed.index)?;
     if entry.log_id != committed {
         let found_id = entry.log_id;
         let detail = format!("entry {committed} was committed, but the log holds {found_id}");
@@ -342,7 +339,7 @@ fn read_log_id(
     engine: &dyn Engine,
     key: &[u8],
     format: Format,
-) -> Result<Option<LogId<u64>>, StoreError> {
+) -> Result<Option<LogId>, StoreError> {
     read_meta(engine, key, |bytes| record::decode_log_id(format, bytes))
 }
 

@@ -2,14 +2,16 @@
 //! machine into a snapshot on disk.
 
 use std::fmt;
+use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft::{RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError};
+use openraft::RaftSnapshotBuilder;
 
 use crate::meter::MeterPosition;
 use crate::snapshot_store::{SnapshotStore, to_raft_snapshot};
 use crate::state_machine_store::CapturedState;
-use crate::{Offload, SnapshotEncoder, StoreError, StoreMeter, StoreTypes};
+use crate::types::{Snapshot, SnapshotMeta};
+use crate::{Offload, SnapshotEncoder, SnapshotFile, StoreError, StoreMeter, StoreTypes};
 
 /// Encodes and stores one captured state while later entries continue to be applied.
 pub struct SnapshotBuilder<C: StoreTypes> {
@@ -43,7 +45,7 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
         }
     }
 
-    async fn build(&mut self) -> Result<Snapshot<C>, StoreError> {
+    async fn build(&mut self) -> Result<Snapshot, StoreError> {
         let already_built = Err(StoreError::machine(
             "snapshot",
             "this builder has already been used",
@@ -60,7 +62,6 @@ impl<C: StoreTypes> SnapshotBuilder<C> {
         }
         let meta = SnapshotMeta {
             last_log_id: applied.last_log_id,
-            snapshot_id: applied.snapshot_id(writer.digest()),
             last_membership: applied.membership,
         };
         // Makes this the current snapshot, unless a newer one was stored in the meantime. `stored`
@@ -104,7 +105,9 @@ impl<C: StoreTypes> fmt::Debug for SnapshotBuilder<C> {
 }
 
 impl<C: StoreTypes> RaftSnapshotBuilder<C> for SnapshotBuilder<C> {
-    async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<u64>> {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let result = self.build().await;
         // Record a failure as the store's fatal error, as well as returning it to openraft.
         Ok(result.inspect_err(|error| self.snapshots.health().fail(error))?)

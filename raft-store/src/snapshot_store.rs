@@ -18,13 +18,13 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use openraft::{EmptyNode, Snapshot, SnapshotMeta};
 use quorate_model::protocol::frame;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::{Job, RangeDelete};
 use crate::record::SnapshotRecord;
 use crate::snapshot_file::ChunkHasher;
+use crate::types::{Snapshot, SnapshotMeta};
 use crate::{
     Engine, SnapshotFile, StoreError, StoreHealth, StoreTypes, Tree, Write, keys, parts, record,
 };
@@ -62,7 +62,7 @@ impl StoredSnapshot {
         Self { engine, record }
     }
 
-    pub(crate) fn meta(&self) -> SnapshotMeta<u64, EmptyNode> {
+    pub(crate) fn meta(&self) -> SnapshotMeta {
         self.record.meta()
     }
 
@@ -142,7 +142,7 @@ impl<C: StoreTypes> SnapshotStore<C> {
         &self.health
     }
 
-    pub(crate) fn current(&self) -> Option<Snapshot<C>> {
+    pub(crate) fn current(&self) -> Option<Snapshot> {
         let current = self.lock().current.clone();
         current.map(to_raft_snapshot)
     }
@@ -288,7 +288,7 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
     /// Returns whichever snapshot is then current.
     pub(crate) async fn commit(
         mut self,
-        meta: &SnapshotMeta<u64, EmptyNode>,
+        meta: &SnapshotMeta,
     ) -> Result<Arc<StoredSnapshot>, StoreError> {
         // The chunks must be durable before the record that points to them is written.
         self.write_pending().await?;
@@ -318,9 +318,16 @@ impl<C: StoreTypes> SnapshotWriter<'_, C> {
 }
 
 /// Wraps `stored` for openraft. Its chunks stay on disk and are read on demand.
-pub(crate) fn to_raft_snapshot<C: StoreTypes>(stored: Arc<StoredSnapshot>) -> Snapshot<C> {
+pub(crate) fn to_raft_snapshot(stored: Arc<StoredSnapshot>) -> Snapshot {
     Snapshot {
         meta: stored.meta(),
-        snapshot: Box::new(SnapshotFile::stored(stored)),
+        snapshot: SnapshotFile::stored(stored),
     }
+}
+
+/// Identifies a snapshot in error messages, by the term and index of its last entry.
+pub(crate) fn snapshot_name(meta: &SnapshotMeta) -> String {
+    let last = meta.last_log_id.map(|id| (id.leader_id.term, id.index));
+    let (term, index) = last.unwrap_or_default();
+    format!("{term}-{index}")
 }

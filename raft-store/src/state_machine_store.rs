@@ -16,18 +16,18 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::io;
 use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
 
 use bytes::Bytes;
-use openraft::storage::RaftStateMachine;
-use openraft::{
-    EmptyNode, Entry, EntryPayload, LogId, OptionalSend, RaftTypeConfig, Snapshot, SnapshotMeta,
-    StorageError, StoredMembership,
-};
+use futures::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::{OptionalSend, RaftTypeConfig};
 use quorate_model::mutant::Mutant;
 
 use crate::machine::DynMachine;
-use crate::snapshot_store::SnapshotStore;
+use crate::snapshot_store::{SnapshotStore, snapshot_name};
+use crate::types::{Entry, EntryPayload, LogId, Snapshot, SnapshotMeta, StoredMembership};
 use crate::{
     Capture, MachineError, Offload, SnapshotBuilder, SnapshotEncoder, SnapshotFile, StoreConfig,
     StoreError, StoreHealth, StoreMeter, StoreTypes,
@@ -62,25 +62,16 @@ pub(crate) type CapturedState = (Box<dyn SnapshotEncoder>, AppliedState);
 /// The last log entry and the membership that a state reflects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppliedState {
-    pub(crate) last_log_id: Option<LogId<u64>>,
-    pub(crate) membership: StoredMembership<u64, EmptyNode>,
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) membership: StoredMembership,
 }
 
 impl AppliedState {
-    pub(crate) fn from_meta(meta: &SnapshotMeta<u64, EmptyNode>) -> Self {
+    pub(crate) fn from_meta(meta: &SnapshotMeta) -> Self {
         Self {
             last_log_id: meta.last_log_id,
             membership: meta.last_membership.clone(),
         }
-    }
-
-    /// Builds an ID from the last log ID and `digest`, the hash of the snapshot's contents, so that
-    /// equal IDs imply equal snapshots.
-    pub(crate) fn snapshot_id(&self, digest: u128) -> String {
-        let (term, index) = self
-            .last_log_id
-            .map_or((0, 0), |last| (last.leader_id.term, last.index));
-        format!("{term}-{index}-{digest:032x}")
     }
 }
 
@@ -107,7 +98,7 @@ impl<C: StoreTypes> StateMachineStore<C> {
         self.snapshots.health().clone()
     }
 
-    fn apply_entry(&mut self, entry: Entry<C>) -> Result<C::R, StoreError> {
+    fn apply_entry(&mut self, entry: Entry) -> Result<C::R, StoreError> {
         self.save_stale_capture()?;
         let index = entry.log_id.index;
         let mut bytes = ENTRY_OVERHEAD_BYTES;
@@ -144,11 +135,11 @@ impl<C: StoreTypes> StateMachineStore<C> {
     /// with it. Snapshots are transferred and stored in pieces, called chunks.
     async fn install(
         &mut self,
-        meta: &SnapshotMeta<u64, EmptyNode>,
+        meta: &SnapshotMeta,
         file: &SnapshotFile,
     ) -> Result<(), StoreError> {
         let rejected = |detail: String| StoreError::SnapshotRejected {
-            snapshot: meta.snapshot_id.clone(),
+            snapshot: snapshot_name(meta),
             detail,
         };
         // A damaged snapshot is fatal too. The leader can send it again once this node restarts.
@@ -291,25 +282,25 @@ impl<C: StoreTypes> fmt::Debug for StateMachineStore<C> {
 }
 
 impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
+    type SnapshotData = SnapshotFile;
     type SnapshotBuilder = SnapshotBuilder<C>;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>), StorageError<u64>> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied.last_log_id, self.applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<C::R>, StorageError<u64>>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry<C>> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<C>>> + Unpin + OptionalSend,
     {
-        let mut replies = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
             let reply = self.apply_entry(entry);
-            replies.push(reply.inspect_err(|error| self.snapshots.health().fail(error))?);
+            let reply = reply.inspect_err(|error| self.snapshots.health().fail(error))?;
+            if let Some(responder) = responder {
+                responder.send(reply);
+            }
         }
-        Ok(replies)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<C> {
@@ -321,15 +312,11 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
         )
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFile>, StorageError<u64>> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<u64, EmptyNode>,
-        snapshot: Box<SnapshotFile>,
-    ) -> Result<(), StorageError<u64>> {
+        meta: &SnapshotMeta,
+        snapshot: SnapshotFile,
+    ) -> io::Result<()> {
         let result = self.install(meta, &snapshot).await;
         if let Err(error) = &result {
             // openraft may already have appended entries that follow this snapshot. The store holds
@@ -340,7 +327,7 @@ impl<C: StoreTypes> RaftStateMachine<C> for StateMachineStore<C> {
         Ok(result?)
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError<u64>> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(self.snapshots.current())
     }
 }

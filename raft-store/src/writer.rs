@@ -14,13 +14,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use openraft::LogId;
-use openraft::storage::LogFlushed;
+use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 
 use crate::job::{Job, RangeDelete};
 use crate::log_reader::SharedLog;
 use crate::recovery::next_key;
+use crate::types::LogId;
 use crate::{Engine, StoreError, StoreTypes, Tree, Write, batches, keys, record};
 
 /// A write group stops accepting jobs once it reaches this size.
@@ -44,13 +44,13 @@ const TRUNCATE_SCAN_LIMIT: usize = 10_000;
 pub(crate) struct Writer<C: StoreTypes> {
     engine: Arc<dyn Engine>,
     /// Log state shared with the log store and its readers, including the cache of recent entries.
-    shared: Arc<SharedLog<C>>,
+    shared: Arc<SharedLog>,
     /// One past the index of the last entry that was written or added to the current group.
     log_end: u64,
     /// The last log ID included in a durable snapshot.
-    durable_snapshot: Option<LogId<u64>>,
+    durable_snapshot: Option<LogId>,
     /// A purge that no durable snapshot covers yet.
-    deferred_purge: Option<LogId<u64>>,
+    deferred_purge: Option<LogId>,
     /// Appends and truncations that arrived after `deferred_purge` and would leave a gap if they
     /// ran before it.
     deferred_jobs: VecDeque<Job<C>>,
@@ -62,7 +62,7 @@ pub(crate) struct Writer<C: StoreTypes> {
     pending_deletes: VecDeque<RangeDelete>,
     /// The committed log ID that was last written to the engine. No job carries this ID: openraft
     /// updates it in `shared`, and each sync writes the value from there if it is newer.
-    persisted_committed: Option<LogId<u64>>,
+    persisted_committed: Option<LogId>,
     /// Number of keys written since background deletion last ran.
     written_keys: usize,
     /// The first error. Once it is set, every job is rejected.
@@ -80,14 +80,14 @@ pub(crate) struct WriteGroup<C: StoreTypes> {
     /// The index of the last log entry in `writes`, if there is one.
     last_appended: Option<u64>,
     /// The last log ID of the newest snapshot that this group commits, that is, makes current.
-    snapshot_log_id: Option<LogId<u64>>,
+    snapshot_log_id: Option<LogId>,
     completions: Vec<Completion<C>>,
 }
 
 /// How to notify a job's sender of the result.
 enum Completion<C: StoreTypes> {
     /// openraft's callback for an append.
-    Log(LogFlushed<C>),
+    Log(IOFlushed<C>),
     /// The reply channel of any other job whose sender waits for the sync.
     Done(oneshot::Sender<Result<(), StoreError>>),
 }
@@ -122,7 +122,7 @@ impl<C: StoreTypes> Completion<C> {
     fn complete(self, result: &Result<(), StoreError>) {
         match self {
             Self::Log(callback) => {
-                callback.log_io_completed(result.clone().map_err(StoreError::into_io));
+                callback.io_completed(result.clone().map_err(Into::into));
             }
             // The receiver may have stopped waiting.
             Self::Done(done) => drop(done.send(result.clone())),
@@ -133,9 +133,9 @@ impl<C: StoreTypes> Completion<C> {
 impl<C: StoreTypes> Writer<C> {
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
-        shared: Arc<SharedLog<C>>,
+        shared: Arc<SharedLog>,
         log_end: u64,
-        durable_snapshot: Option<LogId<u64>>,
+        durable_snapshot: Option<LogId>,
     ) -> Self {
         let committed = shared.lock().committed;
         Self {
@@ -339,11 +339,11 @@ impl<C: StoreTypes> Writer<C> {
     /// its snapshot to become durable, running one would leave a gap. Once a job is deferred, later
     /// ones queue behind it to stay in order.
     fn must_defer(&self) -> bool {
-        let is_past_log_end = |purge: LogId<u64>| purge.index >= self.log_end;
+        let is_past_log_end = |purge: LogId| purge.index >= self.log_end;
         !self.deferred_jobs.is_empty() || self.deferred_purge.is_some_and(is_past_log_end)
     }
 
-    fn purge(&mut self, group: &mut WriteGroup<C>, up_to: LogId<u64>) {
+    fn purge(&mut self, group: &mut WriteGroup<C>, up_to: LogId) {
         if self.durable_snapshot < Some(up_to) {
             self.deferred_purge = self.deferred_purge.max(Some(up_to));
             return;

@@ -53,9 +53,8 @@ fn member(id: u64) -> Member {
 pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> BenchCore {
     let engine = SledEngine::open(dir).unwrap();
     // Staggers the cores' election timeouts; must be unique and start at 0.
-    let election_slot = u32::try_from(id - 1).unwrap();
     let core = Core::start(
-        CoreConfig::new(NodeId::new(id), Incarnation::new(1), election_slot),
+        CoreConfig::new(NodeId::new(id), Incarnation::new(1)),
         Arc::new(engine),
         // Runs disk I/O on a dedicated thread, as in production.
         IoMode::Thread,

@@ -101,7 +101,6 @@ impl ControlService {
             ControlRequest::Report => true,
             ControlRequest::Leave { node } => *node == from.node || from.roles.is_core(),
             ControlRequest::ForceLeave { .. } => from.roles.is_core(),
-            ControlRequest::TransferLeader => self.core.metrics().leader == Some(from.node),
             ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. } => from.roles.is_core(),
@@ -123,7 +122,6 @@ impl ControlService {
             ControlRequest::Leave { node } => *node != from,
             ControlRequest::ForceLeave { .. } => true,
             ControlRequest::Report
-            | ControlRequest::TransferLeader
             | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
             | ControlRequest::Watermark { .. }
@@ -183,11 +181,6 @@ impl ControlService {
             ControlRequest::Report => Ok(ControlResponse::Report(self.report())),
             ControlRequest::Leave { node } => self.leave(node).await,
             ControlRequest::ForceLeave { name } => self.force_leave(from, &name).await,
-            // The leader asks this core to replace it, so this core starts an election.
-            ControlRequest::TransferLeader => {
-                self.core.take_leadership_from(from);
-                Ok(ControlResponse::TransferAccepted)
-            }
             ControlRequest::RenewLeases { incarnations } => self.renew_leases(&incarnations).await,
             ControlRequest::Progress {
                 applied: applied_revisions,

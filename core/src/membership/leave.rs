@@ -27,7 +27,6 @@ use crate::api::control;
 use crate::membership::admission;
 use crate::membership::join_error::JoinError;
 use crate::membership::operation::{MembershipOperation, OperationError, OperationStep};
-use crate::metrics::Role;
 use crate::node::active_member::ActiveMember;
 use crate::node::core_node::{CoreNode, NodeInner};
 use crate::node::identity::MemberStage;
@@ -36,7 +35,6 @@ use crate::node::platform::FaultPoint;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const ABORT_JOIN_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Why a leave or forced leave failed.
@@ -223,7 +221,11 @@ impl NodeInner {
                     let reason = "timed out transferring leadership to another core";
                     return Err(LeaveError::Unavailable(reason.to_owned()));
                 }
-                ControlResponse::MustTransferLeader => transfer_leadership(active).await,
+                ControlResponse::MustTransferLeader => {
+                    if !active.core.transfer_leadership().await {
+                        tokio::time::sleep(RETRY_DELAY).await;
+                    }
+                }
                 ControlResponse::Removed => break,
                 // `Leaving`: the leader has committed the removal and is carrying it out.
                 _ => {
@@ -333,47 +335,6 @@ impl NodeInner {
             tokio::time::timeout_at(wait_until, removal).await,
             Ok(Ok(_))
         )
-    }
-}
-
-/// Transfers leadership to another voter, trying those with the shortest election timeout first.
-async fn transfer_leadership(active: &Arc<ActiveMember>) {
-    // While the guard is held, this node does not campaign to win the leadership back.
-    let _yield_guard = active.core.yield_leadership();
-    let metrics = active.core.metrics();
-    // Election slots and node IDs. A lower slot means a shorter election timeout.
-    let mut successors: Vec<(u32, NodeId)> = active
-        .core
-        .read_stale(|state| {
-            let voters = metrics.voters.iter().filter(|voter| **voter != active.node);
-            voters
-                .filter_map(|voter| Some((state.view().member(*voter)?.election_slot?, *voter)))
-                .collect()
-        })
-        .value;
-    successors.sort_unstable();
-    for (_, successor) in successors {
-        let request = ControlRequest::TransferLeader;
-        let response = control::call(
-            &active.transport,
-            successor,
-            &request,
-            // The short timeout of status requests, so that a dead core is skipped quickly.
-            control::REPORT_TIMEOUT,
-        );
-        if response.await != Ok(ControlResponse::TransferAccepted) {
-            continue;
-        }
-        let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
-        while Instant::now() < deadline {
-            let current = active.core.metrics();
-            if current.role != Role::Leader
-                && current.leader.is_some_and(|leader| leader != active.node)
-            {
-                return;
-            }
-            tokio::time::sleep(RETRY_DELAY / 4).await;
-        }
     }
 }
 

@@ -10,16 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Revision};
-use quorate_transport::{Link as _, Service};
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, REPORT_TIMEOUT};
-use crate::message_log::{Shard, ShardLink};
+use crate::api::control::ControlService;
+use crate::message_log::Shard;
 use crate::metrics::Role;
-use crate::raft::wire::message::PeerRequest;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Delay before another attempt if a transfer had no effect.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
@@ -37,7 +34,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         } else if let Some((target, _)) = candidate
             && quiet_since.elapsed() >= control.core.config().timing.rebalance_quiet
         {
-            transfer_leadership(&control, &shard, target).await;
+            shard.replica.group().transfer_leadership_to(target).await;
             // Postpones the next attempt. If the transfer worked, `candidate` becomes `None` and
             // the next check resets `quiet_since`.
             quiet_since = Instant::now() + RETRY_DELAY;
@@ -54,53 +51,22 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;
     }
-    // The cores that are not leaving, sorted by election slot: a number, unique to each core, that
-    // determines its election timeout. `read_stale` reads the local cluster state without
-    // contacting the leader. An outdated result can at worst delay a transfer or cause a needless
-    // one.
+    // An outdated member list can at worst delay a transfer or cause a needless one.
     let cores = control.core.read_stale(|state| {
         let staying = state
             .view()
             .members()
             .filter(|member| member.is_staying_core());
-        let cores = staying.map(|core| (core.election_slot, core.id));
-        cores.collect::<BTreeSet<_>>()
+        staying.map(|core| core.id).collect::<BTreeSet<_>>()
     });
-    let staying_cores: Vec<NodeId> = cores.value.into_iter().map(|(_, core)| core).collect();
+    let staying_cores: Vec<NodeId> = cores.value.into_iter().collect();
     // Wait while a core that joined or left has yet to be added to or removed from the shard.
     if staying_cores.is_empty() || staying_cores.len() != metrics.voters.len() {
         return None;
     }
-    // Successive shards prefer different cores. The order matches `Shard::start`, which rotates the
-    // election slots by the shard number: with three cores, the preferred one has slot 0 in this
-    // shard, and so the shortest election timeout.
-    let index = (staying_cores.len() - usize::from(shard.number) % staying_cores.len())
-        % staying_cores.len();
+    // Successive shards prefer different cores.
+    let index = usize::from(shard.number) % staying_cores.len();
     let (preferred, last_log) = (staying_cores[index], metrics.last_log?);
     let is_caught_up = metrics.matched.get(&preferred).copied().flatten() == Some(last_log);
     (preferred != metrics.node && is_caught_up).then_some((preferred, last_log))
-}
-
-/// Asks `target` to take over, and waits up to `TRANSFER_TIMEOUT` for it to become leader.
-async fn transfer_leadership(control: &ControlService, shard: &Shard, target: NodeId) {
-    // The transport is unset only while the node is starting.
-    let Some(transport) = control.transport.get() else {
-        return;
-    };
-    // Until the guard is dropped, this core does not try to win the leadership back.
-    let _yielding = shard.replica.yield_leadership();
-    let link = ShardLink {
-        number: shard.number,
-        link: transport.link(Service::Shard),
-    };
-    let request = PeerRequest::TransferLeadership.encode();
-    // Reuses the short timeout for fetching a status report from another node.
-    if let Err(error) = link.call(target, request, REPORT_TIMEOUT).await {
-        tracing::debug!(shard = shard.number, %error, "shard leader transfer failed");
-        return;
-    }
-    let deadline = Instant::now() + TRANSFER_TIMEOUT;
-    while Instant::now() < deadline && shard.replica.metrics().leader != Some(target) {
-        tokio::time::sleep(TRANSFER_TIMEOUT / 80).await;
-    }
 }

@@ -37,13 +37,8 @@ use crate::message_log::{ShardLink, SharedDispatcher};
 use crate::raft::io_mode::IoMode;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
-use crate::raft::types::TypeConfig;
 use crate::state::clock::WallClock;
 use crate::state::core::StartError;
-
-/// A core's election slot staggers its election timeout. Slots below this number are rotated by the
-/// shard number, so that different shards tend to elect different leaders.
-const ROTATED_ELECTION_SLOTS: u32 = 3;
 
 /// Size of the entry cache, which serves slightly lagging followers and readers from memory.
 const CACHE_BYTES: usize = 8 << 20;
@@ -60,7 +55,7 @@ pub(crate) struct Shard {
     /// The shard's Raft state machine, which indexes the messages by offset and by topic.
     machine: Arc<RwLock<ShardMachine>>,
     /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
-    log: Arc<Mutex<Option<LogReader<TypeConfig>>>>,
+    log: Arc<Mutex<Option<LogReader>>>,
 }
 
 /// The inputs for deciding how far to trim a shard.
@@ -114,10 +109,6 @@ impl Shard {
         link: Arc<dyn Link>,
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, StartError> {
-        if config.election_slot < ROTATED_ELECTION_SLOTS {
-            config.election_slot =
-                (config.election_slot + u32::from(number)) % ROTATED_ELECTION_SLOTS;
-        }
         config.store.cache_bytes = CACHE_BYTES;
         // Lets the leader apply the entries that it proposed without decoding them again.
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
@@ -155,7 +146,7 @@ impl Shard {
         self.replica.shutdown().await;
     }
 
-    fn lock_log(&self) -> MutexGuard<'_, Option<LogReader<TypeConfig>>> {
+    fn lock_log(&self) -> MutexGuard<'_, Option<LogReader>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -118,8 +118,7 @@ impl ActiveMember {
             serves_clients: membership.roles.is_replicant(),
             timing: context.settings.timing,
             mutant: context.settings.mutant,
-            // The election slot, unique to each core, staggers the election timeouts.
-            ..CoreConfig::new(node, incarnation, membership.election_slot)
+            ..CoreConfig::new(node, incarnation)
         };
         // The node that is founding the cluster starts from its own clock. Other nodes learn the
         // time from the voters.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use openraft::async_runtime::WatchReceiver as _;
 use quorate_raft_store::StoreMeter;
 use tokio::sync::watch;
 

@@ -6,24 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::Link;
 use tokio::sync::watch;
 
 use crate::config::CoreConfig;
-use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::peer::{Peer, PeerError};
-use crate::raft::types::{Raft, ServerMetrics, current_leader};
+use crate::raft::types::{Raft, ServerMetrics, ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::{PeerResponse, Refusal};
 
 /// This node's handle to one Raft group.
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    /// The leadership, if any, that this node held before it restarted. If the node resumes leading
-    /// in that term, its stored commit index may be stale, so linearizable reads wait until it has
-    /// applied the whole log that it had at startup.
-    pub(crate) restored_leadership: RestoredLeadership,
     /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
     stop: watch::Sender<bool>,
@@ -45,9 +42,8 @@ pub(crate) enum LeaderCallError {
 }
 
 /// Picks the node to try next when calling the leader, with exponential backoff after failures.
-#[derive(Debug)]
 pub(crate) struct LeaderSearch {
-    metrics: watch::Receiver<ServerMetrics>,
+    metrics: ServerMetricsWatch,
     /// The leader named by the last `NotLeader` response.
     hint: Option<NodeId>,
     /// Failed calls so far, plus the attempts in which no leader was known.
@@ -58,16 +54,10 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_millis(160);
 
 impl Group {
-    pub(crate) fn new(
-        config: CoreConfig,
-        raft: Raft,
-        restored_leadership: RestoredLeadership,
-        link: Arc<dyn Link>,
-    ) -> Self {
+    pub(crate) fn new(config: CoreConfig, raft: Raft, link: Arc<dyn Link>) -> Self {
         Self {
             config,
             raft,
-            restored_leadership,
             link,
             stop: watch::Sender::new(false),
         }
@@ -88,7 +78,7 @@ impl Group {
 
     /// The current leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        current_leader(&self.raft.server_metrics().borrow()).map(NodeId::new)
+        current_leader(&self.raft.server_metrics().borrow_watched()).map(NodeId::new)
     }
 
     /// Timeout for one call to the leader, after which the caller retries.
@@ -127,11 +117,56 @@ impl Group {
         let is_other_leader = |metrics: &ServerMetrics| {
             current_leader(metrics).is_some_and(|current| current != leader.get())
         };
-        if metrics.wait_for(is_other_leader).await.is_err() {
+        if metrics.wait_until(is_other_leader).await.is_err() {
             // openraft has stopped, so there will be no new leader; let the call finish or time
             // out.
             std::future::pending::<()>().await;
         }
+    }
+
+    /// Time since a quorum last acknowledged this node as leader.
+    pub(crate) fn since_quorum_ack(&self) -> Option<Duration> {
+        let acked_at = self.raft.metrics().borrow_watched().last_quorum_acked;
+        acked_at.map(|acked_at| acked_at.elapsed())
+    }
+
+    /// Hands the leadership to `successor`, and waits for at most a leader lease until another node
+    /// leads. Writes are refused meanwhile. If the transfer fails, an ordinary election follows.
+    pub(crate) async fn transfer_leadership_to(&self, successor: NodeId) {
+        if self
+            .raft
+            .trigger()
+            .transfer_leader(successor.get())
+            .await
+            .is_ok()
+        {
+            let replaced = self.wait_for_other_leader(self.node());
+            let _ = tokio::time::timeout(self.config.leader_lease(), replaced).await;
+        }
+    }
+
+    /// If this node leads, hands the leadership to the responsive voter with the longest log.
+    /// Returns whether there was such a voter.
+    pub(crate) async fn transfer_leadership(&self) -> bool {
+        let Some(successor) = self.best_successor() else {
+            return false;
+        };
+        self.transfer_leadership_to(successor).await;
+        true
+    }
+
+    fn best_successor(&self) -> Option<NodeId> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let (matched, heartbeats) = (metrics.replication?, metrics.heartbeat?);
+        let voters = metrics.membership_config.voter_ids();
+        let responsive = voters
+            .filter(|voter| *voter != metrics.id)
+            .filter_map(|voter| {
+                let acked_at = heartbeats.get(&voter).copied().flatten()?;
+                let is_responsive = acked_at.elapsed() < self.config.leader_lease();
+                is_responsive.then(|| (matched.get(&voter).copied(), *acked_at, voter))
+            });
+        responsive.max().map(|(_, _, voter)| NodeId::new(voter))
     }
 
     pub(crate) fn search_leader(&self) -> LeaderSearch {
@@ -178,7 +213,7 @@ impl LeaderSearch {
             if let Some(hint) = self.hint.take() {
                 return hint;
             }
-            let known_leader = current_leader(&self.metrics.borrow());
+            let known_leader = current_leader(&self.metrics.borrow_watched());
             if let Some(leader) = known_leader {
                 return NodeId::new(leader);
             }

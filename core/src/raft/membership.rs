@@ -9,14 +9,14 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::raft::ClientWriteResponse;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft::{ChangeMembers, EmptyNode};
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
 use crate::raft::group::Group;
-use crate::raft::types::{RaftMetrics, TypeConfig};
+use crate::raft::types::RaftMetrics;
 
 /// Why a membership change failed or did not finish.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -51,9 +51,6 @@ pub enum FormError {
 /// A learner may be promoted to voter only if it lags by at most this many entries.
 const MAX_PROMOTION_LAG_ENTRIES: u64 = 32;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-type WriteResult =
-    Result<ClientWriteResponse<TypeConfig>, RaftError<u64, ClientWriteError<u64, EmptyNode>>>;
 
 /// The result of one attempt at a membership change. `Retry` asks for another look at the
 /// membership, and does not imply a failure.
@@ -172,22 +169,28 @@ async fn propose_change(
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
-    let result: WriteResult = group.raft.change_membership(change, true).await;
+    let result = group.raft.change_membership(change, true).await;
     match result {
         // The change counts as done only once the metrics show it, which the next attempt checks.
         Ok(_) => Ok(Attempt::Retry),
-        Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
+        Err(RaftError::APIError(
+            ClientWriteError::ForwardToLeader(forward)
+            | ClientWriteError::LogEntryDiscarded(forward),
+        )) => {
             let leader = forward.leader_id.map(NodeId::new);
             Err(MembershipError::NotLeader { leader })
         }
         Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => match error {
-            ChangeMembershipError::InProgress(_) => Ok(Attempt::Retry),
             ChangeMembershipError::EmptyMembership(_) => Err(MembershipError::NoVoters),
             ChangeMembershipError::LearnerNotFound(error) => {
                 let node = NodeId::new(error.node_id);
                 Err(MembershipError::UnknownNode { node })
             }
+            // Another change, or the leader's first entry, has yet to commit.
+            _ => Ok(Attempt::Retry),
         },
+        // The membership changed between the two steps of joint consensus.
+        Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => Ok(Attempt::Retry),
         Err(RaftError::Fatal(_)) => Err(MembershipError::Stopped),
     }
 }
@@ -199,7 +202,7 @@ fn committed_leader_metrics(group: &Group) -> Result<Option<RaftMetrics>, Member
     if leader != Some(group.node()) {
         return Err(MembershipError::NotLeader { leader });
     }
-    let metrics = group.raft.metrics().borrow().clone();
+    let metrics = group.raft.metrics().borrow_watched().clone();
     let is_committed = *metrics.membership_config.log_id() <= metrics.last_applied;
     Ok(is_committed.then_some(metrics))
 }

@@ -1,12 +1,11 @@
-//! Runs one Raft group on top of openraft 0.9. One group replicates the cluster state (members,
+//! Runs one Raft group on top of openraft. One group replicates the cluster state (members,
 //! routes, sessions). Each shard of the message log, which stores MQTT messages for persistent
 //! sessions, is a further group.
 //!
 //! - `replica`: assembles the group and its tasks; start here.
-//! - `group`: state shared by those tasks, and leader lookup.
+//! - `group`: state shared by those tasks, leader lookup and leader transfer.
 //! - `propose`: batches commands into Raft entries and applies each exactly once.
 //! - `read`: linearizable reads using a read index.
-//! - `election`: leader transfer, and workarounds for openraft's election behaviour.
 //! - `membership`: changes to voters and learners.
 //! - `compaction`, `snapshot`: when to take snapshots, and how to transfer them.
 //! - `network`, `peer`, `server`, `wire`: outgoing RPCs, incoming RPCs and their format.
@@ -15,7 +14,6 @@
 
 pub(crate) mod batching;
 pub(crate) mod compaction;
-pub(crate) mod election;
 pub(crate) mod group;
 pub(crate) mod io_mode;
 pub(crate) mod membership;

@@ -1,32 +1,27 @@
-//! Tests of the Raft RPC client against peers that respond with a higher vote or keep requesting
-//! the same snapshot chunk.
-//!
-//! `PeerNetwork` implements openraft's network traits on top of a `Link`, which sends one encoded
-//! request to a peer. A vote is openraft's pair of term and leader. A `Core` is a complete Raft
-//! member with its store.
+//! Tests of the Raft RPC client against peers that respond with a higher vote, receive appends out
+//! of order or keep requesting the same snapshot chunk.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::BoxFuture;
-use openraft::error::RPCError;
+use futures::{FutureExt, StreamExt, stream};
 use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory, Snapshot};
+use openraft::{EmptyNode, RaftNetworkFactory, RaftNetworkV2};
 use quorate_model::ids::{Incarnation, NodeId};
+use quorate_raft_store::types::{Entry, EntryPayload};
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
 use quorate_transport::{Link, LinkError};
 
 use super::{PeerNetwork, PeerNetworkFactory};
-use crate::raft::election::check_quorum::QuorumGate;
-use crate::raft::election::higher_vote::HigherVotes;
 use crate::raft::io_mode::IoMode;
-use crate::raft::types::{SnapshotMeta, TypeConfig, Vote};
-use crate::raft::wire::message::PeerResponse;
+use crate::raft::types::{LogId, Snapshot, SnapshotMeta, Vote};
+use crate::raft::wire::message::{PeerRequest, PeerResponse};
 use crate::raft::wire::raft::WireVote;
 use crate::state::core::Core;
 use crate::{CoreConfig, NoObserver, Role, SystemClock};
@@ -61,42 +56,69 @@ fn higher_vote_link() -> Arc<FixedResponseLink> {
     ))))
 }
 
-async fn peer_network(link: Arc<FixedResponseLink>) -> PeerNetwork {
+async fn peer_network(link: Arc<dyn Link>) -> PeerNetwork {
     let mut factory = PeerNetworkFactory {
         link,
         max_message_bytes: 1 << 20,
-        max_append_bytes: 1 << 20,
-        backoff: Duration::from_millis(1),
-        higher_votes: HigherVotes::default(),
-        // Stops a leader that has lost its quorum from sending appends; not under test here.
-        quorum_gate: QuorumGate::default(),
+        heartbeat_interval: TIMEOUT,
     };
     factory.new_client(PEER.get(), &EmptyNode::new()).await
 }
 
-/// If openraft saw the higher vote in the response, its replication task would exit before its main
-/// task had learnt why, which can crash the main task. The vote is passed on separately, through
-/// `HigherVotes`.
-#[tokio::test]
-async fn higher_vote_is_reported_as_unreachable() {
-    let append = AppendEntriesRequest::<TypeConfig> {
+/// A follower that receives each append sooner than the previous one.
+#[derive(Default)]
+struct ReorderingLink {
+    last_index: Arc<AtomicU64>,
+}
+
+impl Link for ReorderingLink {
+    fn call(
+        &self,
+        _: NodeId,
+        request: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        let Ok(PeerRequest::Append(append)) = PeerRequest::decode(&request, usize::MAX) else {
+            panic!("expected an append");
+        };
+        let (previous, last_index) = (
+            append.prev_log_id.unwrap().index,
+            Arc::clone(&self.last_index),
+        );
+        async move {
+            tokio::time::sleep(Duration::from_millis(100 - 10 * previous)).await;
+            if last_index.load(Ordering::Relaxed) < previous {
+                return Ok(PeerResponse::Conflict.encode());
+            }
+            last_index.fetch_max(previous + 1, Ordering::Relaxed);
+            Ok(PeerResponse::Appended.encode())
+        }
+        .boxed()
+    }
+}
+
+/// openraft panics if a follower reports a conflict at an entry that it has acknowledged.
+#[tokio::test(start_paused = true)]
+async fn reordered_appends_are_not_reported_as_conflicts() {
+    let log_id = |index| LogId::new_term_index(1, index);
+    let appends = stream::iter(1..=6).map(move |index| AppendEntriesRequest {
         vote: Vote::new_committed(1, LEADER.get()),
-        prev_log_id: None,
-        entries: Vec::new(),
+        prev_log_id: Some(log_id(index - 1)),
+        entries: vec![Entry {
+            log_id: log_id(index),
+            payload: EntryPayload::Blank,
+        }],
         leader_commit: None,
-    };
-    let mut network = peer_network(higher_vote_link()).await;
-    let result = network
-        .append_entries(append, RPCOption::new(TIMEOUT))
-        .await;
-    let error = result.unwrap_err();
-    assert!(matches!(&error, RPCError::Unreachable(_)), "{error}");
+    });
+    let network = peer_network(Arc::new(ReorderingLink::default())).await;
+    let results: Vec<_> = network.pipeline(appends).collect().await;
+    let expected: Vec<_> = (1..=6).map(|index| Ok(Ok(Some(log_id(index))))).collect();
+    assert_eq!(results, expected);
 }
 
 #[tokio::test]
 async fn leader_adopts_higher_vote_without_failing() {
-    // The node's first start (incarnation 1), with the shortest election timeout (slot 0).
-    let config = CoreConfig::new(LEADER, Incarnation::new(1), 0);
+    let config = CoreConfig::new(LEADER, Incarnation::new(1));
     let engine = Arc::new(MemoryEngine::new());
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     let core = Core::start(
@@ -130,9 +152,9 @@ async fn leader_adopts_higher_vote_without_failing() {
 #[tokio::test]
 async fn snapshot_transfer_fails_if_peer_repeats_chunk_request() {
     let chunks = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
-    let snapshot = || Snapshot::<TypeConfig> {
+    let snapshot = || Snapshot {
         meta: SnapshotMeta::default(),
-        snapshot: Box::new(SnapshotFile::from_chunks(chunks.clone())),
+        snapshot: SnapshotFile::from_chunks(chunks.clone()),
     };
     // The peer keeps asking for the same index: 1 is the second chunk, and 2 is the message that
     // ends the transfer.

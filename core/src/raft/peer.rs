@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::error::{NetworkError, RPCError, StreamingError, Unreachable};
-use openraft::{AnyError, EmptyNode};
+use openraft::errors::{NetworkError, RPCError, StreamingError, Unreachable};
 use quorate_model::ids::NodeId;
 use quorate_transport::{Link, LinkError};
 
@@ -91,21 +90,19 @@ impl fmt::Debug for Peer {
 
 /// openraft retries a `Network` error at once and an `Unreachable` error after a backoff. A call
 /// that timed out has already waited; all other errors need the backoff to avoid a busy loop.
-impl<E: std::error::Error> From<PeerError> for RPCError<u64, EmptyNode, E> {
+impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {
             PeerError::Link(LinkError::Timeout { .. }) => Self::Network(NetworkError::new(&error)),
             PeerError::Link(_)
             | PeerError::Refused { .. }
-            | PeerError::UnexpectedResponse { .. } => {
-                Self::Unreachable(Unreachable::new(&AnyError::new(&error)))
-            }
+            | PeerError::UnexpectedResponse { .. } => Self::Unreachable(Unreachable::new(&error)),
         }
     }
 }
 
-impl<E: std::error::Error> From<PeerError> for StreamingError<TypeConfig, E> {
+impl From<PeerError> for StreamingError<TypeConfig> {
     fn from(error: PeerError) -> Self {
-        Self::Unreachable(Unreachable::new(&AnyError::new(&error)))
+        Self::Unreachable(Unreachable::new(&error))
     }
 }

@@ -11,22 +11,18 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::Replies;
 use quorate_raft_store::{Engine, LogReader, Machine, StoreMeter};
 use quorate_transport::Link;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, watch};
 
-use crate::config::CoreConfig;
+use crate::config::{CoreConfig, millis};
 use crate::metrics;
 use crate::metrics::{CoreMetrics, ProposalMetrics, StoreMetrics};
-use crate::raft::election::campaign::{CampaignTrigger, YieldGuard};
-use crate::raft::election::check_quorum::QuorumGate;
-use crate::raft::election::higher_vote::HigherVotes;
-use crate::raft::election::leader_transfer;
-use crate::raft::election::restored_leader::RestoredLeadership;
 use crate::raft::group::Group;
 use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::membership;
@@ -42,7 +38,7 @@ use crate::raft::read::rounds::ReadRounds;
 use crate::raft::server::PeerServer;
 use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
-use crate::raft::types::{Outcomes, Raft, TypeConfig};
+use crate::raft::types::{Outcomes, Raft};
 use crate::raft::wire::message::Refusal;
 use crate::state::clock::WallClock;
 use crate::state::core::StartError;
@@ -59,8 +55,6 @@ struct Inner {
     server: PeerServer,
     /// Read-index requests that wait for this node to confirm its leadership.
     leader_reads: ReadRounds,
-    /// Starts an election after this node has rejected a candidate with a stale log.
-    campaign_trigger: Arc<CampaignTrigger>,
     /// Commands from this node's callers that have yet to be sent to the leader.
     proposal_queue: Arc<ProposalQueue>,
     /// Requests from all nodes that this node, as leader, has yet to write to the log.
@@ -73,8 +67,6 @@ struct Inner {
     meter: StoreMeter,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
-    /// Asks the leader transfer task to replace the given leader.
-    leader_transfer_tx: mpsc::Sender<NodeId>,
     failure: Arc<watch::Sender<Option<CoreFailure>>>,
     /// `None` after shutdown.
     join_handles: Mutex<Option<JoinHandles>>,
@@ -103,7 +95,7 @@ pub(crate) struct ReplicaState<M> {
 /// An opened replica to which more tasks can still be added.
 pub(crate) struct ReplicaBuilder {
     inner: Inner,
-    log: LogReader<TypeConfig>,
+    log: LogReader,
     supervisor: Supervisor,
     io: IoHandle,
 }
@@ -123,37 +115,23 @@ impl ReplicaBuilder {
         let raft_config = config.raft_config().validate();
         let raft_config = raft_config.map_err(|error| StartError::Config(error.to_string()))?;
         let store_config = io.store_config(&config);
-        let (mut log, state_store, worker) =
+        let (log, state_store, worker) =
             quorate_raft_store::open(engine, state.machine, store_config)?;
         let (health, meter, log_reader) = (log.health(), log.meter(), log.reader());
         let io = io.start_worker(worker)?;
-        // A peer's response may carry a higher vote (term and leader) than this node's. openraft
-        // can crash if it finds such a vote in a response, so a separate task delivers the vote.
-        let higher_votes = HigherVotes::default();
-        // Stops a leader that has lost its quorum from sending appends, like Raft's CheckQuorum.
-        let quorum_gate = QuorumGate::default();
         let network_factory = PeerNetworkFactory {
             link: Arc::clone(&link),
             max_message_bytes: config.limits.message_bytes,
-            max_append_bytes: config.limits.append_bytes,
-            backoff: config.heartbeat_interval,
-            higher_votes: higher_votes.clone(),
-            quorum_gate: quorum_gate.clone(),
+            heartbeat_interval: config.heartbeat_interval,
         };
         let id = config.node.get();
-        // Whether this node was leader before it restarted; needed to keep its reads linearizable.
-        let restored_leadership = RestoredLeadership::load(id, &mut log).await;
-        let restored_leadership =
-            restored_leadership.map_err(|error| StartError::Raft(error.to_string()))?;
         let raft = Raft::new(id, Arc::new(raft_config), network_factory, log, state_store).await;
         let raft = raft.map_err(|error| match health.error() {
             Some(error) => StartError::Store(error),
             None => StartError::Raft(error.to_string()),
         })?;
-        quorum_gate.attach(raft.metrics());
-        let group = Arc::new(Group::new(config, raft, restored_leadership, link));
+        let group = Arc::new(Group::new(config, raft, link));
         let mut supervisor = Supervisor::new(Arc::clone(&group), health);
-        supervisor.spawn("higher votes", higher_votes.run(Arc::clone(&group)));
         let entry_time = Arc::new(EntryTime::new(clock, state.state_time));
         let inner = start_tasks(
             group,
@@ -178,7 +156,7 @@ impl ReplicaBuilder {
     }
 
     /// Returns a log reader, which keeps the store open until it is dropped.
-    pub(crate) fn log(&self) -> LogReader<TypeConfig> {
+    pub(crate) fn log(&self) -> LogReader {
         self.log.clone()
     }
 
@@ -217,7 +195,7 @@ type MachineHooks = (Arc<BatchCache>, ValidatorFactory);
 /// The source of entry timestamps, the store's sizes and the number of applied entries.
 type StoreHandles = (Arc<EntryTime>, StoreMeter, watch::Receiver<u64>);
 
-/// Spawns the proposal, election and read tasks that every replica needs.
+/// Spawns the proposal and read tasks that every replica needs.
 fn start_tasks(
     group: Arc<Group>,
     supervisor: &mut Supervisor,
@@ -251,14 +229,6 @@ fn start_tasks(
     );
     supervisor.spawn("entry writer", writer.run());
     supervisor.spawn("proposer", proposer.run());
-    let campaign_trigger = Arc::new(CampaignTrigger::new());
-    let campaign_task = Arc::clone(&campaign_trigger).run(Arc::clone(&group));
-    supervisor.spawn("campaign trigger", campaign_task);
-    let (leader_transfer_tx, leader_transfer_rx) = mpsc::channel(1);
-    supervisor.spawn(
-        "leader transfer",
-        leader_transfer::run(Arc::clone(&group), leader_transfer_rx),
-    );
     let read_group = Arc::clone(&group);
     supervisor.spawn(
         "leader read rounds",
@@ -271,11 +241,9 @@ fn start_tasks(
             Arc::clone(&group),
             Arc::clone(&leader_queue),
             leader_reads.clone(),
-            Arc::clone(&campaign_trigger),
-            (leader_transfer_tx.clone(), new_validator),
+            new_validator,
         ),
         leader_reads,
-        campaign_trigger,
         group,
         proposal_queue,
         leader_queue,
@@ -284,7 +252,6 @@ fn start_tasks(
         entry_time,
         meter,
         applied,
-        leader_transfer_tx,
         failure: supervisor.failure(),
         join_handles: Mutex::new(None),
     }
@@ -359,17 +326,16 @@ impl Replica {
         self.inner.applied.clone()
     }
 
-    /// Starts campaigning in the background until a node other than `from` is leader, for at most
-    /// a few seconds.
-    pub(crate) fn take_leadership_from(&self, from: NodeId) {
-        // A full channel means that a transfer is already pending.
-        let _ = self.inner.leader_transfer_tx.try_send(from);
-    }
-
     /// The current term, if this node believes that it is the leader.
     pub(crate) fn leader_term(&self) -> Option<u64> {
         let group = &self.inner.group;
-        let term = group.raft.server_metrics().borrow().vote.leader_id.term;
+        let term = group
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .vote
+            .leader_id
+            .term;
         (group.leader() == Some(group.node())).then_some(term)
     }
 
@@ -384,15 +350,9 @@ impl Replica {
         is_applied.map(|_| ()).map_err(|_| Refusal::Stopped)
     }
 
-    /// Keeps this node from campaigning to win back the leadership that it is transferring, until
-    /// the guard is dropped.
-    pub(crate) fn yield_leadership(&self) -> YieldGuard {
-        self.inner.campaign_trigger.yield_leadership()
-    }
-
     pub(crate) fn metrics(&self) -> CoreMetrics {
         let inner = &self.inner;
-        let raft_metrics = inner.group.raft.metrics().borrow().clone();
+        let raft_metrics = inner.group.raft.metrics().borrow_watched().clone();
         let revision = |id: crate::raft::types::LogId| Revision::new(id.index);
         let voters: BTreeSet<_> = raft_metrics
             .membership_config
@@ -419,7 +379,7 @@ impl Replica {
                 .get_joint_config()
                 .len()
                 > 1,
-            millis_since_quorum: raft_metrics.millis_since_quorum_ack,
+            millis_since_quorum: inner.group.since_quorum_ack().map(millis),
             matched: raft_metrics
                 .replication
                 .iter()

@@ -13,18 +13,20 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::Snapshot;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::RaftError;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteResponse,
+};
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::Mutex;
 
-use crate::raft::election::campaign::CampaignTrigger;
 use crate::raft::group::Group;
 use crate::raft::propose::leader_queue::{LeaderQueue, MAX_REQUEST_BYTES};
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
-use crate::raft::types::{LogId, TypeConfig, Vote};
+use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
 use crate::raft::wire::raft::{WireLogId, WireVote};
@@ -37,12 +39,6 @@ pub(crate) struct PeerServer {
     /// Read-index requests that wait for this node to confirm its leadership. They are served in
     /// *rounds*: all requests in a round share one confirmation.
     leader_reads: ReadRounds,
-    /// Starts an election when this node rejects a candidate whose log is behind its own, because
-    /// this node is then better placed to win.
-    campaign_trigger: Arc<CampaignTrigger>,
-    /// Starts a leader transfer to this node. Carries the ID of the current leader to a task that
-    /// campaigns until that leader has been replaced.
-    leader_transfer_tx: mpsc::Sender<NodeId>,
     snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
 }
 
@@ -52,16 +48,13 @@ impl PeerServer {
         group: Arc<Group>,
         leader_queue: Arc<LeaderQueue>,
         leader_reads: ReadRounds,
-        campaign_trigger: Arc<CampaignTrigger>,
-        (leader_transfer_tx, new_validator): (mpsc::Sender<NodeId>, ValidatorFactory),
+        new_validator: ValidatorFactory,
     ) -> Self {
         let limit = group.config.limits.snapshot_bytes;
         Self {
             group,
             leader_queue,
             leader_reads,
-            campaign_trigger,
-            leader_transfer_tx,
             snapshot_receiver: Arc::new(Mutex::new(SnapshotReceiver::new(limit, new_validator))),
         }
     }
@@ -79,7 +72,14 @@ impl PeerServer {
         let limit = self.group.config.limits.message_bytes;
         match PeerRequest::decode(request, limit)? {
             PeerRequest::Append(append) => self.append(from, append).await,
-            PeerRequest::Vote { vote, last_log_id } => self.vote(from, vote, last_log_id).await,
+            PeerRequest::Vote(request) => {
+                check::check_candidate(from, request.vote)?;
+                vote_response(self.group.raft.vote(request.into()).await)
+            }
+            PeerRequest::PreVote(request) => {
+                check::check_candidate(from, request.vote)?;
+                vote_response(self.group.raft.pre_vote(request.into()).await)
+            }
             PeerRequest::SnapshotBegin(begin) => self.begin_snapshot(from, begin).await,
             PeerRequest::SnapshotChunk(chunk) => {
                 let index = self
@@ -98,7 +98,19 @@ impl PeerServer {
                 let read_index = self.leader_reads.join().await?;
                 Ok(PeerResponse::ReadIndex { read_index })
             }
-            PeerRequest::TransferLeadership => self.accept_leadership(from),
+            PeerRequest::TransferLeader {
+                vote,
+                successor,
+                last_log_id,
+            } => {
+                check::check_leader(from, vote)?;
+                let last_log_id = last_log_id.map(LogId::from);
+                let request = TransferLeaderRequest::new(vote.into(), successor, last_log_id);
+                match self.group.raft.handle_transfer_leader(request).await {
+                    Ok(_) => Ok(PeerResponse::TransferNoted),
+                    Err(_) => Err(Refusal::Stopped),
+                }
+            }
         }
     }
 
@@ -114,12 +126,7 @@ impl PeerServer {
                 .collect(),
             leader_commit: append.leader_commit.map(LogId::from),
         };
-        let result = self.group.raft.append_entries(request).await;
-        // Even a log conflict shows that the sender is the current leader.
-        if let Ok(AppendEntriesResponse::Success | AppendEntriesResponse::Conflict) = result {
-            self.campaign_trigger.record_leader_contact();
-        }
-        match result {
+        match self.group.raft.append_entries(request).await {
             Ok(AppendEntriesResponse::Success) => Ok(PeerResponse::Appended),
             Ok(AppendEntriesResponse::Conflict) => Ok(PeerResponse::Conflict),
             Ok(AppendEntriesResponse::HigherVote(vote)) => {
@@ -130,38 +137,12 @@ impl PeerServer {
         }
     }
 
-    async fn vote(
-        &self,
-        from: NodeId,
-        vote: WireVote,
-        last_log_id: Option<WireLogId>,
-    ) -> Result<PeerResponse, Refusal> {
-        check::check_candidate(from, vote)?;
-        let (candidate, last_log_id) = (Vote::from(vote), last_log_id.map(LogId::from));
-        let request = VoteRequest::new(candidate, last_log_id);
-        let response = self
-            .group
-            .raft
-            .vote(request)
-            .await
-            .map_err(|_| Refusal::Stopped)?;
-        // If the rejected candidate's log is behind this node's, campaign in its place.
-        if !response.vote_granted && last_log_id < response.last_log_id {
-            self.campaign_trigger.record_rejected_candidate(candidate);
-        }
-        Ok(PeerResponse::Voted {
-            vote: WireVote::from(&response.vote),
-            granted: response.vote_granted,
-            last_log_id: response.last_log_id.as_ref().map(WireLogId::from),
-        })
-    }
-
     async fn begin_snapshot(
         &self,
         from: NodeId,
         begin: SnapshotBegin,
     ) -> Result<PeerResponse, Refusal> {
-        let current_vote = self.group.raft.server_metrics().borrow().vote;
+        let current_vote = self.group.raft.server_metrics().borrow_watched().vote;
         if current_vote > Vote::from(begin.vote) {
             // Reject a stale leader now rather than after the whole transfer. Despite its name,
             // `SnapshotFinished` means "not installed" if it carries a vote higher than the
@@ -193,12 +174,11 @@ impl PeerServer {
             return Ok(PeerResponse::SnapshotFinished { vote });
         }
         let received = snapshot_receiver.finish(from, transfer_id)?;
-        let snapshot = Snapshot::<TypeConfig> {
+        let snapshot = Snapshot {
             meta: received.meta,
-            snapshot: Box::new(received.file),
+            snapshot: received.file,
         };
-        let (raft, campaign_trigger) =
-            (self.group.raft.clone(), Arc::clone(&self.campaign_trigger));
+        let raft = self.group.raft.clone();
         // Installing may take longer than the leader waits for this RPC. A separate task finishes
         // even if the RPC is cancelled, so that the leader's retry finds the result instead of
         // sending the snapshot again.
@@ -207,25 +187,12 @@ impl PeerServer {
             let vote = result.map_err(|_| Refusal::Stopped)?.vote;
             // A vote higher than the sender's means that openraft rejected the snapshot.
             if vote <= received.vote {
-                campaign_trigger.record_leader_contact();
                 snapshot_receiver.record_installed(from, transfer_id, WireVote::from(&vote));
             }
             let vote = WireVote::from(&vote);
             Ok(PeerResponse::SnapshotFinished { vote })
         });
         installation.await.map_err(|_| Refusal::Stopped)?
-    }
-
-    /// Starts a leader transfer to this node. Only the current leader may request one.
-    fn accept_leadership(&self, from: NodeId) -> Result<PeerResponse, Refusal> {
-        let leader = self.group.leader();
-        if leader != Some(from) {
-            let leader = leader.map(NodeId::get);
-            return Err(Refusal::NotLeader { leader });
-        }
-        // A full channel means that a transfer is already pending.
-        let _ = self.leader_transfer_tx.try_send(from);
-        Ok(PeerResponse::LeadershipTransferStarted)
     }
 
     /// Queues a proposal and waits for its outcome. The node that made the proposal need not be the
@@ -251,9 +218,16 @@ impl PeerServer {
     }
 }
 
-#[cfg(test)]
-#[path = "server_tests.rs"]
-mod tests;
+fn vote_response(
+    result: Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>>,
+) -> Result<PeerResponse, Refusal> {
+    let response = result.map_err(|_| Refusal::Stopped)?;
+    Ok(PeerResponse::Voted {
+        vote: WireVote::from(&response.vote),
+        granted: response.vote_granted,
+        last_log_id: response.last_log_id.as_ref().map(WireLogId::from),
+    })
+}
 
 impl fmt::Debug for PeerServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -262,3 +236,7 @@ impl fmt::Debug for PeerServer {
             .finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+#[path = "server_tests.rs"]
+mod tests;

@@ -14,10 +14,9 @@ use quorate_model::state::ClusterState;
 use quorate_raft_store::{MemoryEngine, SnapshotFile};
 
 use super::*;
-use crate::raft::election::higher_vote;
 use crate::raft::io_mode::IoMode;
-use crate::raft::wire::message::SnapshotChunk;
-use crate::raft::wire::raft::{WireMembership, WireSnapshotMeta};
+use crate::raft::wire::message::{RequestVote, SnapshotChunk};
+use crate::raft::wire::raft::{WireLogId, WireMembership, WireSnapshotMeta};
 use crate::state::core::Core;
 use crate::{CoreConfig, MemoryNetwork, NoObserver, SystemClock};
 
@@ -28,7 +27,7 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 fn vote(term: u64) -> WireVote {
     WireVote {
         term,
-        voted_for: Some(SENDER.get()),
+        voted_for: SENDER.get(),
         committed: true,
     }
 }
@@ -36,9 +35,7 @@ fn vote(term: u64) -> WireVote {
 /// Starts node 1 with an empty in-memory store and no reachable peers.
 async fn start_follower() -> Core {
     let node = NodeId::new(1);
-    // Incarnation 1 is the node's first start. The 0 is its election slot, which staggers the
-    // nodes' election timeouts.
-    let config = CoreConfig::new(node, Incarnation::new(1), 0);
+    let config = CoreConfig::new(node, Incarnation::new(1));
     // The node's connection to an in-memory network that has no other nodes.
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
@@ -74,7 +71,6 @@ fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
                 configs: vec![vec![1, 2]],
                 nodes: vec![1, 2],
             },
-            snapshot_id: String::from("s"),
         },
         chunk_count: chunks.len() as u64,
         total_bytes: file.total_bytes(),
@@ -139,46 +135,6 @@ async fn rejected_snapshot_is_not_reported_as_installed() {
     core.shutdown().await;
 }
 
-/// A follower that rejects a candidate for its shorter log must campaign in a higher term than the
-/// candidate's. openraft 0.9 does not adopt the term of a rejected candidate, so the group would
-/// otherwise stay leaderless for several more election timeouts.
-///
-/// `TERM` is so high that ordinary election timeouts would need days to reach it.
-#[tokio::test]
-async fn follower_campaigns_after_rejecting_candidate_with_shorter_log() {
-    const TERM: u64 = 1_000_000;
-    let core = start_follower().await;
-    // The snapshot gives the follower a longer log than the candidate's empty one.
-    send_snapshot_without_finish(&core).await;
-    assert!(matches!(
-        call(&core, FINISH).await,
-        PeerResponse::SnapshotFinished { .. }
-    ));
-    let vote_request = PeerRequest::Vote {
-        vote: WireVote {
-            committed: false,
-            ..vote(TERM)
-        },
-        last_log_id: None,
-    };
-    let campaign_started = async {
-        // Repeat the request: at first the follower ignores candidates, because it has only just
-        // heard from a leader (the snapshot's sender).
-        while core.metrics().term <= TERM {
-            let PeerResponse::Voted { granted, .. } = call(&core, vote_request.clone()).await
-            else {
-                panic!("expected a vote response");
-            };
-            assert!(!granted);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), campaign_started)
-        .await
-        .expect("the follower should start its own election");
-    core.shutdown().await;
-}
-
 /// A leader that resumes after a pause learns of its successor from a response, and only then reads
 /// the vote request that the successor sent during the pause. That election is over, so a campaign
 /// would depose a healthy leader.
@@ -188,27 +144,32 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
     // The snapshot gives this node a longer log than the empty one in the vote request.
     send_snapshot_without_finish(&core).await;
     call(&core, FINISH).await;
-    let group = core.replica().group();
-    let timing = group.config.election_timing();
-    // Let the last contact with a leader expire, as it does during a pause.
-    tokio::time::sleep(timing.max + Duration::from_millis(1)).await;
+    let leader_lease = core.config().leader_lease();
+    let heartbeat = Append {
+        vote: vote(6),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    call(&core, PeerRequest::Append(heartbeat)).await;
+    // Let the contact with the new leader expire, as it does during a pause.
+    tokio::time::sleep(leader_lease + Duration::from_millis(1)).await;
 
-    higher_vote::inject_vote(group, vote(6).into()).await;
-    let late_request = PeerRequest::Vote {
+    let late_request = PeerRequest::Vote(RequestVote {
         vote: WireVote {
             committed: false,
             ..vote(6)
         },
         last_log_id: None,
-    };
+        is_leader_transfer: false,
+    });
     let response = call(&core, late_request).await;
     assert!(matches!(
         response,
         PeerResponse::Voted { granted: false, .. }
     ));
 
-    // No election timeout can expire within this time.
-    tokio::time::sleep(timing.min).await;
+    tokio::time::sleep(leader_lease * 10).await;
     assert_eq!(core.metrics().term, 6);
     core.shutdown().await;
 }

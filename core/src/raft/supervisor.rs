@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::error::Fatal;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
 use quorate_raft_store::StoreHealth;
 use tokio::sync::watch;
 

@@ -1,28 +1,32 @@
 //! The openraft type configuration, and aliases for openraft's generic types.
 
-use openraft::impls::OneshotResponder;
-use openraft::{EmptyNode, Entry, RaftTypeConfig, ServerState, TokioInstant};
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{EmptyNode, ServerState};
 use quorate_model::state::reply::RequestOutcome;
-use quorate_raft_store::{Payload, SnapshotFile};
+pub(crate) use quorate_raft_store::types::{LeaderId, LogId, Snapshot, SnapshotMeta, Vote};
+use quorate_raft_store::{Payload, StateMachineStore};
 
 use crate::runtime::RaftRuntime;
 
-/// openraft's type parameters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TypeConfig;
+openraft::declare_raft_types!(
+    /// openraft's type parameters.
+    pub TypeConfig:
+        D = Payload,
+        R = Outcomes,
+        Node = EmptyNode,
+        LeaderId = LeaderId,
+        AsyncRuntime = RaftRuntime,
+);
 
 /// The result of applying one log entry, which holds a batch of requests from the cluster's nodes:
 /// one outcome per request. Empty for blank and membership entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcomes(pub Vec<RequestOutcome>);
 
-pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type LogId = openraft::LogId<u64>;
-pub(crate) type Vote = openraft::Vote<u64>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, EmptyNode>;
-pub(crate) type RaftState = openraft::RaftState<u64, EmptyNode, TokioInstant>;
-pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, EmptyNode>;
-pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<u64, EmptyNode>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineStore<TypeConfig>>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type ServerMetrics = openraft::metrics::RaftServerMetrics<TypeConfig>;
+pub(crate) type ServerMetricsWatch = WatchReceiverOf<TypeConfig, ServerMetrics>;
 
 /// The current leader, as far as this node knows. openraft keeps reporting this node as leader
 /// after it has removed itself from the group and stepped down; that case yields `None`.
@@ -30,15 +34,4 @@ pub(crate) fn current_leader(metrics: &ServerMetrics) -> Option<u64> {
     let is_self = metrics.current_leader == Some(metrics.id);
     let leader = metrics.current_leader;
     leader.filter(|_| !is_self || metrics.state == ServerState::Leader)
-}
-
-impl RaftTypeConfig for TypeConfig {
-    type D = Payload;
-    type R = Outcomes;
-    type NodeId = u64;
-    type Node = EmptyNode;
-    type Entry = Entry<Self>;
-    type SnapshotData = SnapshotFile;
-    type AsyncRuntime = RaftRuntime;
-    type Responder = OneshotResponder<Self>;
 }

@@ -23,7 +23,6 @@ use tokio::sync::watch;
 use crate::config::CoreConfig;
 use crate::metrics::CoreMetrics;
 use crate::raft::compaction::Compactor;
-use crate::raft::election::campaign::YieldGuard;
 use crate::raft::io_mode::IoMode;
 use crate::raft::membership;
 use crate::raft::membership::{FormError, MembershipError};
@@ -248,16 +247,10 @@ impl Core {
         membership::remove(self.replica.group(), node).await
     }
 
-    /// Asks a background task to campaign for leadership. The task keeps starting elections until a
-    /// node other than `from` is leader, or gives up after a few seconds.
-    pub(crate) fn take_leadership_from(&self, from: NodeId) {
-        self.replica.take_leadership_from(from);
-    }
-
-    /// Keeps this node from campaigning against its successor during a leader transfer, until the
-    /// guard is dropped.
-    pub(crate) fn yield_leadership(&self) -> YieldGuard {
-        self.replica.yield_leadership()
+    /// If this node leads, hands the leadership to another voter. Returns false if it does not lead
+    /// or no other voter is responsive.
+    pub async fn transfer_leadership(&self) -> bool {
+        self.replica.group().transfer_leadership().await
     }
 
     pub fn metrics(&self) -> CoreMetrics {

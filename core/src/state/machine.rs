@@ -194,8 +194,7 @@ mod tests {
 
     #[test]
     fn restore_rejects_snapshot_with_wrong_revision() {
-        // The last argument is the election slot, which staggers election timeouts.
-        let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1), 0);
+        let config = CoreConfig::new(NodeId::new(1), Incarnation::new(1));
         let mut machine = ClusterMachine::new(&config, Arc::new(NoObserver));
         machine.apply_voters(0, &BTreeSet::from([1]));
         machine.skip(1);

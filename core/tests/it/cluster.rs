@@ -235,7 +235,7 @@ async fn large_entries_replicate_across_several_appends() {
     let mut cores = Vec::new();
     for id in 1..=3 {
         let mut config = config(id, 1);
-        config.limits.append_bytes = 1024 * 1024;
+        config.store.replication_read_bytes = 1024 * 1024;
         // Never compact the log, so that the follower cannot catch up from a snapshot.
         config.compaction.min_log_bytes = u64::MAX;
         config.compaction.min_log_entries = u64::MAX;

@@ -9,6 +9,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod cluster;
+mod election;
 mod isolation;
 mod membership;
 mod restart;

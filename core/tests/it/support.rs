@@ -37,9 +37,7 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
 /// The configuration of node `id`; IDs start at 1. `incarnation` is 1 at the node's first start and
 /// increases with each restart.
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
-    // The slot staggers election timeouts: a lower one starts an election sooner.
-    let election_slot = u32::try_from(id - 1).unwrap();
-    let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation), election_slot);
+    let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation));
     config.hash_seed = id;
     // Election timeouts scale with the heartbeat interval. Keep it long, so that a scheduling stall
     // does not depose the leader.

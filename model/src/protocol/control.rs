@@ -37,8 +37,6 @@ pub enum ControlRequest {
     Leave { node: NodeId },
     /// To the leader: remove the named node, which is unreachable.
     ForceLeave { name: NodeName },
-    /// From the leader to a voter: take over leadership.
-    TransferLeader,
     /// To the leader: renew the leases of these incarnations, which have just been heard from.
     RenewLeases { incarnations: Vec<Origin> },
     /// To the leader: record the revision that each of these nodes has applied and acted on. The
@@ -72,7 +70,6 @@ pub enum ControlResponse {
     Removed,
     /// The node that wants to leave is the leader and must transfer leadership first.
     MustTransferLeader,
-    TransferAccepted,
     Refused(ControlRefusal),
     /// The leader has confirmed its leadership with a quorum and renewed these leases. Requested
     /// incarnations that are not listed have expired.

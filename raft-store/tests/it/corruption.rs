@@ -3,12 +3,16 @@
 
 use std::sync::{Arc, OnceLock};
 
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
-use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
 use proptest::prelude::*;
+use quorate_raft_store::types::Vote;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
-use crate::common::{self, HashChainMachine, TestStore, entry, log_id, open_store, payload};
+use crate::common::{
+    self, ApplyEntries as _, HashChainMachine, ReadLog as _, TestStore, entry, log_id, open_store,
+    payload,
+};
 
 /// A record in the store's key-value engine: its tree (keyspace), key and value.
 type Record = (Tree, Vec<u8>, Vec<u8>);
@@ -66,7 +70,7 @@ fn healthy_engine() -> &'static MemoryEngine {
             // All entries are in term 1. `log_id` and `entry` take a term and an index.
             let entries = common::vote_and_append(log, 1, 0..12).await;
             let applied = entries.into_iter().take(8);
-            store.state_machine.apply(applied).await.unwrap();
+            store.state_machine.apply_entries(applied).await.unwrap();
             // `machine` is the application state, a hash of the entries applied. The padding
             // enlarges its snapshot.
             store.machine.write().unwrap().snapshot_padding_bytes = 300_000;
@@ -141,7 +145,11 @@ async fn assert_store_intact(store: &mut TestStore) {
     assert_eq!(applied, Some(log_id(1, 7)));
     // Entries 3 to 7 are covered by the snapshot.
     let after_snapshot = entries.into_iter().skip(5);
-    store.state_machine.apply(after_snapshot).await.unwrap();
+    store
+        .state_machine
+        .apply_entries(after_snapshot)
+        .await
+        .unwrap();
     let mut machine = HashChainMachine::default();
     for index in 0..12 {
         machine.hash_entry(index, &payload(index));

@@ -7,13 +7,15 @@
 
 use std::sync::{Arc, RwLock};
 
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
-use openraft::{RaftSnapshotBuilder as _, Vote};
 use quorate_model::mutant::{ActiveMutant, Mutant};
+use quorate_raft_store::types::Vote;
 use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, Tree, open};
 
 use crate::common::{
-    self, HashChainMachine, TestStore, TestTypes, entry, log_id, open_store, open_store_with_config,
+    self, ApplyEntries as _, HashChainMachine, ReadLog as _, TestStore, TestTypes, entry, log_id,
+    open_store, open_store_with_config,
 };
 
 fn config(mutant: ActiveMutant) -> StoreConfig {
@@ -84,7 +86,7 @@ async fn snapshot_off_by_one_is_rejected_on_restart() {
         let mut store = open_with_mutant(&engine, mutant);
         // Save a vote for term 1, then append entries 0 to 9 in that term.
         let entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
-        store.state_machine.apply(entries).await.unwrap();
+        store.state_machine.apply_entries(entries).await.unwrap();
         // With the mutant, the stored snapshot claims to cover one more entry than it does.
         let snapshot = store
             .state_machine

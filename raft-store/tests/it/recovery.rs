@@ -14,13 +14,14 @@
 
 use std::sync::Arc;
 
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
-use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, Vote};
 use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::Format;
+use quorate_raft_store::types::Vote;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
 
-use crate::common::{self, TestStore, entry, log_id, open_store};
+use crate::common::{self, ApplyEntries as _, ReadLog as _, TestStore, entry, log_id, open_store};
 
 /// Sorts after every key in the store.
 const KEY_UPPER_BOUND: [u8; 20] = [0xff; 20];
@@ -71,7 +72,7 @@ async fn open_populated(engine: &Arc<MemoryEngine>) -> TestStore {
 
 async fn append_and_apply(store: &mut TestStore, term: u64, range: std::ops::Range<u64>) {
     let entries = common::vote_and_append(&mut store.log, term, range).await;
-    store.state_machine.apply(entries).await.unwrap();
+    store.state_machine.apply_entries(entries).await.unwrap();
 }
 
 async fn populated_engine() -> Arc<MemoryEngine> {
@@ -125,7 +126,7 @@ async fn synced_state_survives_power_loss() {
     // Applying entries 10 to 19 again restores the original state.
     store
         .state_machine
-        .apply(entries.into_iter().skip(5))
+        .apply_entries(entries.into_iter().skip(5))
         .await
         .unwrap();
     assert_eq!(
@@ -256,7 +257,7 @@ async fn crash_between_batches_leaves_only_complete_entries() {
     let large = |term, index| common::entry_with_payload(term, index, vec![term as u8; 300_000]);
     let first = [large(1, 0), entry(1, 1), large(1, 2), large(1, 3)];
     store.log.blocking_append(first.clone()).await.unwrap();
-    store.log.truncate(log_id(1, 2)).await.unwrap();
+    store.log.truncate_after(Some(log_id(1, 1))).await.unwrap();
     let second = [large(2, 2), entry(2, 3)];
     store.log.blocking_append(second.clone()).await.unwrap();
     store.close();
@@ -300,7 +301,7 @@ async fn missing_last_part_is_detected_on_read() {
     assert!(last_part > 0, "entry 20 should have several parts");
     let broken = engine.after_crash();
     remove_log_key(&broken, log_key(20, last_part));
-    let mut store = open_store(Arc::new(broken)).unwrap();
+    let store = open_store(Arc::new(broken)).unwrap();
     let error = store.log.try_get_log_entries(..).await.unwrap_err();
     assert!(error.to_string().contains("corrupt"), "{error}");
     // The store also keeps its first error in `health`, so that the node can report it and stop.
@@ -428,9 +429,9 @@ async fn log_ending_before_commit_is_rejected() {
     let removals = beyond_14.into_iter().map(|key| Write::Remove { tree, key });
     engine.write(removals.collect()).unwrap();
     let error = open_error(engine).to_string();
-    // Log IDs are printed as term-index.
+    // Log IDs are printed as term.index.
     assert!(
-        error.contains("2-15 was committed, but the last one is 2-14"),
+        error.contains("2.15 was committed, but the last one is 2.14"),
         "{error}"
     );
 }
@@ -446,7 +447,7 @@ async fn log_conflicting_with_commit_is_rejected() {
     let uncommitted = other.get(Tree::Log, &log_key(15, 0)).unwrap().unwrap();
     put(&engine, Tree::Log, log_key(15, 0), uncommitted);
     let error = open_error(engine).to_string();
-    assert!(error.contains("but the log holds 1-15"), "{error}");
+    assert!(error.contains("but the log holds 1.15"), "{error}");
 }
 
 #[tokio::test]
@@ -467,7 +468,7 @@ async fn vote_older_than_log_is_rejected() {
 async fn truncation_is_durable() {
     let engine = Arc::new(MemoryEngine::new());
     let mut store = open_populated(&engine).await;
-    store.log.truncate(log_id(2, 17)).await.unwrap();
+    store.log.truncate_after(Some(log_id(2, 16))).await.unwrap();
     let state = store.log.get_log_state().await.unwrap();
     assert_eq!(state.last_log_id, Some(log_id(2, 16)));
     assert!(
@@ -479,7 +480,7 @@ async fn truncation_is_durable() {
             .is_empty()
     );
     append_and_apply(&mut store, 4, 17..18).await;
-    let mut reopened = open_store(Arc::new(engine.after_power_loss())).unwrap();
+    let reopened = open_store(Arc::new(engine.after_power_loss())).unwrap();
     let entries = reopened.log.try_get_log_entries(16..).await.unwrap();
     assert_eq!(entries, [entry(2, 16), entry(4, 17)]);
     reopened.close();

@@ -12,25 +12,28 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::RaftLogReader as _;
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
-use openraft::{RaftLogReader as _, RaftSnapshotBuilder as _, SnapshotMeta, Vote};
 use quorate_faults::scale;
+use quorate_raft_store::types::{Snapshot, SnapshotMeta, Vote};
 use quorate_raft_store::{
     Engine, MemoryEngine, Offload, SegmentEngine, SegmentOptions, SledEngine, SnapshotFile,
     StoreConfig, StoreError, Tree, open,
 };
 
 use crate::common::{
-    self, HashChainMachine, TestStore, TestTypes, entry, entry_with_payload, log_id, open_store,
+    self, ApplyEntries as _, HashChainMachine, ReadLog as _, TestStore, TestTypes, entry,
+    entry_with_payload, log_id, open_store,
 };
 
 async fn append_and_apply(store: &mut TestStore, range: std::ops::Range<u64>) {
     // Saves a vote for term 1 and appends entries of that term.
     let entries = common::vote_and_append(&mut store.log, 1, range).await;
-    store.state_machine.apply(entries).await.unwrap();
+    store.state_machine.apply_entries(entries).await.unwrap();
 }
 
-async fn build_snapshot(store: &mut TestStore) -> openraft::Snapshot<TestTypes> {
+async fn build_snapshot(store: &mut TestStore) -> Snapshot {
     store
         .state_machine
         .get_snapshot_builder()
@@ -66,7 +69,7 @@ async fn nothing_is_acknowledged_before_the_sync() {
         let gate = Arc::clone(&worker_gate);
         async move { gate.acquire().await.unwrap().forget() }
     }));
-    let mut reader = log.get_log_reader().await;
+    let mut reader = log.raft_reader();
     let acknowledged = Arc::new(AtomicBool::new(false));
     let acknowledged_flag = Arc::clone(&acknowledged);
     let write_task = tokio::spawn(async move {
@@ -92,7 +95,7 @@ async fn nothing_is_acknowledged_before_the_sync() {
     );
     assert!(!acknowledged.load(Ordering::SeqCst));
     sync_gate.add_permits(1);
-    let mut log = write_task.await.unwrap();
+    let log = write_task.await.unwrap();
     assert!(engine.after_power_loss().last(Tree::Log).unwrap().is_some());
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(5, 1)));
 }
@@ -203,9 +206,13 @@ async fn store_values_never_become_sled_blobs() {
             .collect();
         next_index += entries.len() as u64;
         store.log.blocking_append(entries.clone()).await.unwrap();
-        store.state_machine.apply(entries).await.unwrap();
+        store.state_machine.apply_entries(entries).await.unwrap();
         if round % 7 == 3 {
-            store.log.truncate(log_id(1, next_index - 1)).await.unwrap();
+            store
+                .log
+                .truncate_after(Some(log_id(1, next_index - 2)))
+                .await
+                .unwrap();
             next_index -= 1;
             // The truncated entry was already applied, which the test machine tolerates.
         }
@@ -220,7 +227,7 @@ async fn store_values_never_become_sled_blobs() {
 async fn snapshot_and_purge(store: &mut TestStore, next_index: &mut u64) {
     let entries = [entry(1, *next_index)];
     store.log.blocking_append(entries.clone()).await.unwrap();
-    store.state_machine.apply(entries).await.unwrap();
+    store.state_machine.apply_entries(entries).await.unwrap();
     *next_index += 1;
     build_snapshot(store).await;
     store.log.purge(log_id(1, *next_index - 3)).await.unwrap();
@@ -326,7 +333,7 @@ async fn invalid_snapshot_is_rejected_and_state_unchanged() {
         let mut reopened = open_store(Arc::new(engine.after_crash())).unwrap();
         let error = reopened
             .state_machine
-            .install_snapshot(&meta, Box::new(bad))
+            .install_snapshot(&meta, bad)
             .await
             .unwrap_err();
         assert!(
@@ -465,7 +472,7 @@ async fn undecodable_entry_fails_the_store() {
     let poison = entry_with_payload(1, 0, b"poison".to_vec());
     let error = store
         .state_machine
-        .apply([poison])
+        .apply_entries([poison])
         .await
         .unwrap_err()
         .to_string();
@@ -503,7 +510,11 @@ async fn snapshot_may_end_before_newest_entry() {
     let (applied, _) = store.state_machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(log_id(1, 20)));
     let later_entries = store.log.try_get_log_entries(21..25).await.unwrap();
-    store.state_machine.apply(later_entries).await.unwrap();
+    store
+        .state_machine
+        .apply_entries(later_entries)
+        .await
+        .unwrap();
     assert_eq!(
         store.machine.read().unwrap().chain_hash,
         expected.chain_hash

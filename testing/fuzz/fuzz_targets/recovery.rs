@@ -12,10 +12,11 @@ use std::sync::{Arc, RwLock};
 use arbitrary::Arbitrary;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use openraft::{EmptyNode, Entry, TokioRuntime};
+use openraft::EmptyNode;
 use quorate_model::protocol::frame::{self, Format};
+use quorate_raft_store::types::LeaderId;
 use quorate_raft_store::{
-    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder, SnapshotFile,
+    Capture, Engine, Machine, MachineError, MemoryEngine, Payload, SnapshotEncoder,
     StoreConfig, Tree, Write, open,
 };
 
@@ -25,9 +26,7 @@ openraft::declare_raft_types!(
         R = (),
         NodeId = u64,
         Node = EmptyNode,
-        Entry = Entry<Types>,
-        SnapshotData = SnapshotFile,
-        AsyncRuntime = TokioRuntime,
+        LeaderId = LeaderId,
 );
 
 /// A key-value pair to write to the storage engine before the store is opened.

@@ -241,12 +241,8 @@ impl Node {
     }
 
     fn config(&self, process: NodeIncarnation) -> CoreConfig {
-        let mut config = CoreConfig::new(
-            NodeId::new(self.id),
-            Incarnation::new(process.incarnation),
-            // The election slot, which staggers the election timeouts. Slots start at 0, IDs at 1.
-            self.id as u32 - 1,
-        );
+        let mut config =
+            CoreConfig::new(NodeId::new(self.id), Incarnation::new(process.incarnation));
         config.propose_timeout = Duration::from_secs(3);
         config.read_timeout = Duration::from_secs(3);
         config.membership_timeout = Duration::from_secs(5);

@@ -286,9 +286,7 @@ mod tests {
             let context = NodeContext::new(Rng::new(seed), Arc::default());
             futures::executor::block_on(context.scope(async {
                 (0..4)
-                    .map(
-                        |_| rand08::RngCore::next_u64(&mut quorate_core::RaftRuntime::thread_rng()),
-                    )
+                    .map(|_| rand010::Rng::next_u64(&mut quorate_core::RaftRuntime::thread_rng()))
                     .collect::<Vec<_>>()
             }))
         };

@@ -7,6 +7,7 @@
 
 use std::sync::{Arc, RwLock};
 
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 
 use crate::message_log::machine::{self, ShardMachine};

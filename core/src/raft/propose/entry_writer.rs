@@ -2,9 +2,8 @@
 //! *request* holds the state machine commands of one node; several requests form a *batch*, which
 //! is one Raft entry.
 //!
-//! openraft 0.9 commits only one to three entries per disk sync, however many are submitted. So by
-//! default one entry is in flight, and the requests that arrive from all nodes in the meantime are
-//! batched into the next.
+//! By default one entry is in flight, and the requests that arrive from all nodes in the meantime
+//! are batched into the next.
 
 use std::fmt;
 use std::pin::pin;
@@ -16,17 +15,18 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use openraft::error::ClientWriteError;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::ClientWriteError;
+use openraft::impls::ProgressResponder;
 use quorate_model::limits::MAX_ENTRY_BYTES;
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
-use tokio::sync::watch;
 
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
-use crate::raft::types::{Outcomes, ServerMetrics, current_leader};
+use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::Refusal;
 use crate::state::entry_time::EntryTime;
 
@@ -41,7 +41,7 @@ pub(crate) struct EntryWriter {
     /// wrong timestamp would make expiries in the replicated state fire early or late.
     entry_time: Arc<EntryTime>,
     counters: Arc<EntryCounters>,
-    server_metrics: watch::Receiver<ServerMetrics>,
+    server_metrics: ServerMetricsWatch,
     /// Entries that were submitted to openraft and whose results have not arrived yet.
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedEntry>>,
 }
@@ -123,7 +123,7 @@ impl EntryWriter {
     fn abandon_in_flight(&mut self) {
         self.in_flight = FuturesUnordered::new();
         self.batch_cache.clear();
-        let leader = current_leader(&self.server_metrics.borrow());
+        let leader = current_leader(&self.server_metrics.borrow_watched());
         self.leader_queue.refuse_all(&Refusal::NotLeader { leader });
     }
 
@@ -150,22 +150,27 @@ impl EntryWriter {
         self.counters.bytes.fetch_add(encoded.len() as u64, Relaxed);
         self.batch_cache.put(encoded.clone(), batch);
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
-        let submitted = self.group.raft.client_write_ff(Payload(encoded)).await;
-        let Ok(receiver) = submitted else {
+        let (responder, receiver) = ProgressResponder::complete_only();
+        let submitted = self
+            .group
+            .raft
+            .client_write_ff(Payload(encoded), Some(responder));
+        if submitted.await.is_err() {
             let result = Err(Refusal::Stopped);
             return self.respond(FinishedEntry { keys, result });
-        };
+        }
         self.in_flight.push(Box::pin(async move {
             let result = match receiver.await {
                 Ok(Ok(response)) => Ok(response.data),
-                Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(Refusal::NotLeader {
+                Ok(Err(
+                    ClientWriteError::ForwardToLeader(forward)
+                    | ClientWriteError::LogEntryDiscarded(forward),
+                )) => Err(Refusal::NotLeader {
                     leader: forward.leader_id,
                 }),
                 // A normal entry cannot cause a membership error, and `Err` means that openraft
                 // dropped the sender.
-                Ok(Err(ClientWriteError::ChangeMembershipError(_))) | Err(_) => {
-                    Err(Refusal::Stopped)
-                }
+                Ok(Err(_)) | Err(_) => Err(Refusal::Stopped),
             };
             FinishedEntry { keys, result }
         }));

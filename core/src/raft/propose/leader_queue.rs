@@ -4,16 +4,17 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 
+use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::ids::{Origin, Sequence};
 use quorate_model::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
 use quorate_model::state::command::Request;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::RequestOutcome;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 
 use crate::config::CoreLimits;
 use crate::raft::batching::wait_for_batch;
-use crate::raft::types::{ServerMetrics, current_leader};
+use crate::raft::types::{ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::Refusal;
 
 /// A generous allowance for a batch's framing around its requests.
@@ -42,11 +43,10 @@ pub(crate) struct RequestKey {
 
 /// Requests waiting to be written to the log, bounded by count and bytes; when full, new requests
 /// fail with `Overloaded`. A retry of a queued or in-flight request shares its result.
-#[derive(Debug)]
 pub(crate) struct LeaderQueue {
     limits: CoreLimits,
     /// openraft's metrics, which name the current leader.
-    server_metrics: watch::Receiver<ServerMetrics>,
+    server_metrics: ServerMetricsWatch,
     /// This node's ID.
     node: u64,
     state: Mutex<State>,
@@ -77,11 +77,7 @@ impl RequestKey {
 }
 
 impl LeaderQueue {
-    pub(crate) fn new(
-        limits: CoreLimits,
-        node: u64,
-        server_metrics: watch::Receiver<ServerMetrics>,
-    ) -> Self {
+    pub(crate) fn new(limits: CoreLimits, node: u64, server_metrics: ServerMetricsWatch) -> Self {
         Self {
             limits,
             server_metrics,
@@ -216,7 +212,7 @@ impl LeaderQueue {
     }
 
     fn check_is_leader(&self) -> Result<(), Refusal> {
-        let leader = current_leader(&self.server_metrics.borrow());
+        let leader = current_leader(&self.server_metrics.borrow_watched());
         if leader == Some(self.node) {
             return Ok(());
         }

@@ -9,7 +9,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{CheckIsLeaderError, RaftError};
+use openraft::ReadPolicy;
+use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
 use quorate_model::state::ClusterState;
@@ -90,18 +91,14 @@ impl Reader {
     pub(crate) fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
         let (revision, value) = self.query(query);
         let leader = self.group.leader();
-        let since_quorum_ms = self.group.raft.metrics().borrow().millis_since_quorum_ack;
-        // openraft's leader lease: for this long after hearing from the leader, followers do not
-        // elect another.
-        let lease = self.group.config.election_timing().max;
-        let exceeds_lease = |millis: u64| u128::from(millis) > lease.as_millis();
+        let exceeds_lease = |elapsed| elapsed > self.group.config.leader_lease();
         Stale {
             revision,
             value,
             leader,
             is_isolated: leader.is_none()
                 || (leader == Some(self.group.node())
-                    && since_quorum_ms.is_some_and(exceeds_lease)),
+                    && self.group.since_quorum_ack().is_some_and(exceeds_lease)),
         }
     }
 
@@ -169,24 +166,17 @@ pub(crate) async fn fetch_read_index(
 
 /// Runs one round on the leader: confirms leadership with a quorum and returns the read index.
 pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, Refusal> {
-    // A leader that resumed its term after a restart may not know the latest commit index, so its
-    // reads must wait for the whole log that it restored.
-    let min_index = {
-        let metrics = group.raft.server_metrics();
-        let metrics = metrics.borrow();
-        group.restored_leadership.min_read_index(&metrics)
-    };
-    match group.raft.get_read_log_id().await {
-        Ok((read_log_id, _)) => Ok(read_log_id
-            // A read index counts entries, so it is one more than the log index.
-            .map_or(0, |read_log_id| read_log_id.index + 1)
-            .max(min_index)),
-        Err(RaftError::APIError(CheckIsLeaderError::ForwardToLeader(forward))) => {
+    match group.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
+        // A read index counts entries, so it is one more than the log index.
+        Ok((read_log_id, _)) => Ok(read_log_id.index() + 1),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
             Err(Refusal::NotLeader {
                 leader: forward.leader_id,
             })
         }
-        Err(RaftError::APIError(CheckIsLeaderError::QuorumNotEnough(_))) => Err(Refusal::NoQuorum),
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+            Err(Refusal::NoQuorum)
+        }
         Err(RaftError::Fatal(_)) => Err(Refusal::Stopped),
     }
 }

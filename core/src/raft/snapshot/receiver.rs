@@ -267,7 +267,7 @@ mod tests {
             transfer_id: 1,
             vote: WireVote {
                 term,
-                voted_for: Some(LEADER.get()),
+                voted_for: LEADER.get(),
                 committed: true,
             },
             meta: WireSnapshotMeta {
@@ -277,7 +277,6 @@ mod tests {
                     configs: vec![vec![7]],
                     nodes: vec![7],
                 },
-                snapshot_id: "s".to_owned(),
             },
             chunk_count: chunks.len() as u64,
             total_bytes: file.total_bytes(),

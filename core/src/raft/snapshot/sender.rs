@@ -9,12 +9,11 @@
 
 use std::time::Duration;
 
-use openraft::Snapshot;
-use openraft::error::{Fatal, StreamingError};
+use openraft::errors::{StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 
 use crate::raft::peer::{Peer, PeerError};
-use crate::raft::types::{TypeConfig, Vote};
+use crate::raft::types::{Snapshot, TypeConfig, Vote};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, SnapshotBegin, SnapshotChunk};
 use crate::raft::wire::raft::{WireSnapshotMeta, WireVote};
 
@@ -29,8 +28,8 @@ const MAX_ATTEMPTS: u32 = 3;
 pub(crate) async fn send(
     peer: &Peer,
     vote: Vote,
-    snapshot: Snapshot<TypeConfig>,
-) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+    snapshot: Snapshot,
+) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     let file = &snapshot.snapshot;
     let transfer_id = transfer_id_from_digest(file.digest());
     let begin = PeerRequest::SnapshotBegin(SnapshotBegin {
@@ -99,8 +98,6 @@ fn transfer_id_from_digest(digest: u128) -> u64 {
 /// Reports a failed chunk read as `Unreachable`, because openraft would shut down on a storage
 /// error. The snapshot may just have been replaced, in which case the next attempt sends the new
 /// one. The store reports real disk failures itself.
-fn chunk_read_error(
-    error: &quorate_raft_store::StoreError,
-) -> StreamingError<TypeConfig, Fatal<u64>> {
-    openraft::error::Unreachable::new(error).into()
+fn chunk_read_error(error: &quorate_raft_store::StoreError) -> StreamingError<TypeConfig> {
+    Unreachable::new(error).into()
 }

@@ -65,7 +65,7 @@ fn check_leader_commit(
 /// quorum).
 pub(crate) fn check_candidate(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     check_term_and_index(vote.term, 0)?;
-    if vote.committed || vote.voted_for != Some(from.get()) {
+    if vote.committed || vote.voted_for != from.get() {
         return malformed("a vote request must carry the sender's own uncommitted vote");
     }
     Ok(())
@@ -125,16 +125,16 @@ pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
         | PeerResponse::Conflict
         | PeerResponse::SnapshotNext { .. }
         | PeerResponse::Proposed { .. }
-        | PeerResponse::LeadershipTransferStarted
+        | PeerResponse::TransferNoted
         | PeerResponse::Refused(_) => Ok(()),
     }
 }
 
-/// Appends and snapshots must carry the sender's own committed vote. In openraft, a vote is
+/// Appends, snapshots and leader transfers must carry the sender's own committed vote. In openraft, a vote is
 /// committed once a quorum has granted it, which makes the candidate the leader.
-fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
+pub(crate) fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     check_term_and_index(vote.term, 0)?;
-    if !vote.committed || vote.voted_for != Some(from.get()) {
+    if !vote.committed || vote.voted_for != from.get() {
         return malformed("the vote does not name the sender as leader");
     }
     Ok(())
@@ -216,7 +216,7 @@ mod tests {
         Append {
             vote: WireVote {
                 term: 5,
-                voted_for: Some(LEADER.get()),
+                voted_for: LEADER.get(),
                 committed: true,
             },
             prev_log_id: previous.map(id),
@@ -367,7 +367,6 @@ mod tests {
                     configs: vec![vec![1, 3]],
                     nodes: vec![1, 3],
                 },
-                snapshot_id: String::from("s"),
             },
             chunk_count: 64,
             total_bytes: 1,

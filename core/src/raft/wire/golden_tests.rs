@@ -4,7 +4,9 @@
 
 use std::path::PathBuf;
 
-use super::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin, SnapshotChunk};
+use super::message::{
+    Append, PeerRequest, PeerResponse, Refusal, RequestVote, SnapshotBegin, SnapshotChunk,
+};
 use super::raft::{WireBody, WireEntry, WireLogId, WireMembership, WireSnapshotMeta, WireVote};
 
 const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
@@ -13,7 +15,7 @@ const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
 fn vote(committed: bool) -> WireVote {
     WireVote {
         term: 7,
-        voted_for: Some(0x1122_3344_5566_7788),
+        voted_for: 0x1122_3344_5566_7788,
         committed,
     }
 }
@@ -58,11 +60,15 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             last_log_id: Some(log_id(40)),
             membership_log_id: Some(log_id(12)),
             membership: membership(),
-            snapshot_id: "snapshot-40".to_owned(),
         },
         chunk_count: 3,
         total_bytes: 700_000,
         digest: u128::MAX / 3,
+    };
+    let request_vote = RequestVote {
+        vote: vote(false),
+        last_log_id: Some(log_id(44)),
+        is_leader_transfer: true,
     };
     let chunk = SnapshotChunk {
         transfer_id: 9,
@@ -71,13 +77,8 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
     };
     vec![
         ("append", append()),
-        (
-            "vote",
-            PeerRequest::Vote {
-                vote: vote(false),
-                last_log_id: Some(log_id(44)),
-            },
-        ),
+        ("vote", PeerRequest::Vote(request_vote)),
+        ("pre_vote", PeerRequest::PreVote(request_vote)),
         ("snapshot_begin", PeerRequest::SnapshotBegin(begin)),
         ("snapshot_chunk", PeerRequest::SnapshotChunk(chunk)),
         (
@@ -91,7 +92,14 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
             },
         ),
         ("read_index", PeerRequest::ReadIndex),
-        ("take_over", PeerRequest::TransferLeadership),
+        (
+            "transfer_leader",
+            PeerRequest::TransferLeader {
+                vote: vote(true),
+                successor: 3,
+                last_log_id: Some(log_id(44)),
+            },
+        ),
     ]
 }
 
@@ -125,7 +133,7 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
         ),
         // The response to the `read_index` request.
         ("read_index_is", PeerResponse::ReadIndex { read_index: 45 }),
-        ("taking_over", PeerResponse::LeadershipTransferStarted),
+        ("transfer_noted", PeerResponse::TransferNoted),
         (
             "malformed",
             refused(Refusal::Malformed {

@@ -6,11 +6,13 @@
 //! identifies its sender as the leader or a candidate.
 
 use bytes::Bytes;
+use openraft::raft::VoteRequest;
 use quorate_model::protocol::frame;
 use quorate_model::protocol::frame::{Format, FrameError};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::raft::{WireEntry, WireLogId, WireSnapshotMeta, WireVote};
+use crate::raft::types::TypeConfig;
 
 const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
@@ -19,10 +21,9 @@ const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerRequest {
     Append(Append),
-    Vote {
-        vote: WireVote,
-        last_log_id: Option<WireLogId>,
-    },
+    Vote(RequestVote),
+    /// Asks whether the receiver would grant the vote, without changing its state.
+    PreVote(RequestVote),
     SnapshotBegin(SnapshotBegin),
     SnapshotChunk(SnapshotChunk),
     /// All chunks have been sent: verify the digest and install the snapshot.
@@ -36,8 +37,21 @@ pub enum PeerRequest {
     },
     /// Asks the leader for a read index for a linearizable read.
     ReadIndex,
-    /// Sent by the leader: asks the receiver to start an election and replace it.
-    TransferLeadership,
+    /// From the leader to every voter. `successor` campaigns once its log reaches `last_log_id`.
+    TransferLeader {
+        vote: WireVote,
+        successor: u64,
+        last_log_id: Option<WireLogId>,
+    },
+}
+
+/// Raft's RequestVote request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct RequestVote {
+    pub vote: WireVote,
+    pub last_log_id: Option<WireLogId>,
+    /// Whether the leader asked for this election, so that its lease does not apply.
+    pub is_leader_transfer: bool,
 }
 
 /// Raft's AppendEntries request.
@@ -99,7 +113,8 @@ pub enum PeerResponse {
         read_index: u64,
     },
     Refused(Refusal),
-    LeadershipTransferStarted,
+    /// The response to `TransferLeader`, whether or not the transfer will succeed.
+    TransferNoted,
 }
 
 /// Why a Raft member refused a request.
@@ -120,6 +135,26 @@ pub enum Refusal {
     SnapshotTransfer { detail: String },
     #[error("this node is stopping")]
     Stopped,
+}
+
+impl From<&VoteRequest<TypeConfig>> for RequestVote {
+    fn from(request: &VoteRequest<TypeConfig>) -> Self {
+        Self {
+            vote: WireVote::from(&request.vote),
+            last_log_id: request.last_log_id.as_ref().map(WireLogId::from),
+            is_leader_transfer: request.leadership_transfer,
+        }
+    }
+}
+
+impl From<RequestVote> for VoteRequest<TypeConfig> {
+    fn from(request: RequestVote) -> Self {
+        Self {
+            vote: request.vote.into(),
+            last_log_id: request.last_log_id.map(Into::into),
+            leadership_transfer: request.is_leader_transfer,
+        }
+    }
 }
 
 impl PeerRequest {

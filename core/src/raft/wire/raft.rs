@@ -4,18 +4,16 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use openraft::{
-    CommittedLeaderId, EmptyNode, Entry, EntryPayload, LeaderId, Membership, StoredMembership,
-};
 use quorate_raft_store::Payload;
+use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, Membership, StoredMembership};
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::raft::types::{LogId, SnapshotMeta, TypeConfig, Vote};
+use crate::raft::types::{LogId, SnapshotMeta, Vote};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct WireVote {
     pub term: u64,
-    pub voted_for: Option<u64>,
+    pub voted_for: u64,
     /// Whether a quorum granted the vote, making `voted_for` the leader.
     pub committed: bool,
 }
@@ -53,7 +51,6 @@ pub struct WireSnapshotMeta {
     pub last_log_id: Option<WireLogId>,
     pub membership_log_id: Option<WireLogId>,
     pub membership: WireMembership,
-    pub snapshot_id: String,
 }
 
 impl From<&Vote> for WireVote {
@@ -89,13 +86,12 @@ impl From<&LogId> for WireLogId {
 
 impl From<WireLogId> for LogId {
     fn from(id: WireLogId) -> Self {
-        // With one leader per term, openraft ignores the node ID in a log ID.
-        Self::new(CommittedLeaderId::new(id.term, 0), id.index)
+        Self::new_term_index(id.term, id.index)
     }
 }
 
-impl From<&Membership<u64, EmptyNode>> for WireMembership {
-    fn from(membership: &Membership<u64, EmptyNode>) -> Self {
+impl From<&Membership> for WireMembership {
+    fn from(membership: &Membership) -> Self {
         Self {
             configs: membership
                 .get_joint_config()
@@ -107,19 +103,18 @@ impl From<&Membership<u64, EmptyNode>> for WireMembership {
     }
 }
 
-impl From<WireMembership> for Membership<u64, EmptyNode> {
+impl From<WireMembership> for Membership {
     fn from(membership: WireMembership) -> Self {
         let configs = membership
             .configs
             .into_iter()
             .map(|voters| voters.into_iter().collect::<BTreeSet<_>>());
-        let nodes: BTreeSet<_> = membership.nodes.into_iter().collect();
-        Self::new(configs.collect(), nodes)
+        Self::new_with_defaults(configs.collect(), membership.nodes)
     }
 }
 
 impl WireEntry {
-    pub(crate) fn from_entry(entry: &Entry<TypeConfig>) -> Self {
+    pub(crate) fn from_entry(entry: &Entry) -> Self {
         Self {
             id: WireLogId::from(&entry.log_id),
             body: match &entry.payload {
@@ -130,7 +125,7 @@ impl WireEntry {
         }
     }
 
-    pub(crate) fn into_entry(self) -> Entry<TypeConfig> {
+    pub(crate) fn into_entry(self) -> Entry {
         Entry {
             log_id: self.id.into(),
             payload: match self.body {
@@ -148,7 +143,6 @@ impl From<&SnapshotMeta> for WireSnapshotMeta {
             last_log_id: meta.last_log_id.as_ref().map(WireLogId::from),
             membership_log_id: meta.last_membership.log_id().as_ref().map(WireLogId::from),
             membership: meta.last_membership.membership().into(),
-            snapshot_id: meta.snapshot_id.clone(),
         }
     }
 }
@@ -161,7 +155,6 @@ impl From<WireSnapshotMeta> for SnapshotMeta {
                 meta.membership_log_id.map(LogId::from),
                 meta.membership.into(),
             ),
-            snapshot_id: meta.snapshot_id,
         }
     }
 }

@@ -3,15 +3,20 @@
 //! parent can check afterwards that none was lost. The parent starts it by re-running the test
 //! binary with only `child_main` selected, and configures it through environment variables.
 
+use std::io;
 use std::io::Write as _;
 use std::path::Path;
 
+use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
-use openraft::{LogId, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError, Vote};
 use quorate_model::mutant::{ActiveMutant, Mutant};
+use quorate_raft_store::types::{LogId, Vote};
 use quorate_raft_store::{Engine as _, SledEngine, StoreConfig, StoreError, Tree, Write};
 
-use super::{Random, TestStore, entry, open_disk_engine, open_store_with_config};
+use super::{
+    ApplyEntries as _, Random, ReadLog as _, TestStore, entry, open_disk_engine,
+    open_store_with_config,
+};
 
 /// The directory of the store.
 pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
@@ -55,7 +60,7 @@ fn child_main() {
 
 /// Sends one line to the parent process.
 fn report(line: &str) {
-    let mut output = std::io::stdout().lock();
+    let mut output = io::stdout().lock();
     // The test harness may have left an unfinished line.
     writeln!(output, "\n{line}").unwrap();
     output.flush().unwrap();
@@ -118,8 +123,8 @@ fn config() -> StoreConfig {
 
 /// Starts a new term and appends entries in small batches, with occasional truncations and
 /// snapshots.
-async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), StorageError<u64>> {
-    let vote = store.log.read_vote().await?.unwrap_or_default();
+async fn write_entries(store: &mut TestStore, max_entries: u64) -> io::Result<()> {
+    let vote = store.log.read_vote().await?.unwrap_or(Vote::new(0, 0));
     let term = vote.leader_id.term + 1;
     // Node 1 is the leader of the new term.
     store.log.save_vote(&Vote::new_committed(term, 1)).await?;
@@ -142,7 +147,7 @@ async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), St
         store.log.blocking_append(entries.clone()).await?;
         report(&format!("appended {}", last.index));
         store.log.save_committed(Some(last)).await?;
-        store.state_machine.apply(entries).await?;
+        store.state_machine.apply_entries(entries).await?;
         next_index += count;
         if random.below(25) == 0 {
             append_and_truncate(store, term, next_index).await?;
@@ -156,39 +161,32 @@ async fn write_entries(store: &mut TestStore, max_entries: u64) -> Result<(), St
 }
 
 /// Re-applies the committed entries after the snapshot, as openraft does at startup.
-async fn reapply(store: &mut TestStore) -> Result<(), StorageError<u64>> {
+async fn reapply(store: &mut TestStore) -> io::Result<()> {
     let (applied, _) = store.state_machine.applied_state().await?;
     let committed = store.log.read_committed().await?;
     let from = applied.map_or(0, |applied| applied.index + 1);
     let to = committed.map_or(0, |committed| committed.index + 1);
     for entry in store.log.try_get_log_entries(from..to).await? {
-        store.state_machine.apply([entry]).await?;
+        store.state_machine.apply_entries([entry]).await?;
     }
     // This node is the whole Raft group, so the remaining entries count as committed too.
     let entries = store.log.try_get_log_entries(from.max(to)..).await?;
-    store.state_machine.apply(entries).await?;
+    store.state_machine.apply_entries(entries).await?;
     Ok(())
 }
 
 /// Appends five entries and removes them again, as a follower does with entries that conflict with
 /// the leader's. They are not reported, because they need not survive.
-async fn append_and_truncate(
-    store: &mut TestStore,
-    term: u64,
-    next_index: u64,
-) -> Result<(), StorageError<u64>> {
+async fn append_and_truncate(store: &mut TestStore, term: u64, next_index: u64) -> io::Result<()> {
     let uncommitted: Vec<_> = (next_index..next_index + 5)
         .map(|index| entry(term, index))
         .collect();
-    let first = uncommitted[0].log_id;
+    let last_kept = store.log.get_log_state().await?.last_log_id;
     store.log.blocking_append(uncommitted).await?;
-    store.log.truncate(first).await
+    store.log.truncate_after(last_kept).await
 }
 
-async fn snapshot_and_purge(
-    store: &mut TestStore,
-    last: LogId<u64>,
-) -> Result<(), StorageError<u64>> {
+async fn snapshot_and_purge(store: &mut TestStore, last: LogId) -> io::Result<()> {
     // `machine` is the application state behind `state_machine`. Filler enlarges its snapshot.
     store.machine.write().unwrap().snapshot_padding_bytes = 1_000_000;
     let mut builder = store.state_machine.get_snapshot_builder().await;

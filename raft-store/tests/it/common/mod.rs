@@ -11,17 +11,20 @@ pub mod shim;
 pub mod verify;
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Range, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
-use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _};
-use openraft::{CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Vote};
+use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
+use openraft::{EmptyNode, RaftLogReader};
 use quorate_faults::files::wait_until_unlocked;
+use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, LogId, Vote};
 use quorate_raft_store::{
     Capture, Engine, LogStore, Machine, MachineError, Payload, SegmentEngine, SledEngine,
-    SnapshotEncoder, SnapshotFile, StateMachineStore, StoreConfig, StoreError, open,
+    SnapshotEncoder, StateMachineStore, StoreConfig, StoreError, open,
 };
 
 openraft::declare_raft_types!(
@@ -30,13 +33,49 @@ openraft::declare_raft_types!(
         R = u64,
         NodeId = u64,
         Node = EmptyNode,
-        Entry = Entry<TestTypes>,
-        SnapshotData = SnapshotFile,
-        AsyncRuntime = openraft::TokioRuntime,
+        LeaderId = LeaderId,
 );
 
 pub type TestLog = LogStore<TestTypes>;
 pub type TestStateMachine = StateMachineStore<TestTypes>;
+
+/// Reads the log as openraft does, through its reader.
+pub trait ReadLog {
+    fn raft_reader(&self) -> impl RaftLogReader<TestTypes>;
+
+    async fn read_vote(&self) -> io::Result<Option<Vote>> {
+        self.raft_reader().read_vote().await
+    }
+
+    async fn try_get_log_entries(
+        &self,
+        range: impl RangeBounds<u64> + Clone + Debug + Send,
+    ) -> io::Result<Vec<Entry>> {
+        self.raft_reader().try_get_log_entries(range).await
+    }
+
+    async fn limited_get_log_entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+        self.raft_reader().limited_get_log_entries(from, to).await
+    }
+}
+
+impl ReadLog for TestLog {
+    fn raft_reader(&self) -> impl RaftLogReader<TestTypes> {
+        self.reader()
+    }
+}
+
+/// Applies entries for which no client waits.
+pub trait ApplyEntries {
+    async fn apply_entries(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()>;
+}
+
+impl ApplyEntries for TestStateMachine {
+    async fn apply_entries(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
+        self.apply(futures::stream::iter(entries)).await
+    }
+}
 
 /// A state machine that folds every entry into a hash chain, so equal hashes imply equal histories.
 ///
@@ -234,28 +273,24 @@ impl TestStore {
 }
 
 /// Saves a vote for `term` and then appends entries of that term, as openraft would.
-pub async fn vote_and_append(
-    log: &mut TestLog,
-    term: u64,
-    range: Range<u64>,
-) -> Vec<Entry<TestTypes>> {
+pub async fn vote_and_append(log: &mut TestLog, term: u64, range: Range<u64>) -> Vec<Entry> {
     log.save_vote(&Vote::new_committed(term, 1)).await.unwrap();
     let entries: Vec<_> = range.map(|index| entry(term, index)).collect();
     log.blocking_append(entries.clone()).await.unwrap();
     entries
 }
 
-pub fn log_id(term: u64, index: u64) -> LogId<u64> {
+pub fn log_id(term: u64, index: u64) -> LogId {
     // The leader's node ID (0) is arbitrary.
-    LogId::new(CommittedLeaderId::new(term, 0), index)
+    LogId::new_term_index(term, index)
 }
 
 /// Returns the deterministic test entry at `index`. Most are small and a few are large.
-pub fn entry(term: u64, index: u64) -> Entry<TestTypes> {
+pub fn entry(term: u64, index: u64) -> Entry {
     entry_with_payload(term, index, payload(index))
 }
 
-pub fn entry_with_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry<TestTypes> {
+pub fn entry_with_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
     Entry {
         log_id: log_id(term, index),
         payload: EntryPayload::Normal(Payload::from(payload)),

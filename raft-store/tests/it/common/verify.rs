@@ -8,10 +8,11 @@
 use std::path::Path;
 
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
-use openraft::{EntryPayload, RaftLogReader as _};
+use quorate_raft_store::types::EntryPayload;
+use quorate_raft_store::types::Vote;
 
 use super::process::Acknowledged;
-use super::{HashChainMachine, open_store_at, payload};
+use super::{HashChainMachine, ReadLog as _, open_store_at, payload};
 
 /// Opens the store in `directory` and checks its vote, log and snapshot against `acknowledged`. The
 /// error describes what is missing or wrong.
@@ -25,7 +26,7 @@ pub fn verify(directory: &Path, acknowledged: &Acknowledged) -> Result<(), Strin
 async fn verify_store(directory: &Path, acknowledged: &Acknowledged) -> Result<(), String> {
     let mut store = open_store_at(directory).map_err(|error| format!("open: {error}"))?;
     let log = &mut store.log;
-    let vote = log.read_vote().await.unwrap().unwrap_or_default();
+    let vote = log.read_vote().await.unwrap().unwrap_or(Vote::new(0, 0));
     if vote.leader_id.term < acknowledged.term {
         return Err(format!(
             "the stored vote is {vote}, but term {} was acknowledged",

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::TokioInstant;
 use quorate_core::Role;
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
@@ -240,7 +239,7 @@ pub async fn add_routes(handle: ClusterHandle, machine: u64, world: Arc<World>) 
     while !world.is_measuring.load(Ordering::Relaxed) {
         tokio::time::sleep(TICK).await;
     }
-    let started_at = TokioInstant::now();
+    let started_at = tokio::time::Instant::now();
     let mut added = 0;
     loop {
         tokio::time::sleep(TICK).await;
