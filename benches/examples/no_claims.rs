@@ -23,7 +23,6 @@ use quorate_broker::{
     ListenerTransport, ProposalCallback, SharedStrategy, VisibilityWait,
 };
 use quorate_model::ids::{Epoch, Revision};
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::retained::RetainedQuota;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
@@ -88,8 +87,6 @@ fn main() {
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        // Inject no deliberate bug.
-        mutant: ActiveMutant::NONE,
     };
     let control_plane = StubControlPlane {
         // The argument is an arbitrary hash seed.

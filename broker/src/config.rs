@@ -5,7 +5,6 @@ use std::num::{NonZeroU32, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::retained::RetainedQuota;
 use quorate_model::routing::affinity::Affinity;
 use quorate_mqtt::limits::Limits;
@@ -39,8 +38,6 @@ pub struct BrokerConfig {
     pub hash_seed: u64,
     /// How long clients get to receive their remaining packets when the broker stops.
     pub drain_timeout: Duration,
-    /// A deliberate bug to inject, to prove that the tests detect it. Debug builds only.
-    pub mutant: ActiveMutant,
 }
 
 #[derive(Clone, Debug)]

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use data_encoding::BASE64;
 use foldhash::fast::FixedState;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::mutant::Mutant;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::reply::Reply;
 use quorate_model::topic::filter::TopicFilter;
@@ -186,11 +185,6 @@ impl Shared {
             group_fetch_seq: AtomicU64::new(0),
             random: SystemRandom::new(),
         }
-    }
-
-    /// Returns whether this deliberate bug is enabled. Used to test the consistency checkers.
-    pub(crate) fn is_mutant(&self, mutant: Mutant) -> bool {
-        self.config.mutant.is(mutant)
     }
 
     /// Updates the lease, and notifies the reactors if that changes whether the node may serve
@@ -372,9 +366,7 @@ impl Shared {
                 reply,
                 None | Some(Reply::Rejected(_) | Reply::HandoverPending)
             );
-            // `SubackAtCommit` is the deliberate bug of not waiting for other nodes.
-            let needs_visibility =
-                has_peers && is_granted && !self.is_mutant(Mutant::SubackAtCommit);
+            let needs_visibility = has_peers && is_granted;
             let visibility_wait = continuation.visibility_wait().filter(|_| needs_visibility);
             let barrier = visibility_wait
                 .zip(revision)

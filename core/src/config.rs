@@ -7,7 +7,6 @@ use openraft::SnapshotPolicy;
 use quorate_model::cluster::rules::AutocleanPolicy;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ENTRY_BYTES;
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
@@ -63,8 +62,6 @@ pub struct CoreConfig {
     /// Seed for the hash index of the cluster state. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
     pub hash_seed: u64,
-    /// The deliberate bug, if any, that is enabled to verify that the tests detect it.
-    pub mutant: ActiveMutant,
 }
 
 /// Limit on one session's undelivered messages. Beyond it, the oldest are dropped.
@@ -156,7 +153,6 @@ impl CoreConfig {
             autoclean: AutocleanPolicy::NEVER,
             serves_clients: true,
             hash_seed: RandomState::new().hash_one(node.get()),
-            mutant: ActiveMutant::NONE,
         }
     }
 

@@ -12,7 +12,6 @@
 //! - `topic`, `routing`: topic names and filters, filter matching and the route table.
 //! - `protocol`: messages between nodes and the checksummed frame format.
 //! - `ids`, `limits`, `timing`, `text`, `stable_hash`: basic types and constants.
-//! - `mutant`: deliberate bugs that validate the test checkers (debug builds only).
 
 pub mod protocol;
 mod rfc3339;
@@ -26,7 +25,6 @@ pub mod cluster;
 pub mod ids;
 pub mod limits;
 pub mod message_log;
-pub mod mutant;
 pub mod retained;
 pub mod session;
 pub mod stable_hash;

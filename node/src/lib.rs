@@ -8,7 +8,6 @@
 //!   and the node's certificates.
 //! - `platform`: gives the node access to the real disk, UDP sockets and randomness.
 //! - `process`: tunes the open file limit and the memory allocator.
-//! - `mutant`: selects a deliberate bug for testing, in debug builds.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
 //! - `core_admin`, `replicant_admin`, `clients`: implement the admin API.
 //! - `status`, `metrics`, `problems`: convert internal state and errors to admin API types.
@@ -23,7 +22,6 @@ mod discovery;
 mod logging;
 mod metrics;
 mod mqtt;
-mod mutant;
 mod pki;
 mod platform;
 mod problems;

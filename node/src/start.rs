@@ -299,8 +299,6 @@ fn core_settings(config: &Config, components: Components) -> NodeSettings {
         // Receives the MQTT messages that other nodes forward to this one.
         forward_handler: Arc::new(peers),
         client_count: Arc::new(move || metrics.client_count()),
-        // A deliberate bug for the test harness to detect; debug builds only.
-        mutant: crate::mutant::from_env(),
         // Overrides the core's defaults with the limits that the operator configured.
         adjust_config: Box::new(move |core| CoreConfig {
             max_log_bytes: Some(max_log_bytes),

@@ -1,7 +1,5 @@
 //! Configuration of the Raft store: cache and queue limits, and where snapshot work runs.
 
-use quorate_model::mutant::ActiveMutant;
-
 /// Settings of one store. The caller has already validated them.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -20,8 +18,6 @@ pub struct StoreConfig {
     pub snapshot_sync_bytes: usize,
     /// Where snapshots are encoded and restored.
     pub offload: Offload,
-    /// The built-in deliberate bug, if any, that is enabled to verify that the tests detect it.
-    pub mutant: ActiveMutant,
 }
 
 /// Where to run work that would block an async runtime thread.
@@ -42,7 +38,6 @@ impl Default for StoreConfig {
             queue_capacity: 1024,
             snapshot_sync_bytes: 1 << 20,
             offload: Offload::Blocking,
-            mutant: ActiveMutant::NONE,
         }
     }
 }

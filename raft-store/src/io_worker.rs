@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fmt, io, thread};
 
-use quorate_model::mutant::{ActiveMutant, Mutant};
 use tokio::sync::mpsc;
 
 use crate::job::Job;
 use crate::log_reader::SharedLog;
 use crate::recovery::RecoveredState;
 use crate::writer::{WriteGroup, Writer};
-use crate::{Engine, StoreConfig, StoreTypes};
+use crate::{Engine, StoreTypes};
 
 /// Maximum number of jobs in one write group.
 const MAX_GROUP_JOBS: usize = 4096;
@@ -28,8 +27,6 @@ pub struct IoWorker<C: StoreTypes> {
     jobs: mpsc::Receiver<Job<C>>,
     /// Executes the jobs against the engine. The worker only decides when each step runs.
     writer: Writer<C>,
-    /// The deliberate bug, if any, that is injected to verify that the tests detect it.
-    mutant: ActiveMutant,
 }
 
 impl<C: StoreTypes> IoWorker<C> {
@@ -40,13 +37,11 @@ impl<C: StoreTypes> IoWorker<C> {
         jobs: mpsc::Receiver<Job<C>>,
         shared: Arc<SharedLog<C>>,
         recovered: &RecoveredState,
-        config: &StoreConfig,
     ) -> Self {
         let log_end = recovered.last_log_id().map_or(0, |last| last.index + 1);
         Self {
             jobs,
             writer: Writer::new(engine, shared, log_end, recovered.snapshot_last_log_id()),
-            mutant: config.mutant,
         }
     }
 
@@ -56,9 +51,7 @@ impl<C: StoreTypes> IoWorker<C> {
             while let Some(job) = self.next_blocking() {
                 let mut group = self.collect_group(job);
                 self.writer.write(&mut group);
-                let needs_sync = group.needs_sync();
-                self.inject_ack_before_sync(&mut group);
-                if needs_sync {
+                if group.needs_sync() {
                     self.writer.sync();
                 }
                 self.writer.complete_group(&mut group);
@@ -84,9 +77,7 @@ impl<C: StoreTypes> IoWorker<C> {
         while let Some(job) = self.next_async().await {
             let mut group = self.collect_group(job);
             self.writer.write(&mut group);
-            let needs_sync = group.needs_sync();
-            self.inject_ack_before_sync(&mut group);
-            if needs_sync {
+            if group.needs_sync() {
                 before_sync().await;
                 self.writer.sync();
             }
@@ -157,13 +148,6 @@ impl<C: StoreTypes> IoWorker<C> {
                 .or_else(|| self.jobs.try_recv().ok());
         }
         group
-    }
-
-    /// Acknowledges the group before it is synced, but only if a test has enabled that bug.
-    fn inject_ack_before_sync(&mut self, group: &mut WriteGroup<C>) {
-        if self.mutant.is(Mutant::AckBeforeSync) {
-            self.writer.complete_group(group);
-        }
     }
 }
 

@@ -14,14 +14,12 @@ use std::sync::Arc;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{Entry, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote};
-use quorate_model::mutant::Mutant;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::Job;
 use crate::log_reader::SharedLog;
 use crate::{
-    LogReader, StoreConfig, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys,
-    parts, record,
+    LogReader, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys, parts, record,
 };
 
 /// The Raft log and vote storage handed to openraft.
@@ -30,7 +28,6 @@ pub struct LogStore<C: StoreTypes> {
     reader: LogReader<C>,
     jobs: mpsc::Sender<Job<C>>,
     meter: StoreMeter,
-    config: StoreConfig,
 }
 
 impl<C: StoreTypes> LogStore<C> {
@@ -38,14 +35,12 @@ impl<C: StoreTypes> LogStore<C> {
         shared: Arc<SharedLog<C>>,
         jobs: mpsc::Sender<Job<C>>,
         meter: StoreMeter,
-        config: StoreConfig,
     ) -> Self {
         Self {
             reader: LogReader::new(Arc::clone(&shared)),
             shared,
             jobs,
             meter,
-            config,
         }
     }
 
@@ -129,11 +124,6 @@ impl<C: StoreTypes> LogStore<C> {
         }
         Ok(staged)
     }
-
-    /// Whether a test has enabled the deliberate bug (mutant) of not persisting votes.
-    fn is_forget_vote_mutant(&self) -> bool {
-        self.config.mutant.is(Mutant::ForgetVote)
-    }
 }
 
 /// Encoded entries that are ready to be sent to the I/O worker.
@@ -199,12 +189,10 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        if !self.is_forget_vote_mutant() {
-            let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
-            let (done, synced) = oneshot::channel();
-            self.send_and_wait(Job::WriteSynced { writes, done }, synced)
-                .await?;
-        }
+        let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
+        let (done, synced) = oneshot::channel();
+        self.send_and_wait(Job::WriteSynced { writes, done }, synced)
+            .await?;
         self.shared.lock().vote = Some(*vote);
         Ok(())
     }

@@ -59,7 +59,6 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         receiver,
         Arc::clone(&shared),
         &recovered,
-        &config,
     );
     let snapshots = SnapshotStore::new(
         engine,
@@ -68,18 +67,9 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         config.snapshot_sync_bytes,
         current_snapshot,
     );
-    let machine = StateMachineStore::new(
-        machine,
-        Arc::new(snapshots),
-        applied,
-        meter.clone(),
-        config.clone(),
-    );
-    Ok((
-        LogStore::new(shared, sender, meter, config),
-        machine,
-        worker,
-    ))
+    let machine =
+        StateMachineStore::new(machine, Arc::new(snapshots), applied, meter.clone(), config);
+    Ok((LogStore::new(shared, sender, meter), machine, worker))
 }
 
 /// Builds the in-memory state of the log from what recovery found on disk.

@@ -16,7 +16,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockWriteGuard};
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
@@ -24,7 +24,6 @@ use openraft::{
     EmptyNode, Entry, EntryPayload, LogId, OptionalSend, RaftTypeConfig, Snapshot, SnapshotMeta,
     StorageError, StoredMembership,
 };
-use quorate_model::mutant::Mutant;
 
 use crate::machine::DynMachine;
 use crate::snapshot_store::SnapshotStore;
@@ -49,9 +48,6 @@ pub struct StateMachineStore<C: StoreTypes> {
     /// Tracks the sizes of the log and the snapshot, which decide when the next snapshot is due.
     meter: StoreMeter,
     config: StoreConfig,
-    /// The state before the newest entry. Set only if a test enables `Mutant::SnapshotOffByOne`, a
-    /// deliberate bug that puts this outdated state in snapshots.
-    stale_capture: Mutex<Option<Box<dyn SnapshotEncoder>>>,
 }
 
 pub(crate) type SharedMachine<C> = Arc<RwLock<dyn DynMachine<<C as RaftTypeConfig>::R>>>;
@@ -99,7 +95,6 @@ impl<C: StoreTypes> StateMachineStore<C> {
             applied,
             meter,
             config,
-            stale_capture: Mutex::new(None),
         }
     }
 
@@ -108,7 +103,6 @@ impl<C: StoreTypes> StateMachineStore<C> {
     }
 
     fn apply_entry(&mut self, entry: Entry<C>) -> Result<C::R, StoreError> {
-        self.save_stale_capture()?;
         let index = entry.log_id.index;
         let mut bytes = ENTRY_OVERHEAD_BYTES;
         // Lock once per entry, so that readers can run between entries.
@@ -201,11 +195,6 @@ impl<C: StoreTypes> StateMachineStore<C> {
 
     /// Captures the state for a snapshot, with the last log ID and membership that it reflects.
     fn capture(&mut self) -> Result<CapturedState, StoreError> {
-        if self.config.mutant.is(Mutant::SnapshotOffByOne)
-            && let Some(encoder) = self.take_stale_capture()
-        {
-            return Ok((encoder, self.applied.clone()));
-        }
         let Capture {
             encoder,
             last_index,
@@ -229,22 +218,6 @@ impl<C: StoreTypes> StateMachineStore<C> {
             "the captured state is not at a snapshot point"
         );
         Ok((encoder, snapshot_point))
-    }
-
-    /// Does nothing unless a test has enabled the deliberate bug that uses `stale_capture`.
-    fn save_stale_capture(&mut self) -> Result<(), StoreError> {
-        if self.config.mutant.is(Mutant::SnapshotOffByOne) {
-            let capture = write_lock(&*self.machine)?.capture();
-            self.stale_capture = Mutex::new(Some(capture.encoder));
-        }
-        Ok(())
-    }
-
-    fn take_stale_capture(&self) -> Option<Box<dyn SnapshotEncoder>> {
-        self.stale_capture
-            .lock()
-            .ok()
-            .and_then(|mut encoder| encoder.take())
     }
 }
 

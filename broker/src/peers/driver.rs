@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Origin};
-use quorate_model::mutant::Mutant;
 use quorate_model::protocol::control::ControlRequest;
 use quorate_transport::{Backoff, OneWayReceiver, OneWaySender, Service, Transport};
 
@@ -229,10 +228,6 @@ async fn handle_frame(
                 return Err(String::from("the local broker has stopped"));
             };
             let mailbox = &broker.mailboxes[usize::from(lane) % broker.mailboxes.len()];
-            // Mutants are deliberate bugs, enabled only to test the consistency checkers.
-            // `ForgetBatches` delivers a resent batch a second time.
-            let inject_duplicates = broker.is_mutant(Mutant::ForgetBatches);
-            let duplicate = inject_duplicates.then(|| messages.clone());
             // The closure runs only if this is the next batch of its lane.
             let status = receiver.receive(*link_id, lane, seq, || {
                 let size = messages.len();
@@ -243,25 +238,8 @@ async fn handle_frame(
                     seq,
                 };
                 let event = ReactorEvent::PeerBatch(ReceivedBatch { key, messages });
-                if broker.is_mutant(Mutant::ReorderMessages) && seq % 10 == 0 {
-                    return push_delayed(Arc::clone(&broker), lane, event);
-                }
                 mailbox.push_with_size(event, size);
             });
-            // Only the `ForgetBatches` mutant sets `duplicate`. Normally a resent batch is ignored.
-            if status == BatchStatus::Duplicate
-                && let Some(messages) = duplicate
-            {
-                let receiver = Arc::clone(receiver);
-                let link_id = *link_id;
-                let key = BatchKey {
-                    receiver,
-                    link_id,
-                    lane,
-                    seq,
-                };
-                mailbox.push(ReactorEvent::PeerBatch(ReceivedBatch { key, messages }));
-            }
             match status {
                 BatchStatus::New | BatchStatus::Duplicate => {}
                 BatchStatus::Gap => {
@@ -281,14 +259,6 @@ async fn handle_frame(
         }
     }
     Ok(())
-}
-
-/// Delivers a batch late and thus out of order. Only used by a mutant (deliberate bug).
-fn push_delayed(broker: Arc<Shared>, lane: u8, event: ReactorEvent) {
-    tokio::spawn(async move {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        broker.mailboxes[usize::from(lane) % broker.mailboxes.len()].push(event);
-    });
 }
 
 /// Waits until no reactor's mailbox is congested, then returns the broker, or `None` if the broker

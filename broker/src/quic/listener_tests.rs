@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use mio::{Poll, Token, Waker};
 use quorate_model::ids::Revision;
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::retained::RetainedQuota;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
@@ -65,7 +64,6 @@ fn broker_state() -> Arc<Shared> {
         server_reference: None,
         hash_seed: 7,
         drain_timeout: Duration::from_secs(5),
-        mutant: ActiveMutant::NONE,
     };
     let authenticator = Authenticator::new(&config.authentication).unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();

@@ -22,7 +22,6 @@ use quorate_model::cluster::member::Member;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::rules::{VoterHealth, check_force_leave, check_leave};
 use quorate_model::ids::{NodeId, Origin};
-use quorate_model::mutant::Mutant;
 use quorate_model::protocol::control::{
     ClientReports, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
@@ -390,10 +389,6 @@ impl ControlService {
         node: NodeId,
         requested_by: NodeId,
     ) -> Result<ControlResponse, ControlRefusal> {
-        // A deliberate bug that tests can enable, to check that it is detected.
-        if self.core.mutant().is(Mutant::IgnoreLeave) {
-            return Ok(ControlResponse::Leaving);
-        }
         let command = Command::RetireMember { node, requested_by };
         let committed = self
             .core

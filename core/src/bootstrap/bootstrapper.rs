@@ -305,8 +305,6 @@ impl Bootstrapper {
                 settings.name.clone(),
                 expected_cores,
                 &settings.timing,
-                // A deliberate bug that tests may enable.
-                settings.mutant,
             )
         };
         let state = self.state.insert(previous.unwrap_or_else(new_state));

@@ -148,15 +148,13 @@ impl NodeInner {
         founder_expected_cores: Option<u16>,
     ) -> Result<(), DiskError> {
         let own_expected_cores = self.context.expected_cores();
-        // The deliberate bug, if any, that is enabled to verify that the tests detect it.
-        let mutant = self.context.settings.mutant;
         let update = self.update_identity(move |identity| {
             let is_eligible =
                 identity.pending_join.is_none() && founder_expected_cores == own_expected_cores;
             if let MembershipState::Bootstrapping(candidacy) = &mut identity.state
                 && is_eligible
                 && !candidacy.is_join_only
-                && may_promise(candidacy.promise.as_ref(), &requested_promise, mutant)
+                && may_promise(candidacy.promise.as_ref(), &requested_promise)
             {
                 candidacy.promise = Some(requested_promise);
             }

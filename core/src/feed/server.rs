@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_model::cluster::rules;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::mutant::Mutant;
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
@@ -21,7 +20,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::log::FeedLog;
-use super::ring::RingRange;
 use super::subscribers::FeedSubscribers;
 use super::transfers::Transfers;
 use crate::metrics::Role;
@@ -172,7 +170,6 @@ impl FeedServer {
                 // The log cannot continue from the replicant's position, so it needs a snapshot.
                 Err(reason) => return FeedResponse::Resync(reason),
             };
-            let range = self.apply_mutant(range);
             let timed_out = Instant::now() >= deadline;
             if range.is_some() || visible > poll.watermark || timed_out {
                 let empty_update = FeedUpdate {
@@ -211,18 +208,6 @@ impl FeedServer {
                 () = tokio::time::sleep_until(deadline) => {}
             }
         }
-    }
-
-    /// Injects the `FeedOffByOne` test bug, if it is enabled: omits one entry's changes.
-    fn apply_mutant(&self, range: Option<RingRange>) -> Option<RingRange> {
-        let mut range = range?;
-        // Corrupt only some updates, or no replicant would make progress.
-        let is_affected = range.end.revision.get().is_multiple_of(64);
-        let is_mutant = self.core.mutant().is(Mutant::FeedOffByOne);
-        if is_mutant && is_affected && !range.changes.is_empty() {
-            range.changes.remove(0);
-        }
-        Some(range)
     }
 
     /// Relays a replicant's request to the leader. Retries are deduplicated and get the original

@@ -34,7 +34,6 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
-use quorate_model::mutant::Mutant;
 use quorate_model::state::ClusterState;
 use quorate_model::state::view::ClusterView;
 use tokio::sync::watch;
@@ -139,9 +138,7 @@ impl LeaseTable {
             if *leased_incarnation < incarnation {
                 (*leased_incarnation, *deadline) = (incarnation, now + self.expiry);
             }
-            // A mutant is a deliberate bug, switched on to check that the test suite catches it.
-            let is_expired = *deadline <= now && !state.mutant().is(Mutant::NoLeaseExpiry);
-            if is_expired {
+            if *deadline <= now {
                 expired.push(Origin { node, incarnation });
             }
         }

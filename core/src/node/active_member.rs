@@ -117,7 +117,6 @@ impl ActiveMember {
         let config = CoreConfig {
             serves_clients: membership.roles.is_replicant(),
             timing: context.settings.timing,
-            mutant: context.settings.mutant,
             // The election slot, unique to each core, staggers the election timeouts.
             ..CoreConfig::new(node, incarnation, membership.election_slot)
         };

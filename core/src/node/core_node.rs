@@ -27,7 +27,6 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::LogLayout;
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::Engine;
 use quorate_transport::{
@@ -83,8 +82,6 @@ pub struct NodeSettings {
     pub forward_handler: Arc<dyn ForwardHandler>,
     /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
-    /// A deliberately injected bug that the test checkers must detect.
-    pub mutant: ActiveMutant,
     /// Adjusts the default `CoreConfig` before each incarnation starts.
     pub adjust_config: Box<dyn Fn(CoreConfig) -> CoreConfig + Send + Sync>,
 }

@@ -38,8 +38,6 @@ impl IoMode {
                 Self::Thread => Offload::Blocking,
                 Self::Paced(_) => Offload::Inline,
             },
-            // The deliberate bug, if any, that is enabled to verify that the tests detect it.
-            mutant: config.mutant,
             ..config.store.clone()
         }
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Command, Request};
@@ -209,11 +208,6 @@ impl Core {
 
     pub(crate) fn config(&self) -> &CoreConfig {
         &self.replica.group().config
-    }
-
-    /// The deliberate bug that is enabled, if any. Such bugs show whether the tests detect errors.
-    pub(crate) fn mutant(&self) -> ActiveMutant {
-        self.config().mutant
     }
 
     pub(crate) fn replica(&self) -> &Replica {

@@ -40,8 +40,7 @@ struct ClusterSnapshotEncoder(StateSnapshot);
 
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
-        // A mutant is a deliberate bug that tests can enable in debug builds.
-        let mut state = ClusterState::new(config.hash_seed).with_mutant(config.mutant);
+        let mut state = ClusterState::new(config.hash_seed);
         // Topic lookups are used to find the other nodes to forward a message to. Tell the state
         // which node this is, so that they omit its own routes.
         state.set_local_node(config.node);
@@ -153,7 +152,6 @@ impl Machine for ClusterMachine {
         if self.state.view().excludes_log_routes() {
             restored.exclude_log_routes();
         }
-        let restored = restored.with_mutant(self.state.mutant());
         let previous = std::mem::replace(&mut self.state, restored);
         self.observer.restored(&self.state);
         self.applied.send_replace(self.state.revision().get() + 1);

@@ -55,7 +55,6 @@ use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
 use crate::limits::MAX_COMMANDS;
-use crate::mutant::{ActiveMutant, Mutant};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::state::apply::execute::Execution;
@@ -83,8 +82,6 @@ pub struct ClusterState {
     /// Persistent sessions created by the current entry so far; used to derive unique session IDs.
     sessions_created: u64,
     hash_seed: u64,
-    /// The deliberate bug, if any, injected to verify that the tests detect it.
-    mutant: ActiveMutant,
 }
 
 /// How far the Raft log has been applied.
@@ -117,7 +114,6 @@ impl ClusterState {
             core,
             sessions_created: 0,
             hash_seed,
-            mutant: ActiveMutant::NONE,
         }
     }
 
@@ -137,16 +133,6 @@ impl ClusterState {
     /// The seed that this state was created with, for reuse when restoring a snapshot.
     pub fn hash_seed(&self) -> u64 {
         self.hash_seed
-    }
-
-    #[must_use]
-    pub fn with_mutant(mut self, mutant: ActiveMutant) -> Self {
-        self.mutant = mutant;
-        self
-    }
-
-    pub fn mutant(&self) -> ActiveMutant {
-        self.mutant
     }
 
     /// Applies the entry at `revision`. `entry` is its encoded form, which feeds the chain hash.
@@ -256,8 +242,6 @@ impl ClusterState {
             // claiming client IDs. It is checked against a per-request limit.
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
-            mutant: self.mutant,
-            hash_seed: self.hash_seed,
         };
         let replies = Replies {
             revision,
@@ -294,9 +278,6 @@ impl ClusterState {
 
     /// The last applied request from the same node and incarnation (one run of that node).
     fn last_request(&self, request: &Request) -> Option<&AppliedRequest> {
-        if self.mutant.is(Mutant::NoDeduplication) {
-            return None;
-        }
         let last = self.core.rows.requests.get(&request.origin.node)?;
         (last.incarnation == request.origin.incarnation).then_some(last)
     }

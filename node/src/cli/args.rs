@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use quorate_admin::api::TokenRole;
-use quorate_model::mutant::ActiveMutant;
 
 use super::client_args::{BanCommand, ClientCommand, RouteCommand, SessionCommand};
 use super::palette::ColorChoice;
@@ -21,9 +20,8 @@ const MAX_DEV_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
 /// Limit for `quorate dev`, which runs all nodes on one machine.
 const MAX_DEV_REPLICANTS: i64 = 100;
 const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
-/// The text of `--version`. The suffix marks builds in which deliberate bugs (mutants) can be
-/// enabled for testing. The `jepsen` fault-injection harness checks for the suffix.
-const VERSION: &str = if ActiveMutant::SUPPORTED {
+/// The text of `--version`. The suffix marks builds in which tests can enable crash points.
+const VERSION: &str = if cfg!(debug_assertions) {
     concat!(env!("CARGO_PKG_VERSION"), " (debug build)")
 } else {
     env!("CARGO_PKG_VERSION")

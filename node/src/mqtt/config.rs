@@ -43,8 +43,6 @@ pub(super) fn broker_config(config: &Config, hash_seed: u64) -> BrokerConfig {
         server_reference: mqtt.server_reference.as_deref().map(Into::into),
         hash_seed,
         drain_timeout: mqtt.drain_timeout.get(),
-        // A deliberate bug that tests can select, in debug builds only.
-        mutant: crate::mutant::from_env(),
     }
 }
 

@@ -4,7 +4,7 @@
 //! - `recovery`, `corruption`, `lost_writes`: startup after crashes and damage.
 //! - `sled_files`, `segment_files`: the files of each storage engine.
 //! - `sigkill`, `power_loss`, `faulty_disk`: durability of a real process under faults.
-//! - `mutants`: the deliberate bugs that can be enabled in the store to check its tests.
+//! - `mutants`: durability checks, each with a deliberate bug that it must detect.
 //! - `common`: shared fixtures.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]

@@ -1,91 +1,62 @@
-//! Tests that the Raft store's mutants (deliberate bugs, available only in debug builds) really
-//! cause the failures that the cluster simulator is expected to detect.
-//!
-//! Each test runs once without a mutant and once with it. The store runs on `MemoryEngine`, an
-//! in-memory key-value engine that can show what would survive a power loss.
-#![cfg(debug_assertions)]
+//! Durability checks that each run twice: they must pass on the real store, and fail with a mutant.
 
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{RaftSnapshotBuilder as _, Vote};
-use quorate_model::mutant::{ActiveMutant, Mutant};
-use quorate_raft_store::{Engine, MemoryEngine, Offload, StoreConfig, Tree, open};
+use quorate_raft_store::{Engine, MemoryEngine, Tree};
 
-use crate::common::{
-    self, HashChainMachine, TestStore, TestTypes, entry, log_id, open_store, open_store_with_config,
-};
+use crate::common::mutant_engine::{Mutant, MutantEngine, VOTE_KEY};
+use crate::common::{self, TestStore, entry, log_id, open_store};
 
-fn config(mutant: ActiveMutant) -> StoreConfig {
-    StoreConfig {
-        // Do background work in the calling task, as in the simulator.
-        offload: Offload::Inline,
-        mutant,
-        ..StoreConfig::default()
+fn open_with_mutant(engine: &Arc<MemoryEngine>, mutant: Option<Mutant>) -> TestStore {
+    let mut engine = Arc::clone(engine) as Arc<dyn Engine>;
+    if let Some(mutant) = mutant {
+        engine = MutantEngine::wrap(engine, mutant);
     }
-}
-
-fn open_with_mutant(engine: &Arc<MemoryEngine>, mutant: ActiveMutant) -> TestStore {
-    open_store_with_config(Arc::clone(engine) as Arc<dyn Engine>, config(mutant)).unwrap()
+    open_store(engine).unwrap()
 }
 
 #[tokio::test]
 async fn forget_vote_does_not_persist_vote() {
-    for (mutant, is_persisted) in [
-        (ActiveMutant::NONE, true),
-        (ActiveMutant::new(Mutant::ForgetVote), false),
-    ] {
+    for mutant in [None, Some(Mutant::ForgetVote)] {
         let engine = Arc::new(MemoryEngine::new());
         let mut store = open_with_mutant(&engine, mutant);
         store.log.save_vote(&Vote::new(3, 1)).await.unwrap();
         // The vote is read from memory, so the mutant shows only in the engine's contents.
         assert_eq!(store.log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
         store.close();
-        assert_eq!(
-            engine.get(Tree::Meta, b"vote").unwrap().is_some(),
-            is_persisted
-        );
+        let stored = engine.get(Tree::Meta, VOTE_KEY).unwrap();
+        assert_eq!(stored.is_some(), mutant.is_none());
     }
 }
 
 #[tokio::test]
 async fn ack_before_sync_loses_entry_on_power_loss() {
-    for (mutant, is_persisted) in [
-        (ActiveMutant::NONE, true),
-        (ActiveMutant::new(Mutant::AckBeforeSync), false),
-    ] {
+    for mutant in [None, Some(Mutant::AckBeforeSync)] {
         let engine = Arc::new(MemoryEngine::new());
-        let machine = Arc::new(RwLock::new(HashChainMachine::default()));
-        let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
-        let (mut log, _state_machine, worker) =
-            open::<TestTypes, _>(dyn_engine, machine, config(mutant)).unwrap();
-        // With the mutant, block the sync forever, as if power were lost just before it.
-        let before_sync = move || async move {
-            if !is_persisted {
-                std::future::pending::<()>().await;
-            }
-        };
-        // The worker performs the store's writes, and awaits `before_sync` before each sync.
-        tokio::spawn(worker.run_paced(before_sync));
-        // The entry has term 1 and index 0.
-        log.blocking_append([entry(1, 0)]).await.unwrap();
-        let recovered = engine.after_power_loss();
-        assert_eq!(recovered.last(Tree::Log).unwrap().is_some(), is_persisted);
+        let mut store = open_with_mutant(&engine, mutant);
+        store.log.blocking_append([entry(1, 0)]).await.unwrap();
+        let recovered = engine.after_power_loss().last(Tree::Log).unwrap();
+        assert_eq!(recovered.is_some(), mutant.is_none());
+        store.close();
     }
 }
 
 #[tokio::test]
 async fn snapshot_off_by_one_is_rejected_on_restart() {
-    for mutant in [
-        ActiveMutant::NONE,
-        ActiveMutant::new(Mutant::SnapshotOffByOne),
-    ] {
+    for is_off_by_one in [false, true] {
         let engine = Arc::new(MemoryEngine::new());
-        let mut store = open_with_mutant(&engine, mutant);
-        // Save a vote for term 1, then append entries 0 to 9 in that term.
-        let entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
+        let mut store = open_with_mutant(&engine, None);
+        let mut entries = common::vote_and_append(&mut store.log, 1, 0..10).await;
+        let last = entries.split_off(9);
         store.state_machine.apply(entries).await.unwrap();
-        // With the mutant, the stored snapshot claims to cover one more entry than it does.
+        let before_last = store.machine.read().unwrap().clone();
+        store.state_machine.apply(last).await.unwrap();
+        if is_off_by_one {
+            // The snapshot will claim to cover one more entry than it does.
+            *store.machine.write().unwrap() = before_last;
+        }
         let snapshot = store
             .state_machine
             .get_snapshot_builder()
@@ -98,16 +69,13 @@ async fn snapshot_off_by_one_is_rejected_on_restart() {
         store.close();
         match open_store(engine) {
             Ok(reopened) => {
-                // The number of entries that the restored state machine has applied.
-                let applied = reopened.machine.read().unwrap().applied;
-                assert_eq!((mutant, applied), (ActiveMutant::NONE, 10));
+                assert!(!is_off_by_one);
+                assert_eq!(reopened.machine.read().unwrap().applied, 10);
                 reopened.close();
             }
             Err(error) => {
-                assert!(
-                    mutant != ActiveMutant::NONE
-                        && error.to_string().contains("ends at a different index")
-                );
+                assert!(is_off_by_one, "{error}");
+                assert!(error.to_string().contains("ends at a different index"));
             }
         }
     }

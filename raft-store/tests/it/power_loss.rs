@@ -108,7 +108,6 @@ fn power_loss_loses_data_when_disk_ignores_syncs() {
 }
 
 /// Checks the test setup: a store that acknowledges writes before syncing them must be caught.
-#[cfg(debug_assertions)]
 #[test]
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_loses_data_acknowledged_before_sync() {

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
-use quorate_model::mutant::Mutant;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_model::state::{LaggingSession, SessionsSnapshot};
@@ -53,9 +52,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
     let (mut blocked, mut last_warning) = (BlockedCursors::new(), None::<Instant>);
     loop {
         tokio::time::sleep(TRIM_INTERVAL).await;
-        // A mutant is a deliberate bug, which tests enable to prove that they detect it.
-        let never_trims = control.core.mutant().is(Mutant::NeverTrim);
-        if never_trims || shard.replica.metrics().role != Role::Leader {
+        if shard.replica.metrics().role != Role::Leader {
             continue;
         }
         let shard_count = control.shards.all().len().max(1) as u64;
@@ -92,9 +89,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             tracing::warn!(shard = shard.number, %error, "failed to scan the message log for lagging sessions");
         }
         let (sessions, revision) = snapshot;
-        let ignores_cursors = control.core.mutant().is(Mutant::TrimEarly);
         // Finding the slowest cursor visits every session, so skip it for an empty shard.
-        let needs_cursors = stats.trim_offset < stats.end && !ignores_cursors;
+        let needs_cursors = stats.trim_offset < stats.end;
         let slowest_cursor = needs_cursors
             .then(|| sessions.slowest(shard.number))
             .flatten();

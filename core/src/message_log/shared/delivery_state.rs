@@ -387,11 +387,6 @@ impl GroupDeliveryState {
         self.needs_checkpoint = true;
     }
 
-    /// Treats all in-flight messages as acknowledged. Used only to inject a bug in tests.
-    pub(crate) fn forget_in_flight(&mut self) {
-        self.in_flight.clear();
-    }
-
     /// The offset before which all messages are acknowledged.
     pub(crate) fn ack_cursor(&self) -> Offset {
         let in_flight = self.in_flight.keys().next();

@@ -19,7 +19,6 @@ use quorate_model::ids::{NodeId, Offset, Origin};
 use quorate_model::message_log::{
     Assignment, GroupFetchRequest, LogRequest, LogResponse, MessageBatch,
 };
-use quorate_model::mutant::Mutant;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
@@ -252,12 +251,7 @@ async fn scan_and_assign(
         Instant::now() + SCAN_TIME_LIMIT,
     );
     let candidates = candidates.await.map_err(read_failed)?;
-    let assigned = state.assign(&candidates, is_redelivery, request);
-    // A deliberate bug that tests can enable.
-    if control.core.mutant().is(Mutant::NoRedispatch) {
-        state.forget_in_flight();
-    }
-    Ok(assigned)
+    Ok(state.assign(&candidates, is_redelivery, request))
 }
 
 /// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints

@@ -19,7 +19,6 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{NodeId, Timestamp};
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
 use quorate_transport::{CookieKey, Environment, JoinToken, NoForwarding, TransportConfig};
@@ -280,8 +279,6 @@ impl TestMachine {
             // There is no MQTT broker, so no messages are forwarded and no clients are counted.
             forward_handler: Arc::new(NoForwarding),
             client_count: Arc::new(|| None),
-            // Inject no deliberate bug.
-            mutant: ActiveMutant::NONE,
             // No session reads the message log in these tests, so it has no size limit.
             adjust_config: Box::new(|config| CoreConfig {
                 max_log_bytes: None,

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use openraft::error::{CheckIsLeaderError, RaftError};
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::mutant::Mutant;
 use quorate_model::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -113,10 +112,6 @@ impl Reader {
 
     /// Waits until this node has applied everything that was committed before the call.
     async fn catch_up(&self) -> Result<(), ReadError> {
-        // A deliberate bug, available in debug builds, that the linearizability checks must detect.
-        if self.group.config.mutant.is(Mutant::StaleRead) {
-            return Ok(());
-        }
         let index = self.read_index().await?;
         let mut applied = self.applied.clone();
         match applied.wait_for(|applied| *applied >= index).await {

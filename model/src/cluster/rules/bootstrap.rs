@@ -25,7 +25,6 @@ use std::collections::BTreeSet;
 use crate::cluster::node_name::NodeName;
 use crate::cluster::probe::{BootstrapPromise, ProbeResponse};
 use crate::ids::{ClusterId, NodeId};
-use crate::mutant::{ActiveMutant, Mutant};
 use crate::timing::Timing;
 
 /// One node's bootstrap state machine.
@@ -41,8 +40,6 @@ pub struct BootstrapState {
     stable_set: Option<(u64, BTreeSet<NodeId>)>,
     /// How long `stable_set` must stay unchanged to count as settled.
     settle_ms: u64,
-    /// A deliberate bug enabled by tests, if any.
-    mutant: ActiveMutant,
 }
 
 /// The result of probing every discovered address once.
@@ -129,7 +126,6 @@ impl BootstrapState {
         name: NodeName,
         expected_cores: Option<u16>,
         timing: &Timing,
-        mutant: ActiveMutant,
     ) -> Self {
         Self {
             node,
@@ -137,7 +133,6 @@ impl BootstrapState {
             expected_cores,
             stable_set: None,
             settle_ms: timing.bootstrap_settle.as_millis() as u64,
-            mutant,
         }
     }
 
@@ -184,16 +179,11 @@ impl BootstrapState {
     fn other_cores<'a>(&self, responses: &'a [ProbeResponse]) -> Vec<&'a ProbeResponse> {
         let mut others: Vec<&ProbeResponse> = responses
             .iter()
-            .filter(|peer| peer.node != self.node && self.counts_as_core(peer))
+            .filter(|peer| peer.node != self.node && peer.roles.is_core())
             .collect();
         others.sort_by_key(|peer| (peer.node, peer.cluster.is_none(), peer.promise.is_none()));
         others.dedup_by_key(|peer| peer.node);
         others
-    }
-
-    fn counts_as_core(&self, response: &ProbeResponse) -> bool {
-        // The injected bug also counts replicants, the nodes that do not run Raft.
-        response.roles.is_core() || self.mutant.is(Mutant::ReplicantsCounted)
     }
 
     /// Updates `stable_set` and returns the number of responding cores, including this node.
@@ -219,9 +209,6 @@ impl BootstrapState {
     }
 
     fn has_settled(&self, now_ms: u64) -> bool {
-        if self.mutant.is(Mutant::NoSettleDelay) {
-            return true;
-        }
         let since = self.stable_set.as_ref().map(|(since, _)| *since);
         since.is_some_and(|since| now_ms.saturating_sub(since) >= self.settle_ms)
     }
@@ -235,10 +222,7 @@ impl BootstrapState {
         all_responded: bool,
     ) -> BootstrapAction {
         let expected = usize::from(expected);
-        let has_promised = |peer: &&&ProbeResponse| {
-            peer.promise.as_ref() == Some(own)
-                || !peer.roles.is_core() && self.mutant.is(Mutant::ReplicantsCounted)
-        };
+        let has_promised = |peer: &&&ProbeResponse| peer.promise.as_ref() == Some(own);
         let missing = expected.saturating_sub(1 + others.iter().filter(has_promised).count());
         if missing == 0 {
             return BootstrapAction::Form;
@@ -347,12 +331,8 @@ impl BootstrapState {
 }
 
 /// Whether a node that holds the promise `held` may give the promise `requested`.
-pub fn may_promise(
-    held: Option<&BootstrapPromise>,
-    requested: &BootstrapPromise,
-    mutant: ActiveMutant,
-) -> bool {
-    held.is_none_or(|held| held == requested) || mutant.is(Mutant::PromisesToAll)
+pub fn may_promise(held: Option<&BootstrapPromise>, requested: &BootstrapPromise) -> bool {
+    held.is_none_or(|held| held == requested)
 }
 
 /// Whether the node is free to give a promise.

@@ -62,10 +62,6 @@ impl Execution<'_> {
         if is_new && self.view.setting_count() >= limits::MAX_SETTINGS {
             return Err(too_large(CommandLimit::Settings, limits::MAX_SETTINGS));
         }
-        // Only true in tests that inject a bug to check that diverging replicas are detected.
-        if self.mutant_skips_command() {
-            return Ok(Reply::Done);
-        }
         let (key, value) = (key.to_owned(), value.to_owned());
         self.emit(Change::SettingSet { key, value });
         Ok(Reply::Done)

@@ -14,7 +14,6 @@ use crate::cluster::rules;
 use crate::cluster::rules::ClaimRefusal;
 use crate::ids::{Epoch, NodeId};
 use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
-use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::{StoredWill, Will};
@@ -82,11 +81,6 @@ impl Execution<'_> {
         touches_subscriptions: bool,
     ) -> Result<(), Rejection> {
         let current_owner = self.core.owner(client);
-        // A mutant is a deliberate bug, injected to verify that the tests detect it.
-        let expected_epoch = match self.mutant.is(Mutant::ClaimWithoutCompare) {
-            true => current_owner.map(|owner| owner.epoch),
-            false => expected_epoch,
-        };
         rules::check_claim(current_owner, expected_epoch, self.revision).map_err(claim_lost)?;
         // The size of the previous connection's will, not of the new `will`.
         let will_bytes = self

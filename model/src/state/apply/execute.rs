@@ -6,7 +6,6 @@
 use crate::cluster::event::{Event, EventKind};
 use crate::ids::{NodeId, Origin, Revision, Timestamp};
 use crate::limits::MAX_ROUTE_BYTES;
-use crate::mutant::{ActiveMutant, Mutant};
 use crate::retained::{Message, Retained, RetainedQuota};
 use crate::state::change::Change;
 use crate::state::command::Command;
@@ -40,10 +39,6 @@ pub(in crate::state) struct Execution<'a> {
     pub(in crate::state) claimed_bytes: usize,
     /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
     pub(in crate::state) sessions_created: &'a mut u64,
-    /// The deliberate bug, if any, injected to verify that the tests detect it.
-    pub(in crate::state) mutant: ActiveMutant,
-    /// Seeds the in-memory indexes. May differ between replicas, so it must not affect results.
-    pub(in crate::state) hash_seed: u64,
 }
 
 pub(in crate::state) type CommandResult = Result<Reply, Rejection>;
@@ -187,18 +182,8 @@ impl Execution<'_> {
             })
     }
 
-    /// Whether the injected `NondeterministicApply` bug makes this replica skip the command. The
-    /// result depends on `hash_seed` on purpose, so that the replicas diverge.
-    pub(in crate::state) fn mutant_skips_command(&self) -> bool {
-        self.mutant.is(Mutant::NondeterministicApply)
-            && self.revision.get() % 7 == self.hash_seed % 7
-    }
-
     pub(in crate::state) fn add_route(&mut self, filter: &TopicFilter) -> CommandResult {
         let origin = self.origin;
-        if self.mutant_skips_command() {
-            return Ok(Reply::Done);
-        }
         if !self.view.has_route(origin.node, filter) {
             if !self.view.has_capacity_for_route(filter) {
                 return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
@@ -227,14 +212,6 @@ impl Execution<'_> {
         self.view
             .check_retained(topic, message, quota)
             .map_err(|(kind, limit)| Rejection::TooLarge { kind, limit })?;
-        if self.mutant.is(Mutant::RetainedByClock) {
-            // Injected bug: order retained messages by a fake clock instead of by log position.
-            let fake_time = |message: &Message| message.payload.last().copied();
-            let existing = self.view.retained(topic);
-            if existing.is_some_and(|existing| fake_time(&existing.message) > fake_time(message)) {
-                return Ok(Reply::Done);
-            }
-        }
         let topic = topic.clone();
         let retained = Retained {
             revision: self.revision,

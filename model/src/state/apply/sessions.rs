@@ -31,11 +31,10 @@
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
 use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
-use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
-    Cursor, HANDOVER_TIMEOUT_MS, PendingHandover, PersistentSession, PersistentSubscription,
+    HANDOVER_TIMEOUT_MS, PendingHandover, PersistentSession, PersistentSubscription,
     SessionCheckpoint, SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
     is_logged_for_group,
 };
@@ -265,9 +264,7 @@ impl Execution<'_> {
     /// Checks that the sender owns the client under `epoch` and that the session exists.
     fn check_owner(&self, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
         let owner = self.core.owner(client);
-        let is_stale_owner = rules::is_fenced(owner, self.origin, epoch);
-        // A mutant is a deliberate bug, injected to verify that the tests detect it.
-        if is_stale_owner && !self.mutant.is(Mutant::StaleOwnerWrites) {
+        if rules::is_fenced(owner, self.origin, epoch) {
             let current_epoch = owner.map(|owner| owner.epoch);
             return Err(Rejection::ClaimLost {
                 current: current_epoch,
@@ -357,17 +354,9 @@ impl Execution<'_> {
         checkpoint: &SessionCheckpoint,
     ) -> CommandResult {
         self.check_owner(client, epoch)?;
-        // This deliberate bug occasionally moves the cursors backwards.
-        let mutant_rewinds =
-            self.mutant.is(Mutant::CursorRegression) && self.revision.get().is_multiple_of(16);
         let time = self.time;
         self.core.update_session(client, |session| {
             session.apply_checkpoint(checkpoint, time);
-            if mutant_rewinds {
-                let halve = |cursor: &mut Cursor| cursor.next = Offset::new(cursor.next.get() / 2);
-                let cursors = &mut session.cursors;
-                cursors.update(|cursors| cursors.iter_mut().for_each(halve));
-            }
         });
         Ok(Reply::Done)
     }

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::{LogId, RaftLogReader as _, RaftSnapshotBuilder as _, StorageError, Vote};
-use quorate_model::mutant::{ActiveMutant, Mutant};
-use quorate_raft_store::{Engine as _, SledEngine, StoreConfig, StoreError, Tree, Write};
+use quorate_raft_store::{Engine as _, SledEngine, StoreError, Tree, Write};
 
-use super::{Random, TestStore, entry, open_disk_engine, open_store_with_config};
+use super::mutant_engine::{Mutant, MutantEngine};
+use super::{Random, TestStore, entry, open_disk_engine, open_store};
 
 /// The directory of the store.
 pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
@@ -22,7 +22,7 @@ pub const KEEP_ALL_ENV: &str = "QUORATE_TEST_KEEP_ALL";
 /// If set, the child writes values so large that sled stores them in separate blob files, which
 /// sled itself never syncs.
 pub const LARGE_VALUES_ENV: &str = "QUORATE_TEST_LARGE_VALUES";
-/// If set, the store has a deliberate bug: it acknowledges writes before syncing them.
+/// If set, the engine acknowledges writes before syncing them.
 pub const ACKNOWLEDGE_EARLY_ENV: &str = "QUORATE_TEST_ACKNOWLEDGE_EARLY";
 
 const ENTRIES_PER_SNAPSHOT: u64 = 150;
@@ -91,9 +91,11 @@ pub fn large_value(index: u64) -> Vec<u8> {
 }
 
 async fn run_workload(directory: &Path, max_entries: u64) -> Result<(), String> {
-    let store =
-        open_disk_engine(directory).and_then(|engine| open_store_with_config(engine, config()));
-    let mut store = store.map_err(|error| error.to_string())?;
+    let mut engine = open_disk_engine(directory).map_err(|error| error.to_string())?;
+    if std::env::var_os(ACKNOWLEDGE_EARLY_ENV).is_some() {
+        engine = MutantEngine::wrap(engine, Mutant::AckBeforeSync);
+    }
+    let mut store = open_store(engine).map_err(|error| error.to_string())?;
     report("opened");
     let result = write_entries(&mut store, max_entries).await;
     // Prefer the store's own first error, which is more specific than openraft's.
@@ -103,17 +105,6 @@ async fn run_workload(directory: &Path, max_entries: u64) -> Result<(), String> 
             .error()
             .map_or(error.to_string(), |store_error| store_error.to_string())
     })
-}
-
-fn config() -> StoreConfig {
-    let acknowledge_early = std::env::var_os(ACKNOWLEDGE_EARLY_ENV);
-    StoreConfig {
-        // A mutant is a deliberate bug, which shows that the tests can detect it.
-        mutant: acknowledge_early.map_or(ActiveMutant::NONE, |_| {
-            ActiveMutant::new(Mutant::AckBeforeSync)
-        }),
-        ..StoreConfig::default()
-    }
 }
 
 /// Starts a new term and appends entries in small batches, with occasional truncations and

@@ -6,6 +6,7 @@
 #![allow(dead_code, unreachable_pub)]
 
 pub mod child;
+pub mod mutant_engine;
 pub mod process;
 pub mod shim;
 pub mod verify;

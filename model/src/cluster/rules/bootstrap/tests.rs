@@ -50,16 +50,9 @@ fn promised(id: u64, founder: u64) -> ProbeResponse {
     }
 }
 
-/// The initial state of core `id`, which expects three cores and has no deliberate bug (mutant)
-/// enabled.
+/// The initial state of core `id`, which expects three cores.
 fn new_state(id: u64) -> BootstrapState {
-    BootstrapState::new(
-        NodeId::new(id),
-        name(id),
-        Some(3),
-        &Timing::DEFAULT,
-        ActiveMutant::NONE,
-    )
+    BootstrapState::new(NodeId::new(id), name(id), Some(3), &Timing::DEFAULT)
 }
 
 /// A round in which every probe was answered. `promise` is the probing node's own promise when the
@@ -311,13 +304,7 @@ fn existing_cluster_is_joined() {
     let wait = BootstrapAction::Wait(WaitReason::TwoClusters { first, second });
     assert_eq!(settled_action(1, None, &two_clusters), wait);
     // A node without an expected number of cores only joins, and never founds a cluster.
-    let mut joiner = BootstrapState::new(
-        NodeId::new(1),
-        name(1),
-        None,
-        &Timing::DEFAULT,
-        ActiveMutant::NONE,
-    );
+    let mut joiner = BootstrapState::new(NodeId::new(1), name(1), None, &Timing::DEFAULT);
     let no_cluster = round(&[response(2), response(3)], None);
     let wait = BootstrapAction::Wait(WaitReason::NoCluster);
     assert_eq!(joiner.step(0, None, &no_cluster), wait);
@@ -328,7 +315,7 @@ fn existing_cluster_is_joined() {
 fn node_holds_one_promise_at_a_time() {
     let may_give = |held: Option<u64>, requested| {
         let held = held.map(promise);
-        may_promise(held.as_ref(), &promise(requested), ActiveMutant::NONE)
+        may_promise(held.as_ref(), &promise(requested))
     };
     assert!(may_give(None, 1));
     assert!(may_give(Some(1), 1));
