@@ -18,6 +18,8 @@ unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 TOOLS=$(realpath -m "${CI_TOOLS:-$TARGET_DIR/ci-tools}")
 DEBUG_DIR=$TARGET_DIR/debug
+# A step sets these Cargo options to make `integration_tests` test another copy of the workspace.
+workspace_options=()
 
 fail() {
     echo "error: $*" >&2
@@ -55,7 +57,9 @@ build() {
 # integration_tests OPTION... FILTER...: runs integration tests. Each filter contains `::`
 # and must match a test, so that renaming a module cannot silently disable a check.
 integration_tests() {
-    local command=(cargo test --locked --workspace --no-fail-fast --test it) listed argument
+    local command=(cargo test "${workspace_options[@]}" --locked --workspace --no-fail-fast)
+    local listed argument
+    command+=(--test it)
     listed=$("${command[@]}" --quiet -- --list "$@")
     for argument; do
         if [[ $argument == *::* ]]; then

@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
-use quorate_model::mutant::Mutant;
 use serde::{Deserialize, Serialize};
 
-/// Suffix of `quorate --version` in builds that support mutants (deliberately injected bugs).
-const DEBUG_SUFFIX: &str = "(debug build)";
+/// Builds `quorate` with the mutants patched in, and prints the path of the executable.
+const BUILD_MUTANTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/mutants/build");
 
 /// Identifies the executable in the results of a run.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,22 +21,31 @@ pub(crate) struct BinaryInfo {
 }
 
 impl BinaryInfo {
-    /// Fails unless the binary can run with the named mutant. A release build would ignore it.
+    /// Fails unless the binary can run with the named mutant.
     pub(crate) fn check_mutant(&self, name: &str) -> anyhow::Result<()> {
-        let mutants = Mutant::ALL;
+        let path = self.path.display();
+        // Only a patched binary accepts this flag.
+        let output = Command::new(&self.path)
+            .arg("--list-mutants")
+            .output()
+            .with_context(|| format!("cannot run {path}"))?;
         ensure!(
-            mutants.iter().any(|mutant| format!("{mutant:?}") == name),
-            "unknown mutant {name}; expected one of {mutants:?}"
+            output.status.success(),
+            "{path} contains no mutants; pass the binary that testing/mutants/build makes, or \
+             omit --binary"
         );
-        ensure!(
-            self.version.ends_with(DEBUG_SUFFIX),
-            "{} ({}) contains no mutants because it was built without debug assertions; \
-             pass a debug build or omit --binary",
-            self.path.display(),
-            self.version
-        );
-        Ok(())
+        check_listed(name, &String::from_utf8_lossy(&output.stdout))
     }
+}
+
+fn check_listed(name: &str, list: &str) -> anyhow::Result<()> {
+    let mutants: Vec<&str> = list.lines().collect();
+    ensure!(
+        mutants.contains(&name),
+        "unknown mutant {name}; expected one of {}",
+        mutants.join(", ")
+    );
+    Ok(())
 }
 
 /// An executable that is held open, so that a rebuild during a run does not affect node restarts.
@@ -48,12 +56,11 @@ pub(crate) struct Binary {
 
 impl Binary {
     /// Opens `path`, or builds `quorate` from this workspace if no path is given.
-    pub(crate) fn open_or_build(path: Option<&Path>) -> anyhow::Result<Self> {
+    pub(crate) fn open_or_build(path: Option<&Path>, needs_mutants: bool) -> anyhow::Result<Self> {
         let path = match path {
             Some(path) => std::path::absolute(path)?,
-            None => {
-                build().context("cannot build quorate; use --binary to test an existing build")?
-            }
+            None => build(needs_mutants)
+                .context("cannot build quorate; use --binary to test an existing build")?,
         };
         let error_context = || format!("cannot run {}", path.display());
         let file = File::open(&path).with_context(error_context)?;
@@ -82,25 +89,41 @@ impl Binary {
     }
 }
 
-/// Builds `quorate` with the dev profile, which enables debug assertions and mutants.
-fn build() -> anyhow::Result<PathBuf> {
-    let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+/// Builds `quorate` with the dev profile, which enables debug assertions.
+fn build(needs_mutants: bool) -> anyhow::Result<PathBuf> {
+    if needs_mutants {
+        let path = run_build(&mut Command::new(BUILD_MUTANTS))?;
+        return Ok(path.trim_end().into());
+    }
+    let messages = run_build(
+        Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+            .args(["build", "--package", "quorate-node", "--bin", "quorate"])
+            .arg("--message-format=json-render-diagnostics"),
+    )?;
+    built_executable(&messages).context("cargo built no executable")
+}
+
+/// Runs a build command and returns its standard output.
+fn run_build(command: &mut Command) -> anyhow::Result<String> {
     // `cargo run` sets these for the harness. Build scripts such as ring's watch them, so passing
     // them on would invalidate the cache that is shared with a plain `cargo build`.
     for (name, _) in env::vars_os() {
         let name_str = name.to_string_lossy();
         if name_str.starts_with("CARGO_PKG_") || name_str.starts_with("CARGO_MANIFEST_") {
-            cargo.env_remove(&name);
+            command.env_remove(&name);
         }
     }
-    let output = cargo
-        .args(["build", "--package", "quorate-node", "--bin", "quorate"])
-        .arg("--message-format=json-render-diagnostics")
+    let program = command.get_program().to_string_lossy().into_owned();
+    let output = command
         .stderr(Stdio::inherit())
         .output()
-        .context("cannot run cargo")?;
-    ensure!(output.status.success(), "cargo failed ({})", output.status);
-    built_executable(&String::from_utf8_lossy(&output.stdout)).context("cargo built no executable")
+        .with_context(|| format!("cannot run {program}"))?;
+    ensure!(
+        output.status.success(),
+        "{program} failed ({})",
+        output.status
+    );
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Finds the executable in Cargo's JSON messages.
@@ -116,18 +139,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutants_require_a_debug_build() {
-        let info = |version: &str| BinaryInfo {
-            path: "quorate".into(),
-            version: version.to_owned(),
-        };
-        info("quorate 0.1.0 (debug build)")
-            .check_mutant("DropMessages")
-            .unwrap();
-        let error = info("quorate 0.1.0")
-            .check_mutant("DropMessages")
-            .unwrap_err();
-        assert!(error.to_string().contains("contains no mutants"), "{error}");
+    fn misspelt_mutant_is_rejected() {
+        let list = "DropMessages\nWillTwice\n";
+        check_listed("DropMessages", list).unwrap();
+        let error = check_listed("DropMesages", list).unwrap_err().to_string();
+        assert!(error.contains("unknown mutant DropMesages"), "{error}");
     }
 
     #[test]

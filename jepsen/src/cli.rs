@@ -36,7 +36,7 @@ use crate::report;
 use crate::results::{self, ResultsDir};
 use crate::run;
 use crate::summary;
-use crate::tier::{self, Tier};
+use crate::tier;
 use crate::verdict::{Validity, Verdict, read_history};
 use crate::workload;
 
@@ -94,7 +94,7 @@ enum Command {
         #[arg(long, default_value = "results")]
         out: PathBuf,
     },
-    /// Verify that the checkers detect deliberately injected bugs (needs a debug build)
+    /// Verify that the checkers detect deliberately injected bugs (see testing/mutants)
     Mutants {
         #[command(flatten)]
         binary: BinaryArg,
@@ -182,11 +182,15 @@ fn exec_node(binary: &OsStr, arguments: &[OsString]) -> ExitCode {
     ExitCode::from(EXIT_HARNESS_ERROR)
 }
 
-/// Opens or builds the `quorate` binary, then enters the tier (isolation level) and updates `tier`
-/// to the one in effect. Entering may re-execute the harness in new Linux namespaces. Cargo has no
-/// network access there, so the new process is always given `--binary`.
-fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::Result<Binary> {
-    let binary = Binary::open_or_build(arg.path.as_deref())?;
+/// Opens or builds the `quorate` binary, then enters the tier (isolation level) and records the
+/// one in effect in `settings`. Entering may re-execute the harness in new Linux namespaces. Cargo
+/// has no network access there, so the new process is always given `--binary`.
+fn prepare(
+    arg: &BinaryArg,
+    settings: &mut Settings,
+    arguments: &[OsString],
+) -> anyhow::Result<Binary> {
+    let binary = Binary::open_or_build(arg.path.as_deref(), settings.mutant.is_some())?;
     let mut arguments = arguments.to_vec();
     if arg.path.is_none() {
         let mut flag = OsString::from("--binary=");
@@ -194,7 +198,7 @@ fn prepare(arg: &BinaryArg, tier: &mut Tier, arguments: &[OsString]) -> anyhow::
         // After the program name and the subcommand.
         arguments.insert(2, flag);
     }
-    *tier = tier.enter(&arguments)?;
+    settings.tier = settings.tier.enter(&arguments)?;
     Ok(binary)
 }
 
@@ -209,7 +213,7 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
             if with_parent {
                 set_parent_process_death_signal(Some(Signal::TERM))?;
             }
-            let binary = prepare(&binary, &mut settings.tier, arguments)?;
+            let binary = prepare(&binary, &mut settings, arguments)?;
             run_plan(&Plan::new(settings), &binary, &out)
         }
         Command::Check { dir } => analyse(&ResultsDir(dir)),
@@ -222,12 +226,12 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
             validate_settings(&plan.settings)?;
             // `with_scripts` generates the client scripts if the plan file has none.
             let mut plan = plan.validated()?.with_scripts();
-            let binary = prepare(&binary, &mut plan.settings.tier, arguments)?;
+            let binary = prepare(&binary, &mut plan.settings, arguments)?;
             run_plan(&plan, &binary, &out)
         }
         Command::Summary { dir } => summary::print(&dir),
         Command::Mutants { binary, out } => runtime()?.block_on(async {
-            let binary = Binary::open_or_build(binary.path.as_deref())?;
+            let binary = Binary::open_or_build(binary.path.as_deref(), true)?;
             let mut signals = ShutdownSignals::listen()?;
             tokio::select! {
                 validity = mutants::run_all(binary.info(), &out) => validity,
@@ -278,7 +282,6 @@ fn runtime() -> io::Result<Runtime> {
 
 /// Executes `plan`, stores its results under `out` and analyses the history.
 fn run_plan(plan: &Plan, binary: &Binary, out: &Path) -> anyhow::Result<Validity> {
-    // A mutant is a deliberate bug, which only a debug build can enable.
     if let Some(mutant) = &plan.settings.mutant {
         binary.info().check_mutant(mutant)?;
     }

@@ -26,7 +26,7 @@ const MAX_ATTEMPTS: u64 = 5;
 /// A mutant, the property it must violate, and the run settings that expose it.
 struct Case {
     property: &'static str,
-    /// Name of the `Mutant` variant to enable.
+    /// Name of a patch in `testing/mutants`.
     mutant: &'static str,
     /// What the clients do during the run.
     workload: &'static str,

@@ -84,7 +84,6 @@ impl Cluster {
         for index in 0..layout.node_count() {
             let mut node = Node::new(index, binary, &layout, work_dir.path(), log_dir, recorder);
             node.is_member = index < (cores + replicants) as usize;
-            // The deliberate bug to enable in the node, if any.
             node.mutant.clone_from(&plan.settings.mutant);
             install_fault_injectors(&mut node, plan)?;
             nodes.push(node);

@@ -158,7 +158,7 @@ impl Node {
             }
         }
         if let Some(mutant) = &self.mutant {
-            command.env("PLANT_QUORATE_MUTANT", mutant);
+            command.env("QUORATE_MUTANT", mutant);
         }
         if let Some(namespace) = &self.namespace {
             command.env(cli::NAMESPACE_ENV, namespace);

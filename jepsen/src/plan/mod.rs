@@ -51,7 +51,7 @@ pub(crate) struct Settings {
     /// Isolation level, which determines the available faults; see `jepsen doctor`
     #[arg(long, default_value = "auto")]
     pub(crate) tier: Tier,
-    /// Mutant (deliberately injected bug) to enable on all nodes; needs a debug build
+    /// Mutant (deliberately injected bug) to enable on all nodes; see testing/mutants
     #[arg(long, alias = "plant", hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) mutant: Option<String>,

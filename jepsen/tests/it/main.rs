@@ -154,9 +154,9 @@ fn invalid_arguments_give_distinct_exit_codes() {
         ("run --cores 0", 254, "1..=7"),
         ("check nowhere", 255, "cannot read nowhere"),
         (
-            "run --mutant DropMesages --seed 1 --tier process",
+            "run --mutant DropMessages --seed 1 --tier process",
             255,
-            "unknown mutant DropMesages",
+            "testing/mutants/build",
         ),
         ("run --binary nowhere", 255, "cannot run"),
         ("mutants --binary /bin/true", 255, "not a quorate binary"),
