@@ -14,15 +14,13 @@ use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
-use quorate_model::mutant::Mutant;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::job::Job;
 use crate::log_reader::SharedLog;
 use crate::types::{Entry, LogId, Vote};
 use crate::{
-    LogReader, StoreConfig, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys,
-    parts, record,
+    LogReader, StoreError, StoreHealth, StoreMeter, StoreTypes, Tree, Write, keys, parts, record,
 };
 
 /// The Raft log and vote storage handed to openraft.
@@ -31,7 +29,6 @@ pub struct LogStore<C: StoreTypes> {
     reader: LogReader,
     jobs: mpsc::Sender<Job<C>>,
     meter: StoreMeter,
-    config: StoreConfig,
 }
 
 impl<C: StoreTypes> LogStore<C> {
@@ -39,14 +36,13 @@ impl<C: StoreTypes> LogStore<C> {
         shared: Arc<SharedLog>,
         jobs: mpsc::Sender<Job<C>>,
         meter: StoreMeter,
-        config: StoreConfig,
+        replication_read_bytes: usize,
     ) -> Self {
         Self {
-            reader: LogReader::new(Arc::clone(&shared), config.replication_read_bytes),
+            reader: LogReader::new(Arc::clone(&shared), replication_read_bytes),
             shared,
             jobs,
             meter,
-            config,
         }
     }
 
@@ -130,11 +126,6 @@ impl<C: StoreTypes> LogStore<C> {
         }
         Ok(staged)
     }
-
-    /// Whether a test has enabled the deliberate bug (mutant) of not persisting votes.
-    fn is_forget_vote_mutant(&self) -> bool {
-        self.config.mutant.is(Mutant::ForgetVote)
-    }
 }
 
 /// Encoded entries that are ready to be sent to the I/O worker.
@@ -183,12 +174,10 @@ impl<C: StoreTypes> RaftLogStorage<C> for LogStore<C> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        if !self.is_forget_vote_mutant() {
-            let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
-            let (done, synced) = oneshot::channel();
-            self.send_and_wait(Job::WriteSynced { writes, done }, synced)
-                .await?;
-        }
+        let writes = vec![put_meta(keys::VOTE, record::encode_vote(vote))];
+        let (done, synced) = oneshot::channel();
+        self.send_and_wait(Job::WriteSynced { writes, done }, synced)
+            .await?;
         self.shared.lock().vote = Some(*vote);
         Ok(())
     }

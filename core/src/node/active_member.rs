@@ -117,7 +117,6 @@ impl ActiveMember {
         let config = CoreConfig {
             serves_clients: membership.roles.is_replicant(),
             timing: context.settings.timing,
-            mutant: context.settings.mutant,
             ..CoreConfig::new(node, incarnation)
         };
         // The node that is founding the cluster starts from its own clock. Other nodes learn the
