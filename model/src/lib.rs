@@ -1,28 +1,36 @@
 //! The replicated state of a Quorate cluster, as plain data types and deterministic functions.
 //!
-//! Every core (a Raft member) applies the same entries ([`state::command::Batch`]) to the same
+//! Every core applies the same entries ([`state::command::Batch`]) to the same
 //! [`state::ClusterState`]. Replicants (nodes that serve MQTT clients) apply the resulting
 //! [`state::change::Change`]s to their [`state::view::ClusterView`]. Nothing in this crate reads a
 //! clock, generates random numbers or performs I/O.
 //!
-//! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
-//! - `message_log`: the state machine of a shard of the message log for persistent sessions.
-//! - `cluster`: members, join tokens, CAs, bans and the membership rules.
-//! - `session`, `retained`: client ownership, persistent sessions, wills and retained messages.
-//! - `topic`, `routing`: topic names and filters, filter matching and the route table.
-//! - `protocol`: messages between nodes and the checksummed frame format.
-//! - `ids`, `limits`, `timing`, `text`, `stable_hash`: basic types and constants.
+//! The modules, from the lowest layer up. A module imports only from those listed before it.
+//!
+//! - `ids`, `limits`, `timing`, `text`: basic types and constants.
 //! - `mutant`: deliberate bugs that validate the test checkers (debug builds only).
+//! - `frame`: the versioned, checksummed container used on disk and on the wire.
+//! - `digest`, `table`: a table of rows, and the hashes with which replicas are compared.
+//! - `topic`: topic names and filters, and filter matching.
+//! - `retained`, `session`: retained messages; client ownership, persistent sessions and wills.
+//! - `stable_hash`, `routing`: the hash that nodes must agree on, and the route table.
+//! - `cluster`: members, join tokens, CAs, bans and the membership rules.
+//! - `state`: the state machine of the metadata Raft group, its commands and its snapshots.
+//! - `protocol`: messages between nodes.
+//! - `message_log`: the state machine of a shard of the message log for persistent sessions.
 
+mod digest;
 pub mod protocol;
 mod rfc3339;
 pub mod routing;
 #[cfg(test)]
 mod samples;
+mod table;
 pub mod topic;
 mod validated_text;
 
 pub mod cluster;
+pub mod frame;
 pub mod ids;
 pub mod limits;
 pub mod message_log;

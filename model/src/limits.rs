@@ -3,6 +3,8 @@
 //! These are part of the replicated state machine: changing one changes the result of applying an
 //! entry, and therefore requires a new format version.
 
+use rkyv::{Archive, Deserialize, Serialize};
+
 /// Maximum size of one encoded Raft entry.
 pub const MAX_ENTRY_BYTES: usize = 8 * 1024 * 1024;
 /// Maximum number of commands (changes to the cluster state) that a node sends in one request.
@@ -61,3 +63,52 @@ pub const MAX_AUTHORITY_KEY_BYTES: usize = 1024;
 
 /// Number of membership events retained; older events are dropped.
 pub const MAX_EVENTS: usize = 1_000;
+
+/// The size or count limit that a command exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum CommandLimit {
+    MemberAddresses,
+    MemberAddress,
+    MemberVersion,
+    Members,
+    RetainedMessage,
+    RetainedTotal,
+    SettingKey,
+    SettingValue,
+    Settings,
+    BanText,
+    Bans,
+    Tokens,
+    AuthorityCertificate,
+    AuthorityKey,
+    RetainedMessages,
+    Wills,
+    /// A route is a topic filter and a node that needs its messages.
+    Routes,
+    Sessions,
+}
+
+impl std::fmt::Display for CommandLimit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::MemberAddresses => "the number of a member's addresses",
+            Self::MemberAddress => "the length of a member's address",
+            Self::MemberVersion => "the length of a member's version",
+            Self::Members => "the number of members",
+            Self::RetainedMessage => "the size of a retained message",
+            Self::RetainedMessages => "the number of retained messages",
+            Self::RetainedTotal => "the total size of retained messages",
+            Self::Wills => "the total size of wills",
+            Self::Routes => "the total size of routes",
+            Self::Sessions => "the total size of sessions",
+            Self::SettingKey => "the length of a setting's key",
+            Self::SettingValue => "the length of a setting's value",
+            Self::Settings => "the number of settings",
+            Self::BanText => "the length of a ban's subject or reason",
+            Self::Bans => "the number of bans",
+            Self::Tokens => "the number of tokens",
+            Self::AuthorityCertificate => "the size of a CA certificate",
+            Self::AuthorityKey => "the size of a CA key",
+        })
+    }
+}

@@ -1,14 +1,18 @@
-//! Protocol timeouts, injected into cores (Raft members) and replicants (nodes that serve MQTT
-//! clients) through their settings.
+//! Protocol timeouts, injected into cores and replicants (nodes that serve MQTT clients) through
+//! their settings.
 //!
 //! A node may serve clients only while it holds a *lease* from the Raft leader. Without one it is
 //! *fenced*: it acknowledges nothing.
 //!
 //! Timeouts that decide replicated state are constants instead, because applying a Raft entry must
-//! not depend on local configuration. One is [`crate::protocol::control::MAX_EXPIRY_DECISION_AGE`],
-//! the time within which the leader's decision that a lease has expired must become an entry.
+//! not depend on local configuration. One is [`MAX_EXPIRY_DECISION_AGE`].
 
 use std::time::Duration;
+
+/// The longest time that may pass between the leader finding a lease expired and that decision
+/// becoming a Raft entry. An older decision is rejected. The limit is shorter than any election,
+/// because a new leader may have renewed the lease.
+pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
 
 /// The protocol timeouts of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

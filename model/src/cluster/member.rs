@@ -6,8 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::cluster::node_name::NodeName;
 use crate::ids::{Incarnation, NodeId, Timestamp};
-use crate::limits::{MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_VERSION_BYTES};
-use crate::state::reply::CommandLimit;
+use crate::limits::{CommandLimit, MAX_ADDRESS_BYTES, MAX_ADDRESSES, MAX_VERSION_BYTES};
 
 /// Length of an Ed25519 public key.
 pub const NODE_KEY_BYTES: usize = 32;

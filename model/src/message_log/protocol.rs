@@ -7,13 +7,13 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::frame::{self, Format, FrameError};
 use crate::ids::{Offset, Revision, Timestamp};
 use crate::limits::MAX_ENTRY_BYTES;
 use crate::message_log::{
     Assignment, GroupFetchRequest, MessageWriter, StoredMessage, read_messages,
 };
 use crate::protocol::feed::FeedRefusal;
-use crate::protocol::frame::{self, Format, FrameError};
 use crate::session::client_id::ClientId;
 
 // Each frame is marked with a four-letter tag and the version of its layout.

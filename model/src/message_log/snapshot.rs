@@ -10,10 +10,10 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::message_log::state::Progress;
 use crate::message_log::{ShardState, UnreleasedId};
-use crate::protocol::frame::{self, Format};
 use crate::state::schema::AppliedRequest;
 use crate::state::{CHUNK_BYTES, ChunkKind, ChunkOrder, RestoreError};
 
@@ -148,63 +148,59 @@ impl ShardSnapshot {
     }
 }
 
-impl ShardState {
-    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, and the
-    /// rows match the snapshot's digest.
-    pub fn restore(
-        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
-    ) -> Result<Self, RestoreError> {
-        let (mut state, mut order) = (Self::default(), ChunkOrder::default());
-        let mut recorded = Digest::EMPTY;
-        for bytes in chunks {
-            let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes.as_ref());
-            let chunk = chunk.map_err(|source| order.decode_error(source))?;
-            order.push(chunk.kind())?;
-            match chunk {
-                Chunk::Header {
+pub(super) fn restore(
+    chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Result<ShardState, RestoreError> {
+    let (mut state, mut order) = (ShardState::default(), ChunkOrder::default());
+    let mut recorded = Digest::EMPTY;
+    for bytes in chunks {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes.as_ref());
+        let chunk = chunk.map_err(|source| order.decode_error(source))?;
+        order.push(chunk.kind())?;
+        match chunk {
+            Chunk::Header {
+                revision,
+                chain_hash,
+                time,
+                next_offset,
+                trim_offset,
+            } => {
+                state.progress = Progress {
                     revision,
                     chain_hash,
                     time,
                     next_offset,
                     trim_offset,
-                } => {
-                    state.progress = Progress {
-                        revision,
-                        chain_hash,
-                        time,
-                        next_offset,
-                        trim_offset,
-                    };
-                }
-                Chunk::Requests(rows) => {
-                    for (node, applied) in rows {
-                        state.requests.insert(node, applied);
-                    }
-                }
-                Chunk::Publishers(rows) => {
-                    for (session, epoch) in rows {
-                        state.publishers.insert(session, epoch);
-                    }
-                }
-                Chunk::Unreleased(ids) => {
-                    for id in ids {
-                        state.unreleased.insert(id, ());
-                    }
-                }
-                Chunk::End { digest } => recorded = digest,
+                };
             }
+            Chunk::Requests(rows) => {
+                for (node, applied) in rows {
+                    state.requests.insert(node, applied);
+                }
+            }
+            Chunk::Publishers(rows) => {
+                for (session, epoch) in rows {
+                    state.publishers.insert(session, epoch);
+                }
+            }
+            Chunk::Unreleased(ids) => {
+                for id in ids {
+                    state.unreleased.insert(id, ());
+                }
+            }
+            Chunk::End { digest } => recorded = digest,
         }
-        order.finish()?;
-        let computed = state.digest();
-        if recorded != computed {
-            return Err(RestoreError::DigestMismatch { recorded, computed });
-        }
-        if state.progress.trim_offset > state.progress.next_offset {
-            let detail = String::from("the trim offset is beyond the end of the shard");
-            return Err(RestoreError::Inconsistent { detail });
-        }
-        Ok(state)
     }
+    order.finish()?;
+    let computed = state.digest();
+    if recorded != computed {
+        return Err(RestoreError::DigestMismatch { recorded, computed });
+    }
+    if state.progress.trim_offset > state.progress.next_offset {
+        let detail = String::from("the trim offset is beyond the end of the shard");
+        return Err(RestoreError::Inconsistent { detail });
+    }
+    Ok(state)
 }
 
 impl ShardChunkValidator {

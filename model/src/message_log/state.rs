@@ -8,11 +8,13 @@
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::limits::MAX_COMMANDS;
+use crate::message_log::snapshot;
 use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
+use crate::state::RestoreError;
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
 use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
-use crate::state::table::Table;
+use crate::table::Table;
 
 /// The metadata of a shard. Cloning takes constant time and yields an independent copy.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +58,14 @@ pub struct ShardApplied {
 }
 
 impl ShardState {
+    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, and the
+    /// rows match the snapshot's digest.
+    pub fn restore(
+        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Self, RestoreError> {
+        snapshot::restore(chunks)
+    }
+
     /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
         self.advance(revision, entry);

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use lz4_flex::block;
 
-use crate::protocol::frame::{self, Format, FrameError};
+use crate::frame::{self, Format, FrameError};
 
 /// A frame that wraps another frame. Its body is the uncompressed length (`u32`, little-endian)
 /// followed by an LZ4 block.
@@ -73,7 +73,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::protocol::frame::HEADER_BYTES;
+    use crate::frame::HEADER_BYTES;
 
     const TEST: Format = Format::new(*b"TEST", 1);
     const LIMIT: usize = 100_000;

@@ -10,19 +10,15 @@
 //! A node *owns* a client if it holds the client's session. The cluster numbers the certificate
 //! authorities (CAs) that sign node certificates with increasing *serials*.
 
-use std::time::Duration;
-
-use crate::cluster::node_name::NodeName;
-use crate::ids::{NodeId, Origin, Revision, Timestamp};
-use crate::protocol::frame::{self, Format, FrameError};
-use crate::session::client_id::ClientId;
-use crate::topic::filter::TopicFilter;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The longest time that may pass between the leader finding a lease expired and that decision
-/// becoming a Raft entry. An older decision is rejected. The limit is shorter than any election,
-/// because a new leader may have renewed the lease.
-pub const MAX_EXPIRY_DECISION_AGE: Duration = Duration::from_millis(500);
+use crate::cluster::node_name::NodeName;
+use crate::frame::{self, Format, FrameError};
+use crate::ids::{NodeId, Origin, Revision, Timestamp};
+use crate::session::client_id::ClientId;
+use crate::topic::filter::TopicFilter;
+
+pub use crate::session::report::{SessionBacklog, SessionReport};
 
 // The four-byte tag and the format version that identify each kind of frame.
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
@@ -113,33 +109,6 @@ pub struct SessionReports {
     pub sessions: Vec<SessionReport>,
     /// The number of persistent sessions in the cluster, not only on this page.
     pub total: u64,
-}
-
-/// The state of a persistent session, for the admin API.
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct SessionReport {
-    pub client: ClientId,
-    /// The node that the client is connected to, if any.
-    pub node: Option<NodeId>,
-    /// When the session expires unless the client reconnects.
-    pub expires: Option<Timestamp>,
-    /// The number of messages in the message log beyond the session's read positions, whether or
-    /// not they match its subscriptions.
-    pub lag: u64,
-    /// The unconsumed messages that match its subscriptions. `None` if they have not been counted.
-    pub backlog: Option<SessionBacklog>,
-    pub subscriptions: u64,
-    /// The first few topic filters. Filled only when a single session was requested.
-    pub filters: Vec<TopicFilter>,
-}
-
-/// The messages in the log that are waiting for one session.
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct SessionBacklog {
-    pub messages: u64,
-    pub bytes: u64,
-    /// If false, the counts are lower bounds.
-    pub complete: bool,
 }
 
 /// The state of a client, as reported by the node that owns it.

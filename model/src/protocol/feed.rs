@@ -1,6 +1,5 @@
-//! The feed protocol, with which a replicant (a node outside Raft) long-polls a core (a Raft
-//! member) for changes to the view, the part of the cluster state that brokers need. A revision is
-//! a Raft log index.
+//! The feed protocol, with which a replicant long-polls a core for changes to the view, the part of
+//! the cluster state that brokers need. A revision is a Raft log index.
 //!
 //! ```text
 //! Poll(after r) ── held until there is a revision beyond r ──> Update(r+1 ..= s)
@@ -14,9 +13,9 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::frame::{self, Format, FrameError};
 use crate::ids::{Digest, Revision};
 use crate::limits::MAX_ENTRY_BYTES;
-use crate::protocol::frame::{self, Format, FrameError};
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
@@ -132,6 +131,18 @@ pub enum FeedRefusal {
     TooLarge { bytes: u64, limit: u64 },
     #[error("this core is the leader; fetch large snapshots from another core if possible")]
     LeaderBusy,
+}
+
+impl FeedRefusal {
+    pub fn malformed(detail: impl ToString) -> Self {
+        let detail = detail.to_string();
+        Self::Malformed { detail }
+    }
+
+    pub fn unavailable(detail: impl ToString) -> Self {
+        let detail = detail.to_string();
+        Self::Unavailable { detail }
+    }
 }
 
 impl FeedRequest {

@@ -3,9 +3,9 @@
 //! writes several requests as one *batch*, which is one Raft entry. A request's *outcome* is the
 //! leader's response to it.
 
+use crate::frame::{self, Format, FrameError};
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
-use crate::protocol::frame::{Format, FrameError};
-use crate::protocol::{compression, frame};
+use crate::protocol::compression;
 use crate::state::command::{Batch, Request};
 use crate::state::reply::RequestOutcome;
 

@@ -8,7 +8,9 @@ pub(crate) mod totals;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::digest::RowHasher;
 use crate::ids::{Revision, Timestamp};
+use crate::table::Schema;
 use crate::topic::name::TopicName;
 
 /// A published message. Its MQTT 5 properties are stored as one encoded block, which the cluster
@@ -75,5 +77,27 @@ impl RetainedQuota {
 impl Message {
     pub fn bytes(&self) -> usize {
         self.payload.len() + self.properties.len()
+    }
+}
+
+/// The schema of the table of retained messages.
+pub(crate) struct RetainedMessages;
+
+impl Schema for RetainedMessages {
+    const TAG: u8 = 3;
+    type Key = TopicName;
+    type Value = Retained;
+
+    fn hash(key: &TopicName, retained: &Retained, hasher: &mut RowHasher) {
+        hasher.write_str(key.as_str());
+        hasher.write_u64(retained.revision.get());
+        hasher.write_u64(retained.message.qos as u64);
+        hasher.write_option(retained.message.expires.map(|time| time.get()));
+        hasher.write_bytes(&retained.message.payload);
+        hasher.write_bytes(&retained.message.properties);
+    }
+
+    fn row_bytes(key: &TopicName, retained: &Retained) -> usize {
+        retained.size(key) as usize
     }
 }

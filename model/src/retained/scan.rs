@@ -5,9 +5,8 @@
 
 use std::ops::Bound;
 
-use crate::retained::Retained;
-use crate::state::schema::RetainedMessages;
-use crate::state::table::Table;
+use crate::retained::{Retained, RetainedMessages};
+use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 

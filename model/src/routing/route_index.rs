@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::NodeId;
-use crate::state::schema::{RouteKey, Routes};
-use crate::state::table::Table;
+use crate::routing::route_table::{RouteKey, Routes};
+use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::{FilterIndex, MatchCache};
 

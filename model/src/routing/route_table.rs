@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use rkyv::{Archive, Deserialize, Serialize};
+
+use crate::digest::RowHasher;
 use crate::ids::{Digest, Incarnation, NodeId};
-use crate::state::schema::{RouteKey, Routes};
-use crate::state::table::{Table, take_rows};
+use crate::table::{Schema, Table, take_rows};
 use crate::topic::filter::TopicFilter;
 
 /// Approximate memory use of a route, excluding its filter text.
@@ -144,6 +146,32 @@ impl RouteTable {
             bytes += partition.bytes;
         }
         assert_eq!((self.digest, self.bytes), (digest, bytes));
+    }
+}
+
+/// Ordered by node first, so that the routes of one node are contiguous.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
+pub(crate) struct RouteKey {
+    pub node: NodeId,
+    pub filter: TopicFilter,
+}
+
+/// The schema of the route table.
+pub(crate) struct Routes;
+
+impl Schema for Routes {
+    const TAG: u8 = 2;
+    type Key = RouteKey;
+    type Value = Incarnation;
+
+    fn hash(key: &RouteKey, incarnation: &Incarnation, hasher: &mut RowHasher) {
+        hasher.write_u64(key.node.get());
+        hasher.write_u64(incarnation.get());
+        hasher.write_str(key.filter.as_str());
+    }
+
+    fn row_bytes(key: &RouteKey, _: &Incarnation) -> usize {
+        32 + key.filter.as_str().len()
     }
 }
 

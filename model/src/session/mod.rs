@@ -22,16 +22,18 @@
 pub mod client_id;
 pub(crate) mod cursors;
 pub mod owner;
+pub mod publish_id;
+pub mod report;
 pub mod will;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+use crate::digest::RowHasher;
 use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::will::Will;
-use crate::state::digest::RowHasher;
 use crate::topic::filter::TopicFilter;
 
 /// The session expiry interval that means "never expires".

@@ -25,9 +25,9 @@ use crate::ids::{
     ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
     Timestamp, TokenId,
 };
-use crate::message_log::PublishId;
 use crate::retained::{Message, RetainedQuota};
 use crate::session::client_id::ClientId;
+use crate::session::publish_id::PublishId;
 use crate::session::will::Will;
 use crate::session::{SessionCheckpoint, SessionRequest, SubscriptionRequest};
 use crate::topic::filter::TopicFilter;

@@ -1,6 +1,6 @@
-//! The part of the cluster state that only cores (the Raft members) hold: client owners, tombstones
-//! of removed nodes, applied requests, join tokens, certificate authorities, the event history,
-//! wills and persistent sessions.
+//! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
+//! applied requests, join tokens, certificate authorities, the event history, wills and persistent
+//! sessions.
 //!
 //! A client's *owner* is the node that serves it. The *digest* is a hash of the rows, used to check
 //! that all cores hold the same state.
@@ -9,17 +9,19 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use crate::cluster::event::Event;
-use crate::ids::{Digest, NodeId, Revision, Timestamp};
+use crate::digest::RowHasher;
+use crate::ids::{Digest, NodeId, Offset, Revision, Timestamp};
 use crate::limits::MAX_EVENTS;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::StoredWill;
-use crate::state::digest::RowHasher;
+use crate::session::{PersistentSession, PersistentSubscription, Subscription};
 use crate::state::schema::{
     Authorities, Events, Owners, Requests, Sessions, Subscriptions, Tokens, Tombstones, Wills,
 };
 use crate::state::session_index::SessionIndex;
-use crate::state::table::Table;
+use crate::table::Table;
+use crate::topic::filter::TopicFilter;
 
 /// Digest tag of the voter set; distinct from the tags of all tables.
 const VOTERS_TAG: u8 = 12;
@@ -56,6 +58,16 @@ pub(super) struct CoreRows {
     pub(super) subscriptions: Table<Subscriptions>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
+}
+
+/// A group's position in one shard of the message log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupCursor {
+    /// The revision (Raft log index) at which the group was created. The group receives only
+    /// messages published later.
+    pub since: Revision,
+    /// The group has consumed all messages below this offset.
+    pub next: Offset,
 }
 
 impl CoreRows {
@@ -200,6 +212,122 @@ impl CoreTables {
                 session.start_expiry(time);
             }
         });
+    }
+
+    /// The node that holds the session's reader routes: its owner, even while the client is
+    /// offline, so that disconnecting and reconnecting change no routes.
+    pub(super) fn reader_node(&self, client: &ClientId) -> Option<NodeId> {
+        self.rows.sessions.get(client)?;
+        self.owner(client).map(|owner| owner.node)
+    }
+
+    pub(super) fn subscription_bytes(&self, client: &ClientId) -> usize {
+        if !self.rows.sessions.contains(client) {
+            return 0;
+        }
+        self.subscriptions_of(client)
+            .map(|subscription| PersistentSubscription::size(client, &subscription.filter))
+            .sum()
+    }
+
+    pub(super) fn subscription(
+        &self,
+        client: &ClientId,
+        filter: &TopicFilter,
+    ) -> Option<PersistentSubscription> {
+        let key = (client.clone(), filter.clone());
+        self.rows.subscriptions.get(&key).copied()
+    }
+
+    pub(super) fn subscriptions_of(
+        &self,
+        client: &ClientId,
+    ) -> impl Iterator<Item = Subscription> + use<'_> {
+        let client = client.clone();
+        let from = (client.clone(), TopicFilter::min_value());
+        let rows = self.rows.subscriptions.range(from..);
+        let rows = rows.take_while(move |((row_client, _), _)| *row_client == client);
+        rows.map(|((_, filter), subscription)| Subscription {
+            filter: filter.clone(),
+            since: subscription.since,
+            params: subscription.params,
+        })
+    }
+
+    pub(super) fn logged_filters(
+        &self,
+        client: &ClientId,
+    ) -> impl Iterator<Item = TopicFilter> + use<'_> {
+        let subscriptions = self.subscriptions_of(client);
+        let logged = subscriptions.filter(Subscription::is_logged);
+        logged.map(|subscription| subscription.filter)
+    }
+
+    pub(super) fn set_subscription(
+        &mut self,
+        client: &ClientId,
+        filter: &TopicFilter,
+        subscription: PersistentSubscription,
+    ) {
+        let key = (self.intern_client_id(client), filter.clone());
+        if self.rows.subscriptions.insert(key, subscription).is_none() {
+            self.sessions.add_subscription(client, filter);
+        }
+    }
+
+    pub(super) fn remove_subscription(
+        &mut self,
+        client: &ClientId,
+        filter: &TopicFilter,
+    ) -> Option<PersistentSubscription> {
+        let key = (client.clone(), filter.clone());
+        let removed = self.rows.subscriptions.remove(&key)?;
+        self.sessions.remove_subscription(client, filter);
+        Some(removed)
+    }
+
+    pub(super) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
+        let client = self.intern_client_id(client);
+        if let Some(previous) = self.rows.sessions.get(&client) {
+            self.sessions.remove_session(&client, previous);
+        }
+        self.sessions.add_session(&client, &session);
+        self.rows.sessions.insert(client, session);
+    }
+
+    /// Returns an equal client ID that shares the allocation of the session's key, if there is one.
+    fn intern_client_id(&self, client: &ClientId) -> ClientId {
+        let stored = self.rows.sessions.stored_key(client);
+        stored.unwrap_or(client).clone()
+    }
+
+    pub(super) fn update_session(
+        &mut self,
+        client: &ClientId,
+        update: impl FnOnce(&mut PersistentSession),
+    ) {
+        if let Some(mut session) = self.rows.sessions.get(client).cloned() {
+            update(&mut session);
+            self.set_session(client, session);
+        }
+    }
+
+    pub(super) fn remove_session(&mut self, client: &ClientId) {
+        if let Some(removed) = self.rows.sessions.remove(client) {
+            self.sessions.remove_session(client, &removed);
+        }
+    }
+
+    pub(super) fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
+        let group = ClientId::for_group(filter);
+        let session = self.rows.sessions.get(&group)?;
+        let subscription = self.subscription(&group, &filter.unshared())?;
+        let mut cursors = session.cursors.iter();
+        let cursor = cursors.find(|cursor| cursor.shard == shard);
+        Some(GroupCursor {
+            since: subscription.since,
+            next: cursor.map_or_else(Default::default, |cursor| cursor.next),
+        })
     }
 
     /// Appends to the event history, dropping the oldest event if it is full. Events are keyed by

@@ -1,6 +1,6 @@
 //! The replicated state machine of the cluster: members, routes, client owners, sessions, retained
-//! messages and credentials. Every core (Raft member) applies the same entries and reaches the same
-//! state. The `view` is the subset that is streamed to replicants, the nodes outside Raft.
+//! messages and credentials. Every core applies the same entries and reaches the same state. The
+//! `view` is the subset that is streamed to replicants, the nodes outside Raft.
 //!
 //! ```text
 //! Batch -> apply: admit the request -> execute each command -> Change -> view
@@ -15,10 +15,10 @@
 //! `apply` handles every batch without failing, and is synchronous and deterministic. It reads no
 //! clock: the leader writes the time into each batch.
 //!
-//! - Input: `command`, `command_size`.
+//! - Input: `command`, `command_size`, `permissions`.
 //! - Output: `reply` (to the sender), `change` (to all nodes), `notice` (to a single node).
 //! - `apply`: the command handlers.
-//! - `view`, `core_tables`: the data, built on `table`, `schema` and `digest`.
+//! - `view`, `core_tables`: the data, in tables that `schema` defines.
 //! - `session_index`, `session_scan`: derived data and queries for persistent sessions.
 //! - `snapshot`, `consistency`: snapshots, and the invariants checked on restore.
 
@@ -28,27 +28,18 @@ pub mod command;
 pub mod command_size;
 mod consistency;
 mod core_tables;
-pub(crate) mod digest;
 pub mod notice;
+pub mod permissions;
 pub mod reply;
 pub(crate) mod schema;
 mod session_index;
 mod session_scan;
 pub(crate) mod snapshot;
-pub(crate) mod table;
 #[cfg(test)]
 mod tests;
 pub mod view;
 
 use std::collections::BTreeSet;
-
-pub use apply::groups::GroupCursor;
-pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSnapshot};
-pub use snapshot::chunk::ChunkValidator;
-pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
-pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
-pub(crate) use snapshot::writer::CHUNK_BYTES;
-pub use snapshot::writer::StateSnapshot;
 
 use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
@@ -58,13 +49,25 @@ use crate::limits::MAX_COMMANDS;
 use crate::mutant::{ActiveMutant, Mutant};
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::state::apply::execute::Execution;
+use crate::state::apply::admission::admit;
+use crate::state::apply::execute::execute;
+use crate::state::apply::sessions::EXPIRY_GRACE_MS;
+use crate::state::apply::transaction::Transaction;
 use crate::state::change::Change;
 use crate::state::command::{Batch, Request};
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::reply::{Applied, Replies, RequestOutcome, RequestRejection};
 use crate::state::schema::AppliedRequest;
 use crate::state::view::ClusterView;
+use crate::topic::filter::TopicFilter;
+
+pub use core_tables::GroupCursor;
+pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSnapshot};
+pub use snapshot::chunk::ChunkValidator;
+pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
+pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
+pub(crate) use snapshot::writer::CHUNK_BYTES;
+pub use snapshot::writer::StateSnapshot;
 
 /// How long an expired retained message stays in the state before it is removed.
 pub const RETAINED_EXPIRY_GRACE_MS: u64 = 60_000;
@@ -108,6 +111,18 @@ impl ClusterState {
             CoreTables::from_rows(CoreRows::default()),
             hash_seed,
         )
+    }
+
+    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
+    /// match the snapshot's digest, and the invariants between tables hold.
+    ///
+    /// `hash_seed` seeds the in-memory topic index and does not affect results.
+    pub fn restore(
+        hash_seed: u64,
+        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Self, RestoreError> {
+        let (progress, view, core) = snapshot::restore::restore(hash_seed, chunks)?;
+        Ok(Self::from_parts(progress, view, core, hash_seed))
     }
 
     fn from_parts(progress: Progress, view: ClusterView, core: CoreTables, hash_seed: u64) -> Self {
@@ -242,9 +257,9 @@ impl ClusterState {
             return Ok(replies.clone());
         }
         // Rejects senders that are unknown, removed or down, or that have restarted since.
-        self.admit(request)?;
+        admit(&self.view, &self.core, request)?;
         self.check_sequence(request)?;
-        let mut execution = Execution {
+        let mut tx = Transaction {
             view: &mut self.view,
             core: &mut self.core,
             changes: &mut applied.changes,
@@ -252,8 +267,6 @@ impl ClusterState {
             origin,
             revision,
             time: self.progress.time,
-            // The size of the wills and subscriptions that this request has processed so far while
-            // claiming client IDs. It is checked against a per-request limit.
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
             mutant: self.mutant,
@@ -264,7 +277,7 @@ impl ClusterState {
             replies: request
                 .commands
                 .iter()
-                .map(|command| execution.execute(command))
+                .map(|command| execute(&mut tx, command))
                 .collect(),
         };
         self.cache_replies(request, &replies);
@@ -359,6 +372,44 @@ impl ClusterState {
 
     pub fn owner_count(&self) -> usize {
         self.core.rows.owners.len()
+    }
+
+    pub fn session_count(&self) -> usize {
+        self.core.rows.sessions.len()
+    }
+
+    /// Whether any session is past its expiry and grace period, so that `ExpireSessions` should be
+    /// proposed.
+    pub fn has_expired_sessions(&self, now: Timestamp) -> bool {
+        let cutoff = now.minus_millis(EXPIRY_GRACE_MS);
+        self.core.sessions.oldest_expired(cutoff).is_some()
+    }
+
+    /// Takes a point-in-time copy of all sessions, which can be scanned without blocking the state
+    /// machine.
+    pub fn sessions_snapshot(&self) -> SessionsSnapshot {
+        SessionsSnapshot {
+            sessions: self.core.rows.sessions.clone(),
+            subscriptions: self.core.rows.subscriptions.clone(),
+        }
+    }
+
+    /// The session's filters that are served from the message log. `None` if `node` does not own
+    /// the client.
+    pub fn logged_filters(&self, node: NodeId, client: &ClientId) -> Option<Vec<TopicFilter>> {
+        self.core.owner(client).filter(|owner| owner.node == node)?;
+        Some(self.core.logged_filters(client).collect())
+    }
+
+    /// The revision at which the session subscribed to `filter`.
+    pub fn subscribed_since(&self, client: &ClientId, filter: &TopicFilter) -> Option<Revision> {
+        let subscription = self.core.subscription(client, filter);
+        subscription.map(|subscription| subscription.since)
+    }
+
+    /// The group's position in `shard`, or `None` if the group is not served from the log.
+    pub fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
+        self.core.group_cursor(filter, shard)
     }
 
     /// The nodes that were removed and cannot rejoin under the same ID.

@@ -16,6 +16,8 @@ use crate::session::will::Will;
 use crate::state::change::Change;
 use crate::state::notice::Notice;
 
+pub use crate::limits::CommandLimit;
+
 /// The result of applying one entry to the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
@@ -152,30 +154,6 @@ pub enum Rejection {
     UserMismatch,
 }
 
-/// The size or count limit that a command exceeded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum CommandLimit {
-    MemberAddresses,
-    MemberAddress,
-    MemberVersion,
-    Members,
-    RetainedMessage,
-    RetainedTotal,
-    SettingKey,
-    SettingValue,
-    Settings,
-    BanText,
-    Bans,
-    Tokens,
-    AuthorityCertificate,
-    AuthorityKey,
-    RetainedMessages,
-    Wills,
-    /// A route is a topic filter and a node that needs its messages.
-    Routes,
-    Sessions,
-}
-
 /// Why a whole request was rejected without executing any of its commands. `node` is the sender,
 /// and `found` is the value that its request carried.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
@@ -207,29 +185,4 @@ pub enum RequestRejection {
     StaleSequence { found: Sequence, last: Sequence },
     #[error("a request of {commands} commands exceeds the limit of {limit}")]
     TooManyCommands { commands: u64, limit: u64 },
-}
-
-impl std::fmt::Display for CommandLimit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::MemberAddresses => "the number of a member's addresses",
-            Self::MemberAddress => "the length of a member's address",
-            Self::MemberVersion => "the length of a member's version",
-            Self::Members => "the number of members",
-            Self::RetainedMessage => "the size of a retained message",
-            Self::RetainedMessages => "the number of retained messages",
-            Self::RetainedTotal => "the total size of retained messages",
-            Self::Wills => "the total size of wills",
-            Self::Routes => "the total size of routes",
-            Self::Sessions => "the total size of sessions",
-            Self::SettingKey => "the length of a setting's key",
-            Self::SettingValue => "the length of a setting's value",
-            Self::Settings => "the number of settings",
-            Self::BanText => "the length of a ban's subject or reason",
-            Self::Bans => "the number of bans",
-            Self::Tokens => "the number of tokens",
-            Self::AuthorityCertificate => "the size of a CA certificate",
-            Self::AuthorityKey => "the size of a CA key",
-        })
-    }
 }

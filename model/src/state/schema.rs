@@ -1,4 +1,4 @@
-//! The [`Schema`] of each replicated table: its key and value types, how a row is hashed into the
+//! The [`Schema`] of most replicated tables: key and value types, how a row is hashed into the
 //! table's digest, and the row's approximate size in a snapshot. The constants in `row_bytes` are
 //! rough estimates.
 //!
@@ -19,25 +19,20 @@ use crate::cluster::candidate::JoinCredential;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::token::Token;
+use crate::digest::RowHasher;
 use crate::ids::{Epoch, Incarnation, NodeId, Revision, Sequence, SessionId, TokenId};
-use crate::message_log::UnreleasedId;
-use crate::retained::Retained;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
+use crate::session::publish_id::UnreleasedId;
 use crate::session::will::{StoredWill, Will};
 use crate::session::{PersistentSession, PersistentSubscription};
-use crate::state::digest::RowHasher;
 use crate::state::reply::{Rejection, Replies, Reply};
-use crate::state::table::Schema;
+use crate::table::Schema;
 use crate::topic::filter::TopicFilter;
-use crate::topic::name::TopicName;
 
 /// The nodes of the cluster. A member's `election_slot` staggers its Raft election timeout, and
 /// `retiring` means that it is leaving.
 pub(crate) struct Members;
-/// The topic filters for which each node has subscribers, with the incarnation that added each.
-pub(crate) struct Routes;
-pub(crate) struct RetainedMessages;
 /// The client IDs, users and addresses that may not connect.
 pub(crate) struct Bans;
 pub(crate) struct Settings;
@@ -64,13 +59,6 @@ pub(crate) struct Unreleased;
 /// In a message log shard: the highest epoch seen for each publishing session, used to reject
 /// writes from its former owners.
 pub(crate) struct Publishers;
-
-/// Ordered by node first, so that the routes of one node are contiguous.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
-pub(crate) struct RouteKey {
-    pub node: NodeId,
-    pub filter: TopicFilter,
-}
 
 /// The last applied request of a node, with its replies.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -103,41 +91,6 @@ impl Schema for Members {
 
     fn row_bytes(_: &NodeId, _: &Member) -> usize {
         256
-    }
-}
-
-impl Schema for Routes {
-    const TAG: u8 = 2;
-    type Key = RouteKey;
-    type Value = Incarnation;
-
-    fn hash(key: &RouteKey, incarnation: &Incarnation, hasher: &mut RowHasher) {
-        hasher.write_u64(key.node.get());
-        hasher.write_u64(incarnation.get());
-        hasher.write_str(key.filter.as_str());
-    }
-
-    fn row_bytes(key: &RouteKey, _: &Incarnation) -> usize {
-        32 + key.filter.as_str().len()
-    }
-}
-
-impl Schema for RetainedMessages {
-    const TAG: u8 = 3;
-    type Key = TopicName;
-    type Value = Retained;
-
-    fn hash(key: &TopicName, retained: &Retained, hasher: &mut RowHasher) {
-        hasher.write_str(key.as_str());
-        hasher.write_u64(retained.revision.get());
-        hasher.write_u64(retained.message.qos as u64);
-        hasher.write_option(retained.message.expires.map(|time| time.get()));
-        hasher.write_bytes(&retained.message.payload);
-        hasher.write_bytes(&retained.message.properties);
-    }
-
-    fn row_bytes(key: &TopicName, retained: &Retained) -> usize {
-        retained.size(key) as usize
     }
 }
 

@@ -12,11 +12,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use crate::ids::{Epoch, Offset, Revision, SessionId};
-use crate::protocol::control::SessionReport;
 use crate::session::client_id::ClientId;
+use crate::session::report::SessionReport;
 use crate::session::{Cursor, PersistentSession, PersistentSubscription, is_logged};
 use crate::state::schema::{Sessions, Subscriptions};
-use crate::state::table::Table;
+use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 
 /// A session whose cursor holds back the trimming of a message log shard.

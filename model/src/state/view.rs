@@ -1,5 +1,5 @@
 //! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
-//! cluster state that cores (Raft members) stream to replicants (all other nodes).
+//! cluster state that cores stream to replicants (all other nodes).
 //!
 //! A *route* pairs a topic filter with its *holder*, the destination of matching messages. A holder
 //! is identified by a `NodeId`, so the code often calls it `node`. There are three kinds:
@@ -22,19 +22,19 @@ use std::sync::OnceLock;
 use crate::cluster::Cluster;
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::cluster::member::Member;
+use crate::digest::RowHasher;
 use crate::ids::{Digest, Incarnation, NodeId, Revision, Timestamp};
 use crate::limits::{MAX_RETAINED_BYTES, MAX_RETAINED_PAYLOAD_BYTES, MAX_ROUTE_BYTES};
 use crate::retained::scan::{self, ScanResult};
 use crate::retained::totals::RetainedTotals;
-use crate::retained::{self, Retained, RetainedQuota};
+use crate::retained::{self, Retained, RetainedMessages, RetainedQuota};
 use crate::routing::route_index::{RouteIndex, Target};
 use crate::routing::route_list::RouteList;
-use crate::routing::route_table::{RouteTable, route_bytes};
+use crate::routing::route_table::{RouteKey, RouteTable, route_bytes};
 use crate::state::change::Change;
-use crate::state::digest::RowHasher;
 use crate::state::reply::CommandLimit;
-use crate::state::schema::{Bans, Members, RetainedMessages, RouteKey, Settings};
-use crate::state::table::Table;
+use crate::state::schema::{Bans, Members, Settings};
+use crate::table::Table;
 use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
 use crate::topic::name::TopicName;

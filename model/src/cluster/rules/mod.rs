@@ -1,21 +1,19 @@
 //! Membership and ownership rules, as pure functions.
 //!
-//! Rules that every replica must evaluate identically are called by the state machine. Cores (the
-//! Raft members) also use the rules to decide which commands to propose.
+//! Rules that every replica must evaluate identically are called by the state machine. Cores also
+//! use the rules to decide which commands to propose.
 //!
 //! - `bootstrap`: how new cores agree on which of them creates the cluster.
 //! - `join`, `token`, `slot`: admitting a node and assigning the slot that staggers its elections.
 //! - `leave`, `autoclean`: removing a node without losing the quorum.
 //! - `reconcile`: moving the Raft voters and learners towards the member table.
 //! - `claim`: which node owns an MQTT client ID.
-//! - `permissions`: which commands a replicant (a node that only serves MQTT clients) may propose.
 
 mod autoclean;
 mod bootstrap;
 mod claim;
 mod join;
 mod leave;
-mod permissions;
 mod reconcile;
 mod slot;
 mod token;
@@ -25,7 +23,6 @@ pub use bootstrap::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may
 pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
 pub use join::{JoinRefusal, check_join};
 pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
-pub use permissions::may_replicant_propose;
 pub use reconcile::{RaftMembership, ReconcileStep, next_step};
 pub(crate) use slot::{find_invalid_slot, lowest_free_slot};
 pub use token::{TokenRefusal, check_token};

@@ -1,9 +1,6 @@
 //! Handlers for the Raft commands that add and remove the cluster's certificate authorities, which
 //! sign node certificates. There is normally one; during a rotation both the old and the new one
 //! are trusted. Each is identified by a *serial*, counting from 1.
-//!
-//! `Execution` is the context in which a committed command is applied. Its `view` holds the tables
-//! that all nodes replicate, and its `core` those that only Raft members hold.
 
 use std::collections::BTreeSet;
 
@@ -11,76 +8,74 @@ use crate::cluster::authority::{CertificateAuthority, SecretKey};
 use crate::cluster::event::EventKind;
 use crate::ids::NodeId;
 use crate::limits::{MAX_AUTHORITIES, MAX_AUTHORITY_CERTIFICATE_BYTES, MAX_AUTHORITY_KEY_BYTES};
-use crate::state::apply::execute::{CommandResult, Execution, too_large};
+use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
-impl Execution<'_> {
-    /// Adds the authority with the next serial. Repeating an identical command succeeds.
-    pub(in crate::state) fn add_authority(
-        &mut self,
-        serial: u32,
-        certificate: &[u8],
-        key: &SecretKey,
-    ) -> CommandResult {
-        if certificate.len() > MAX_AUTHORITY_CERTIFICATE_BYTES {
-            let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
-            return Err(too_large(CommandLimit::AuthorityCertificate, limit));
-        }
-        if key.as_bytes().len() > MAX_AUTHORITY_KEY_BYTES {
-            return Err(too_large(
-                CommandLimit::AuthorityKey,
-                MAX_AUTHORITY_KEY_BYTES,
-            ));
-        }
-        let authority = CertificateAuthority {
-            certificate: certificate.to_vec(),
-            key: key.clone(),
-        };
-        let authorities = &mut self.core.rows.authorities;
-        if authorities.get(&serial) == Some(&authority) {
-            return Ok(Reply::Done);
-        }
-        // The limit is two, so a full table means that the previous rotation has not finished.
-        if authorities.len() >= MAX_AUTHORITIES {
-            return Err(Rejection::RotationInProgress);
-        }
-        let newest = authorities.last().map_or(0, |(newest, _)| *newest);
-        if newest.checked_add(1) != Some(serial) {
-            let expected = newest.saturating_add(1);
-            return Err(Rejection::WrongAuthoritySerial { expected });
-        }
-        authorities.insert(serial, authority);
-        self.record_event(EventKind::AuthorityAdded { serial });
-        Ok(Reply::Done)
+/// Adds the authority with the next serial. Repeating an identical command succeeds.
+pub(super) fn add_authority(
+    tx: &mut Transaction<'_>,
+    serial: u32,
+    certificate: &[u8],
+    key: &SecretKey,
+) -> CommandResult {
+    if certificate.len() > MAX_AUTHORITY_CERTIFICATE_BYTES {
+        let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
+        return Err(too_large(CommandLimit::AuthorityCertificate, limit));
     }
+    if key.as_bytes().len() > MAX_AUTHORITY_KEY_BYTES {
+        return Err(too_large(
+            CommandLimit::AuthorityKey,
+            MAX_AUTHORITY_KEY_BYTES,
+        ));
+    }
+    let authority = CertificateAuthority {
+        certificate: certificate.to_vec(),
+        key: key.clone(),
+    };
+    let authorities = &mut tx.core.rows.authorities;
+    if authorities.get(&serial) == Some(&authority) {
+        return Ok(Reply::Done);
+    }
+    // The limit is two, so a full table means that the previous rotation has not finished.
+    if authorities.len() >= MAX_AUTHORITIES {
+        return Err(Rejection::RotationInProgress);
+    }
+    let newest = authorities.last().map_or(0, |(newest, _)| *newest);
+    if newest.checked_add(1) != Some(serial) {
+        let expected = newest.saturating_add(1);
+        return Err(Rejection::WrongAuthoritySerial { expected });
+    }
+    authorities.insert(serial, authority);
+    tx.record_event(EventKind::AuthorityAdded { serial });
+    Ok(Reply::Done)
+}
 
-    /// Removes an old authority, provided that `renewed` lists every member as having a certificate
-    /// from the new one. Removing an authority that is already gone succeeds.
-    pub(in crate::state) fn remove_authority(
-        &mut self,
-        serial: u32,
-        renewed: &[NodeId],
-    ) -> CommandResult {
-        let authorities = &self.core.rows.authorities;
-        if authorities
-            .last()
-            .is_some_and(|(newest, _)| *newest == serial)
-        {
-            return Err(Rejection::NewestAuthority);
-        }
-        if authorities.get(&serial).is_none() {
-            return Ok(Reply::Done);
-        }
-        let renewed: BTreeSet<NodeId> = renewed.iter().copied().collect();
-        let members = self.view.members();
-        let not_renewed = members
-            .map(|member| member.id)
-            .find(|id| !renewed.contains(id));
-        if let Some(node) = not_renewed {
-            return Err(Rejection::AuthorityInUse { node });
-        }
-        self.core.rows.authorities.remove(&serial);
-        self.record_event(EventKind::AuthorityRemoved { serial });
-        Ok(Reply::Done)
+/// Removes an old authority, provided that `renewed` lists every member as having a certificate
+/// from the new one. Removing an authority that is already gone succeeds.
+pub(super) fn remove_authority(
+    tx: &mut Transaction<'_>,
+    serial: u32,
+    renewed: &[NodeId],
+) -> CommandResult {
+    let authorities = &tx.core.rows.authorities;
+    if authorities
+        .last()
+        .is_some_and(|(newest, _)| *newest == serial)
+    {
+        return Err(Rejection::NewestAuthority);
     }
+    if authorities.get(&serial).is_none() {
+        return Ok(Reply::Done);
+    }
+    let renewed: BTreeSet<NodeId> = renewed.iter().copied().collect();
+    let members = tx.view.members();
+    let not_renewed = members
+        .map(|member| member.id)
+        .find(|id| !renewed.contains(id));
+    if let Some(node) = not_renewed {
+        return Err(Rejection::AuthorityInUse { node });
+    }
+    tx.core.rows.authorities.remove(&serial);
+    tx.record_event(EventKind::AuthorityRemoved { serial });
+    Ok(Reply::Done)
 }

@@ -5,20 +5,16 @@
 //! with the claim, so that another node can publish them if the owner fails. Such a will gets a
 //! *due* time, when its delay ends. It is then *offered* to a live node, which must *take* it out
 //! of the state before publishing it, so that only one node does.
-//!
-//! `Execution` is the context of one request, which is a list of commands from the node `origin`.
-//! Its `core` field holds the tables stored only on Raft members, `view` holds the tables
-//! replicated to every node, and `notices` collects notifications for individual nodes.
 
-use crate::cluster::rules;
-use crate::cluster::rules::ClaimRefusal;
+use crate::cluster::rules::{self, ClaimRefusal};
 use crate::ids::{Epoch, NodeId};
 use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::session::will::{StoredWill, Will};
-use crate::state::apply::execute::{CommandResult, Execution, too_large};
+use crate::state::apply::sessions;
+use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
@@ -27,201 +23,194 @@ const MAX_WILLS_PER_OFFER: usize = 1_000;
 /// An offered will that has not been taken after this delay becomes due again.
 const WILL_REOFFER_DELAY_MS: u64 = 3_000;
 
-impl Execution<'_> {
-    /// Claims a client ID without a persistent session, deleting any existing session. An unexpired
-    /// session that belongs to a user is protected: only a `ClaimSession` by that user may replace
-    /// it.
-    pub(in crate::state) fn claim(
-        &mut self,
-        client: &ClientId,
-        expected_epoch: Option<Epoch>,
-        will: Option<&Will>,
-    ) -> CommandResult {
-        let session = self.core.rows.sessions.get(client);
-        // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
-        // subscription, which no client may claim.
-        if client.to_group().is_some() {
-            return Err(Rejection::UserMismatch);
-        }
-        if session.is_some_and(|session| session.user.is_some() && !session.has_expired(self.time))
-        {
-            return Err(Rejection::UserMismatch);
-        }
-        // `touches_subscriptions` is `true`, because deleting the session also deletes its
-        // subscriptions.
-        self.check_claim(client, expected_epoch, will, true)?;
-        self.delete_session(client);
-        Ok(self.grant_without_session(client, will))
+/// Claims a client ID without a persistent session, deleting any existing session. An unexpired
+/// session that belongs to a user is protected: only a `ClaimSession` by that user may replace
+/// it.
+pub(super) fn claim(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    expected_epoch: Option<Epoch>,
+    will: Option<&Will>,
+) -> CommandResult {
+    let session = tx.core.rows.sessions.get(client);
+    // An ID of the form `$share/GROUP/FILTER` names the internal session of a shared
+    // subscription, which no client may claim.
+    if client.to_group().is_some() {
+        return Err(Rejection::UserMismatch);
     }
-
-    /// Grants a claim without a session. The reply carries the previous connection's will, if any.
-    pub(in crate::state) fn grant_without_session(
-        &mut self,
-        client: &ClientId,
-        will: Option<&Will>,
-    ) -> Reply {
-        let (epoch, previous_will) = self.transfer_ownership(client, will);
-        match previous_will {
-            Some(will) => Reply::ClaimedWithPreviousWill { epoch, will },
-            None => Reply::Claimed { epoch },
-        }
+    if session.is_some_and(|session| session.user.is_some() && !session.has_expired(tx.time)) {
+        return Err(Rejection::UserMismatch);
     }
+    // `touches_subscriptions` is `true`, because deleting the session also deletes its
+    // subscriptions.
+    check_claim(tx, client, expected_epoch, will, true)?;
+    sessions::delete_session(tx, client);
+    Ok(grant_without_session(tx, client, will))
+}
 
-    /// Checks that the claim expects the current epoch and stays within the size limits.
-    ///
-    /// The claims of one request may together take over `MAX_CLAIM_BYTES` of existing wills and
-    /// subscriptions; `claimed_bytes` is the total so far. The first claim that takes over anything
-    /// may exceed this budget, so that every claim can eventually succeed. Subscriptions count only
-    /// if `touches_subscriptions` is set, meaning that the claim returns them in its reply, moves
-    /// them to another node or deletes them.
-    pub(in crate::state) fn check_claim(
-        &mut self,
-        client: &ClientId,
-        expected_epoch: Option<Epoch>,
-        will: Option<&Will>,
-        touches_subscriptions: bool,
-    ) -> Result<(), Rejection> {
-        let current_owner = self.core.owner(client);
-        // A mutant is a deliberate bug, injected to verify that the tests detect it.
-        let expected_epoch = match self.mutant.is(Mutant::ClaimWithoutCompare) {
-            true => current_owner.map(|owner| owner.epoch),
-            false => expected_epoch,
+/// Grants a claim without a session. The reply carries the previous connection's will, if any.
+pub(super) fn grant_without_session(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    will: Option<&Will>,
+) -> Reply {
+    let (epoch, previous_will) = transfer_ownership(tx, client, will);
+    match previous_will {
+        Some(will) => Reply::ClaimedWithPreviousWill { epoch, will },
+        None => Reply::Claimed { epoch },
+    }
+}
+
+/// Checks that the claim expects the current epoch and stays within the size limits.
+///
+/// The claims of one request may together take over `MAX_CLAIM_BYTES` of existing wills and
+/// subscriptions; `claimed_bytes` is the total so far. The first claim that takes over anything
+/// may exceed this budget, so that every claim can eventually succeed. Subscriptions count only
+/// if `touches_subscriptions` is set, meaning that the claim returns them in its reply, moves
+/// them to another node or deletes them.
+pub(super) fn check_claim(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    expected_epoch: Option<Epoch>,
+    will: Option<&Will>,
+    touches_subscriptions: bool,
+) -> Result<(), Rejection> {
+    let current_owner = tx.core.owner(client);
+    // A mutant is a deliberate bug, injected to verify that the tests detect it.
+    let expected_epoch = match tx.mutant.is(Mutant::ClaimWithoutCompare) {
+        true => current_owner.map(|owner| owner.epoch),
+        false => expected_epoch,
+    };
+    rules::check_claim(current_owner, expected_epoch, tx.revision).map_err(claim_lost)?;
+    // The size of the previous connection's will, not of the new `will`.
+    let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
+    let claim_bytes = match touches_subscriptions {
+        true => will_bytes + tx.core.subscription_bytes(client),
+        false => will_bytes,
+    };
+    if claim_bytes > 0 && tx.claimed_bytes > 0 && tx.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES {
+        // Over budget: reject with the current epoch, so that the node retries in its next
+        // request.
+        let current_epoch = current_owner.map(|owner| owner.epoch);
+        return Err(Rejection::ClaimLost {
+            current: current_epoch,
+        });
+    }
+    // The new will must fit within the limit on the total size of all stored wills.
+    if let Some(will) = will
+        && tx.core.will_bytes() + StoredWill::new(will, tx.revision).size(client) > MAX_WILL_BYTES
+    {
+        return Err(too_large(CommandLimit::Wills, MAX_WILL_BYTES));
+    }
+    tx.claimed_bytes += claim_bytes;
+    Ok(())
+}
+
+/// Makes the requesting node the client's owner and notifies the previous owner. Returns the
+/// new epoch and the will of the previous connection.
+pub(super) fn transfer_ownership(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    will: Option<&Will>,
+) -> (Epoch, Option<Will>) {
+    let epoch = Epoch::new(tx.revision);
+    let current_owner = tx.core.owner(client);
+    if let Some(previous) = current_owner.filter(|previous| previous.node != tx.origin.node) {
+        let client = client.clone();
+        let notice = Notice::TakenOver { client, epoch };
+        tx.notices.push((previous.node, notice));
+    }
+    let owner = Owner {
+        node: tx.origin.node,
+        incarnation: tx.origin.incarnation,
+        epoch,
+    };
+    tx.core.set_owner(client, owner);
+    let previous_will = tx.core.remove_will(client);
+    if let Some(will) = will {
+        tx.core.set_will(client, StoredWill::new(will, tx.revision));
+    }
+    (epoch, previous_will.map(|stored| stored.will))
+}
+
+/// Releases a claim and deletes the client's session and will. If the will is to be published,
+/// the owner must take it (`take_will`) before releasing the claim.
+pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch) -> CommandResult {
+    let current_owner = tx.core.owner(client);
+    rules::check_release(current_owner, tx.origin, epoch).map_err(claim_lost)?;
+    sessions::delete_session(tx, client);
+    tx.core.release(client);
+    tx.core.remove_will(client);
+    Ok(Reply::Done)
+}
+
+/// Removes a will so that the requesting node can publish or discard it. While the client's
+/// owner is up, the will has no due time and only the owner may take it. Once the will has a
+/// due time, any node may.
+pub(super) fn take_will(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+) -> CommandResult {
+    let stored = tx.core.will(client);
+    let stored = stored.filter(|stored| stored.epoch == epoch);
+    let owner = tx.core.owner(client);
+    let is_owner = owner.is_some_and(|owner| owner.node == tx.origin.node);
+    if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
+        return Err(Rejection::NoSuchWill);
+    }
+    tx.core.remove_will(client);
+    Ok(Reply::Done)
+}
+
+/// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
+pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult {
+    let member = tx.view.member(to);
+    // Only a replicant, a node that serves MQTT clients, can publish wills.
+    if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
+        return Err(Rejection::NotAMember { node: to });
+    }
+    let mut bytes = 0;
+    for _ in 0..MAX_WILLS_PER_OFFER {
+        let Some((client, stored)) = tx.core.oldest_due_will(tx.time) else {
+            break;
         };
-        rules::check_claim(current_owner, expected_epoch, self.revision).map_err(claim_lost)?;
-        // The size of the previous connection's will, not of the new `will`.
-        let will_bytes = self
-            .core
-            .will(client)
-            .map_or(0, |stored| stored.will.bytes());
-        let claim_bytes = match touches_subscriptions {
-            true => will_bytes + self.core.subscription_bytes(client),
-            false => will_bytes,
+        let size = stored.size(&client);
+        if bytes > 0 && bytes + size > MAX_CLAIM_BYTES {
+            break;
+        }
+        bytes += size;
+        let notice = Notice::WillDue {
+            client: client.clone(),
+            will: stored.will.clone(),
+            epoch: stored.epoch,
         };
-        if claim_bytes > 0
-            && self.claimed_bytes > 0
-            && self.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES
-        {
-            // Over budget: reject with the current epoch, so that the node retries in its next
-            // request.
-            let current_epoch = current_owner.map(|owner| owner.epoch);
-            return Err(Rejection::ClaimLost {
-                current: current_epoch,
-            });
-        }
-        // The new will must fit within the limit on the total size of all stored wills.
-        if let Some(will) = will
-            && self.core.will_bytes() + StoredWill::new(will, self.revision).size(client)
-                > MAX_WILL_BYTES
-        {
-            return Err(too_large(CommandLimit::Wills, MAX_WILL_BYTES));
-        }
-        self.claimed_bytes += claim_bytes;
-        Ok(())
+        tx.notices.push((to, notice));
+        let due = Some(tx.time.plus_millis(WILL_REOFFER_DELAY_MS));
+        tx.core.set_will(&client, StoredWill { due, ..stored });
     }
+    Ok(Reply::Done)
+}
 
-    /// Makes the requesting node the client's owner and notifies the previous owner. Returns the
-    /// new epoch and the will of the previous connection.
-    pub(in crate::state) fn transfer_ownership(
-        &mut self,
-        client: &ClientId,
-        will: Option<&Will>,
-    ) -> (Epoch, Option<Will>) {
-        let epoch = Epoch::new(self.revision);
-        let current_owner = self.core.owner(client);
-        if let Some(previous) = current_owner.filter(|previous| previous.node != self.origin.node) {
-            let client = client.clone();
-            let notice = Notice::TakenOver { client, epoch };
-            self.notices.push((previous.node, notice));
-        }
-        let owner = Owner {
-            node: self.origin.node,
-            incarnation: self.origin.incarnation,
-            epoch,
-        };
-        self.core.set_owner(client, owner);
-        let previous_will = self.core.remove_will(client);
-        if let Some(will) = will {
-            self.core
-                .set_will(client, StoredWill::new(will, self.revision));
-        }
-        (epoch, previous_will.map(|stored| stored.will))
+/// Tells the client's owner to disconnect it, or deletes its session if it has no owner.
+pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult {
+    if client.to_group().is_some() {
+        // The session of a shared subscription group ends only when its members have left.
+        return Err(Rejection::NoSuchClient);
     }
-
-    /// Releases a claim and deletes the client's session and will. If the will is to be published,
-    /// the owner must take it (`take_will`) before releasing the claim.
-    pub(in crate::state) fn release(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
-        let current_owner = self.core.owner(client);
-        rules::check_release(current_owner, self.origin, epoch).map_err(claim_lost)?;
-        self.delete_session(client);
-        self.core.release(client);
-        self.core.remove_will(client);
-        Ok(Reply::Done)
-    }
-
-    /// Removes a will so that the requesting node can publish or discard it. While the client's
-    /// owner is up, the will has no due time and only the owner may take it. Once the will has a
-    /// due time, any node may.
-    pub(in crate::state) fn take_will(&mut self, client: &ClientId, epoch: Epoch) -> CommandResult {
-        let stored = self.core.will(client);
-        let stored = stored.filter(|stored| stored.epoch == epoch);
-        let owner = self.core.owner(client);
-        let is_owner = owner.is_some_and(|owner| owner.node == self.origin.node);
-        if !stored.is_some_and(|stored| stored.due.is_some() || is_owner) {
-            return Err(Rejection::NoSuchWill);
-        }
-        self.core.remove_will(client);
-        Ok(Reply::Done)
-    }
-
-    /// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
-    pub(in crate::state) fn offer_wills(&mut self, to: NodeId) -> CommandResult {
-        let member = self.view.member(to);
-        // Only a replicant, a node that serves MQTT clients, can publish wills.
-        if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
-            return Err(Rejection::NotAMember { node: to });
-        }
-        let mut bytes = 0;
-        for _ in 0..MAX_WILLS_PER_OFFER {
-            let Some((client, stored)) = self.core.oldest_due_will(self.time) else {
-                break;
-            };
-            let size = stored.size(&client);
-            if bytes > 0 && bytes + size > MAX_CLAIM_BYTES {
-                break;
-            }
-            bytes += size;
-            let notice = Notice::WillDue {
-                client: client.clone(),
-                will: stored.will.clone(),
-                epoch: stored.epoch,
-            };
-            self.notices.push((to, notice));
-            let due = Some(self.time.plus_millis(WILL_REOFFER_DELAY_MS));
-            self.core.set_will(&client, StoredWill { due, ..stored });
-        }
-        Ok(Reply::Done)
-    }
-
-    /// Tells the client's owner to disconnect it, or deletes its session if it has no owner.
-    pub(in crate::state) fn kick(&mut self, client: &ClientId) -> CommandResult {
-        if client.to_group().is_some() {
-            // The session of a shared subscription group ends only when its members have left.
+    let Some(owner) = tx.core.owner(client) else {
+        if !tx.core.rows.sessions.contains(client) {
             return Err(Rejection::NoSuchClient);
         }
-        let Some(owner) = self.core.owner(client) else {
-            if !self.core.rows.sessions.contains(client) {
-                return Err(Rejection::NoSuchClient);
-            }
-            self.delete_session(client);
-            return Ok(Reply::Done);
-        };
-        let notice = Notice::Kicked {
-            client: client.clone(),
-            epoch: owner.epoch,
-        };
-        self.notices.push((owner.node, notice));
-        Ok(Reply::Done)
-    }
+        sessions::delete_session(tx, client);
+        return Ok(Reply::Done);
+    };
+    let notice = Notice::Kicked {
+        client: client.clone(),
+        epoch: owner.epoch,
+    };
+    tx.notices.push((owner.node, notice));
+    Ok(Reply::Done)
 }
 
 fn claim_lost(refusal: ClaimRefusal) -> Rejection {

@@ -7,11 +7,8 @@
 //! consume messages. A *route* to the pseudo node `NodeId::LOG` makes publishers write matching
 //! messages to the log. Routes are reference-counted: the group and each of its persistent members
 //! hold one reference to the route for the `$share` filter.
-//!
-//! `Execution` is the context of the command being applied. Its `core` holds the tables that only
-//! Raft members store, and its `view` those that all nodes replicate.
 
-use crate::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, NodeId, SessionId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
@@ -19,165 +16,130 @@ use crate::session::{
     Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SubscriptionParams,
     is_logged_for_group,
 };
-use crate::state::ClusterState;
-use crate::state::apply::execute::Execution;
-use crate::state::core_tables::CoreTables;
+use crate::state::apply::sessions;
+use crate::state::apply::transaction::Transaction;
 use crate::topic::filter::TopicFilter;
 
 /// How often a group that has lost its persistent members is checked for non-persistent ones. Its
 /// session is kept while any remain, because messages in flight would otherwise be lost.
 const GROUP_RECHECK_INTERVAL_MS: u64 = 60_000;
 
-/// A group's position in one shard of the message log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupCursor {
-    /// The revision (Raft log index) at which the group was created. The group receives only
-    /// messages published later.
-    pub since: Revision,
-    /// The group has consumed all messages below this offset.
-    pub next: Offset,
-}
-
-impl Execution<'_> {
-    /// Joins or leaves the group for `filter` after a client's subscription changed from `old` to
-    /// `new`.
-    pub(in crate::state) fn update_group_membership(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-        (old, new): (
-            Option<PersistentSubscription>,
-            Option<PersistentSubscription>,
-        ),
-    ) {
-        // Only shared subscriptions with QoS above 0 count.
-        let is_member = |subscription: Option<PersistentSubscription>| {
-            subscription
-                .is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
-        };
-        match (is_member(old), is_member(new)) {
-            (false, true) => self.join_group(client, filter),
-            (true, false) => self.leave_group(filter),
-            _ => {}
-        }
-    }
-
-    fn join_group(&mut self, client: &ClientId, filter: &TopicFilter) {
-        let group = ClientId::for_group(filter);
-        if self.core.rows.sessions.contains(&group) {
-            // If the last persistent member left earlier, the session is due to expire: keep it.
-            self.core
-                .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
-        } else {
-            self.create_group(client, &group, filter);
-        }
-        self.add_route_ref(NodeId::LOG, filter);
-    }
-
-    /// Creates the group's session. Its cursors start at those of its first member, which are known
-    /// not to be past the end of the log.
-    fn create_group(&mut self, client: &ClientId, group: &ClientId, filter: &TopicFilter) {
-        let member = self.core.rows.sessions.get(client);
-        let cursors = member
-            .into_iter()
-            .flat_map(|session| session.cursors.iter());
-        // Copy only the member's position, `next`. `sent` and `received` track deliveries in
-        // flight, and the group has none yet.
-        let cursors = cursors.map(|cursor| Cursor {
-            sent: cursor.next,
-            received: Vec::new(),
-            ..cursor
-        });
-        let cursors: Vec<Cursor> = cursors.collect();
-        // The counter distinguishes the IDs of sessions created at the same revision.
-        *self.sessions_created += 1;
-        // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
-        // session between nodes, so they only need initial values here.
-        let session = PersistentSession {
-            id: SessionId::from_revision(self.revision, *self.sessions_created),
-            epoch: Epoch::new(self.revision),
-            user: None,
-            expiry_s: NEVER_EXPIRES_S,
-            expires: Some(Timestamp::NEVER),
-            cursors: CompactCursors::new(&cursors),
-            sent_until: self.time,
-            awaiting_rel: Box::default(),
-            pending_handover: None,
-        };
-        self.core.set_session(group, session);
-        // The filter without its `$share/NAME/` prefix.
-        let topic_filter = filter.unshared();
-        let subscription = PersistentSubscription {
-            since: self.revision,
-            params: SubscriptionParams {
-                qos: QoS::ExactlyOnce,
-                no_local: false,
-                retain_as_published: true,
-                // Only set for a subscription that was downgraded to QoS 0.
-                was_logged: false,
-                // No MQTT subscription identifier.
-                id: 0,
-            },
-        };
-        self.core
-            .set_subscription(group, &topic_filter, subscription);
-        // The route for the plain filter makes publishers write matching messages to the log. The
-        // route for the `$share` filter marks the group as served from the log.
-        self.add_route_ref(NodeId::LOG, &topic_filter);
-        self.add_route_ref(NodeId::LOG, filter);
-    }
-
-    /// Drops a member's route reference. If only the group's own reference remains, that was the
-    /// last persistent member, so the group's session becomes due to expire.
-    fn leave_group(&mut self, filter: &TopicFilter) {
-        self.remove_route_ref(NodeId::LOG, filter);
-        if !self.core.sessions.has_extra_refs(NodeId::LOG, filter) {
-            let (group, time) = (ClientId::for_group(filter), self.time);
-            self.core
-                .update_session(&group, |session| session.expires = Some(time));
-        }
-    }
-
-    /// Called before the expired session of `client` is deleted. If it is a group's session and the
-    /// group still has non-persistent members, postpones the expiry and returns `true`.
-    pub(in crate::state) fn postpone_group_expiry_if_active(&mut self, client: &ClientId) -> bool {
-        let Some(filter) = client.to_group() else {
-            return false;
-        };
-        let view = &self.view;
-        // `members` lists the cluster's nodes. A node has the route if the group has a subscriber
-        // there.
-        let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
-        if has_subscribers {
-            let expires = self.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
-            self.core
-                .update_session(client, |session| session.expires = Some(expires));
-        }
-        has_subscribers
+/// Joins or leaves the group for `filter` after a client's subscription changed from `old` to
+/// `new`.
+pub(super) fn update_group_membership(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    filter: &TopicFilter,
+    (old, new): (
+        Option<PersistentSubscription>,
+        Option<PersistentSubscription>,
+    ),
+) {
+    // Only shared subscriptions with QoS above 0 count.
+    let is_member = |subscription: Option<PersistentSubscription>| {
+        subscription.is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
+    };
+    match (is_member(old), is_member(new)) {
+        (false, true) => join_group(tx, client, filter),
+        (true, false) => leave_group(tx, filter),
+        _ => {}
     }
 }
 
-impl CoreTables {
-    pub(in crate::state) fn group_cursor(
-        &self,
-        filter: &TopicFilter,
-        shard: u8,
-    ) -> Option<GroupCursor> {
-        let group = ClientId::for_group(filter);
-        let session = self.rows.sessions.get(&group)?;
-        let subscription = self.subscription(&group, &filter.unshared())?;
-        let mut cursors = session.cursors.iter();
-        let cursor = cursors.find(|cursor| cursor.shard == shard);
-        Some(GroupCursor {
-            since: subscription.since,
-            next: cursor.map_or_else(Default::default, |cursor| cursor.next),
-        })
+fn join_group(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
+    let group = ClientId::for_group(filter);
+    if tx.core.rows.sessions.contains(&group) {
+        // If the last persistent member left earlier, the session is due to expire: keep it.
+        tx.core
+            .update_session(&group, |session| session.expires = Some(Timestamp::NEVER));
+    } else {
+        create_group(tx, client, &group, filter);
+    }
+    sessions::add_route_ref(tx, NodeId::LOG, filter);
+}
+
+/// Creates the group's session. Its cursors start at those of its first member, which are known
+/// not to be past the end of the log.
+fn create_group(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    group: &ClientId,
+    filter: &TopicFilter,
+) {
+    let member = tx.core.rows.sessions.get(client);
+    let cursors = member
+        .into_iter()
+        .flat_map(|session| session.cursors.iter());
+    // Copy only the member's position, `next`. `sent` and `received` track deliveries in
+    // flight, and the group has none yet.
+    let cursors = cursors.map(|cursor| Cursor {
+        sent: cursor.next,
+        received: Vec::new(),
+        ..cursor
+    });
+    let cursors: Vec<Cursor> = cursors.collect();
+    // The counter distinguishes the IDs of sessions created at the same revision.
+    *tx.sessions_created += 1;
+    // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
+    // session between nodes, so they only need initial values here.
+    let session = PersistentSession {
+        id: SessionId::from_revision(tx.revision, *tx.sessions_created),
+        epoch: Epoch::new(tx.revision),
+        user: None,
+        expiry_s: NEVER_EXPIRES_S,
+        expires: Some(Timestamp::NEVER),
+        cursors: CompactCursors::new(&cursors),
+        sent_until: tx.time,
+        awaiting_rel: Box::default(),
+        pending_handover: None,
+    };
+    tx.core.set_session(group, session);
+    // The filter without its `$share/NAME/` prefix.
+    let topic_filter = filter.unshared();
+    let subscription = PersistentSubscription {
+        since: tx.revision,
+        params: SubscriptionParams {
+            qos: QoS::ExactlyOnce,
+            no_local: false,
+            retain_as_published: true,
+            // Only set for a subscription that was downgraded to QoS 0.
+            was_logged: false,
+            // No MQTT subscription identifier.
+            id: 0,
+        },
+    };
+    tx.core.set_subscription(group, &topic_filter, subscription);
+    // The route for the plain filter makes publishers write matching messages to the log. The
+    // route for the `$share` filter marks the group as served from the log.
+    sessions::add_route_ref(tx, NodeId::LOG, &topic_filter);
+    sessions::add_route_ref(tx, NodeId::LOG, filter);
+}
+
+/// Drops a member's route reference. If only the group's own reference remains, that was the
+/// last persistent member, so the group's session becomes due to expire.
+fn leave_group(tx: &mut Transaction<'_>, filter: &TopicFilter) {
+    sessions::remove_route_ref(tx, NodeId::LOG, filter);
+    if !tx.core.sessions.has_extra_refs(NodeId::LOG, filter) {
+        let (group, time) = (ClientId::for_group(filter), tx.time);
+        tx.core
+            .update_session(&group, |session| session.expires = Some(time));
     }
 }
 
-impl ClusterState {
-    /// The group's position in `shard`, or `None` if the group is not served from the log.
-    pub fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
-        self.core.group_cursor(filter, shard)
+/// Called before the expired session of `client` is deleted. If it is a group's session and the
+/// group still has non-persistent members, postpones the expiry and returns `true`.
+pub(super) fn postpone_group_expiry_if_active(tx: &mut Transaction<'_>, client: &ClientId) -> bool {
+    let Some(filter) = client.to_group() else {
+        return false;
+    };
+    let view = &tx.view;
+    // `members` lists the cluster's nodes. A node has the route if the group has a subscriber
+    // there.
+    let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
+    if has_subscribers {
+        let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);
+        tx.core
+            .update_session(client, |session| session.expires = Some(expires));
     }
+    has_subscribers
 }

@@ -1,11 +1,12 @@
 //! The command handlers of the cluster state machine.
 //!
 //! `admission` checks a request's sender, then `execute` dispatches each of its commands. The other
-//! modules hold the handlers, by subject:
+//! modules hold the handlers, which are functions over a `transaction`, by subject:
 //!
 //! - `membership`, `tokens`, `authorities`: members, join tokens and certificate authorities.
 //! - `clients`: client ID ownership and wills.
 //! - `sessions`, `groups`: persistent sessions and their shared subscriptions.
+//! - `routes_and_retained`: routes and retained messages.
 //! - `bans_and_settings`: bans and cluster-wide settings.
 
 pub(crate) mod admission;
@@ -15,5 +16,7 @@ pub(crate) mod clients;
 pub(crate) mod execute;
 pub(crate) mod groups;
 pub(crate) mod membership;
+pub(crate) mod routes_and_retained;
 pub(crate) mod sessions;
 pub(crate) mod tokens;
+pub(crate) mod transaction;

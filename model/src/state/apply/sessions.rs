@@ -1,5 +1,4 @@
-//! Command handlers and accessors for persistent sessions, which outlive their connection and their
-//! node.
+//! Command handlers for persistent sessions, which outlive their connection and their node.
 //!
 //! A node *claims* a client ID to become its *owner*. The claim's revision (Raft log index) is the
 //! *epoch*, and only the owner with the current epoch may update the session.
@@ -23,13 +22,11 @@
 //!   owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
 //!
-//! In the handlers, `self.origin` is the node that sent the command, `self.view` holds the tables
-//! that all nodes replicate, and `self.core` those that only Raft members hold.
 //! `core.rows.sessions` is the table of sessions, whereas `core.sessions` is an index derived from
 //! the tables: it tracks total size, expiry order and route reference counts.
 
 use crate::cluster::rules;
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, SessionId, Timestamp};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId};
 use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
 use crate::mutant::Mutant;
 use crate::session::client_id::ClientId;
@@ -39,591 +36,450 @@ use crate::session::{
     SessionCheckpoint, SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
     is_logged_for_group,
 };
-use crate::state::ClusterState;
-use crate::state::apply::execute::{CommandResult, Execution, too_large};
+use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::apply::{clients, groups, routes_and_retained};
 use crate::state::change::Change;
-use crate::state::core_tables::CoreTables;
 use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
-use crate::state::session_scan::SessionsSnapshot;
 use crate::topic::filter::TopicFilter;
 
 /// How long after a session expires the cluster deletes it, so that its owner can do so first.
-const EXPIRY_GRACE_MS: u64 = 10_000;
+pub(in crate::state) const EXPIRY_GRACE_MS: u64 = 10_000;
 /// How many sessions and subscriptions one `ExpireSessions` command deletes. The last session is
 /// deleted completely even if that exceeds the limit.
 const MAX_EXPIRED_ROWS: usize = 10_000;
 /// The same limit in bytes of client IDs and subscriptions.
 const MAX_EXPIRED_BYTES: usize = 4 * 1024 * 1024;
 
-impl Execution<'_> {
-    /// Claims a client ID and resumes, replaces or creates its persistent session. If the reply is
-    /// `HandoverPending`, the sender must claim again once the handover has finished or timed out.
-    pub(in crate::state) fn claim_session(
-        &mut self,
-        client: &ClientId,
-        request: &SessionRequest,
-    ) -> CommandResult {
-        let existing = self.core.rows.sessions.get(client);
-        let existing = existing
-            .filter(|existing| !existing.has_expired(self.time))
-            .cloned();
-        let is_other_user = existing
-            .as_ref()
-            .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
-        // Only the user that created a session may claim it, and no client may claim a group's
-        // session.
-        if is_other_user || client.to_group().is_some() {
-            return Err(Rejection::UserMismatch);
-        }
-        let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
-        // `has_local_state` means that the sender still has the session in memory as of the epoch
-        // `request.expected`. That copy is valid only if the epoch has not changed since.
-        let origin_has_session = request.has_local_state
-            && existing_epoch.is_some()
-            && existing_epoch == request.expected;
-        // A session with an expiry interval of zero ends with its connection, so only a node that
-        // still holds it can resume it.
-        let resumed = existing
-            .filter(|resumed| !request.clean_start && (origin_has_session || resumed.expiry_s > 0));
-        let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
-        // The sender also still owns the client, so no subscriptions or routes have to move.
-        let resumes_in_place = resumed.is_some()
-            && origin_has_session
-            && self.core.reader_node(client) == Some(self.origin.node);
-        // Fails unless `request.expected` is the current owner's epoch. The last argument says
-        // whether this claim has to process the session's subscriptions; if so, their size is
-        // charged to a budget that bounds the work done for one batch of commands from the sender.
-        self.check_claim(
+/// Claims a client ID and resumes, replaces or creates its persistent session. If the reply is
+/// `HandoverPending`, the sender must claim again once the handover has finished or timed out.
+pub(super) fn claim_session(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    request: &SessionRequest,
+) -> CommandResult {
+    let existing = tx.core.rows.sessions.get(client);
+    let existing = existing
+        .filter(|existing| !existing.has_expired(tx.time))
+        .cloned();
+    let is_other_user = existing
+        .as_ref()
+        .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
+    // Only the user that created a session may claim it, and no client may claim a group's
+    // session.
+    if is_other_user || client.to_group().is_some() {
+        return Err(Rejection::UserMismatch);
+    }
+    let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
+    // `has_local_state` means that the sender still has the session in memory as of the epoch
+    // `request.expected`. That copy is valid only if the epoch has not changed since.
+    let origin_has_session =
+        request.has_local_state && existing_epoch.is_some() && existing_epoch == request.expected;
+    // A session with an expiry interval of zero ends with its connection, so only a node that
+    // still holds it can resume it.
+    let resumed = existing
+        .filter(|resumed| !request.clean_start && (origin_has_session || resumed.expiry_s > 0));
+    let previous_epoch = resumed.as_ref().map(|resumed| resumed.epoch);
+    // The sender also still owns the client, so no subscriptions or routes have to move.
+    let resumes_in_place = resumed.is_some()
+        && origin_has_session
+        && tx.core.reader_node(client) == Some(tx.origin.node);
+    // Fails unless `request.expected` is the current owner's epoch. The last argument says
+    // whether this claim has to process the session's subscriptions; if so, their size is
+    // charged to a budget that bounds the work done for one batch of commands from the sender.
+    clients::check_claim(
+        tx,
+        client,
+        request.expected,
+        request.will.as_ref(),
+        !resumes_in_place,
+    )?;
+    // The subscriptions to return to the sender, which needs them unless it has a valid copy.
+    let subscriptions = match resumed.is_some() && !origin_has_session {
+        true => tx.core.subscriptions_of(client).collect(),
+        false => Vec::new(),
+    };
+    // The sender sets `force_takeover` when it does not want to wait for a handover, usually
+    // because it has already waited.
+    if let Some(resumed) = &resumed
+        && !request.force_takeover
+        && request_handover(tx, client, resumed)
+    {
+        return Ok(Reply::HandoverPending);
+    }
+    let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
+    if resumed.is_none() && !tx.core.sessions.has_capacity_for(size) {
+        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
+    }
+    if resumed.is_none() {
+        delete_session(tx, client);
+    }
+    if resumed.is_none() && request.expiry_s == 0 && !request.has_local_state {
+        // There is no session to resume, and a new one would not outlive the connection, so the
+        // sender only becomes the owner. A sender with local state is excluded: it is already
+        // serving the session, which is therefore created again below.
+        return Ok(clients::grant_without_session(
+            tx,
             client,
-            request.expected,
             request.will.as_ref(),
-            !resumes_in_place,
-        )?;
-        // The subscriptions to return to the sender, which needs them unless it has a valid copy.
-        let subscriptions = match resumed.is_some() && !origin_has_session {
-            true => self.core.subscriptions_of(client).collect(),
-            false => Vec::new(),
-        };
-        // The sender sets `force_takeover` when it does not want to wait for a handover, usually
-        // because it has already waited.
-        if let Some(resumed) = &resumed
-            && !request.force_takeover
-            && self.request_handover(client, resumed)
-        {
-            return Ok(Reply::HandoverPending);
-        }
-        let size = PersistentSession::ROW_OVERHEAD_BYTES + client.as_str().len() + request.bytes();
-        if resumed.is_none() && !self.core.sessions.has_capacity_for(size) {
-            return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
-        }
-        if resumed.is_none() {
-            self.delete_session(client);
-        }
-        if resumed.is_none() && request.expiry_s == 0 && !request.has_local_state {
-            // There is no session to resume, and a new one would not outlive the connection, so the
-            // sender only becomes the owner. A sender with local state is excluded: it is already
-            // serving the session, which is therefore created again below.
-            return Ok(self.grant_without_session(client, request.will.as_ref()));
-        }
-        for subscription in subscriptions
-            .iter()
-            .filter(|subscription| !subscription.is_logged())
-        {
-            // Give the new owner its own route for each subscription that is not logged, so that
-            // messages reach it as soon as the client is connected. If the route limit is reached,
-            // the owner gets the error later, when it adds the route itself.
-            let _ = self.add_route(&subscription.filter);
-        }
-        let previous_reader = self.core.reader_node(client);
-        // Stores the new connection's will. The returned `will` is that of the previous connection,
-        // which the sender must publish.
-        let (epoch, will) = self.transfer_ownership(client, request.will.as_ref());
-        let was_connected = resumed
-            .as_ref()
-            .is_some_and(|resumed| resumed.expires.is_none());
-        // The client is still connected to another node, so the handover was skipped or timed out.
-        // Unlike `request.force_takeover`, this is false if the handover has completed.
-        let skipped_handover =
-            was_connected && previous_reader.is_some_and(|reader| reader != self.origin.node);
-        let mut session = resumed.unwrap_or_else(|| {
-            *self.sessions_created += 1;
-            PersistentSession {
-                id: SessionId::from_revision(self.revision, *self.sessions_created),
-                epoch,
-                user: request.user.as_deref().map(Box::from),
-                expiry_s: 0,
-                expires: None,
-                cursors: CompactCursors::new(&request.cursors),
-                // No message published after this time has been sent to the client.
-                sent_until: self.time,
-                // Packet IDs of the client's QoS 2 publishes that await its PUBREL.
-                awaiting_rel: Box::default(),
-                pending_handover: None,
-            }
-        });
-        // Without a final checkpoint, any message up to now may already have been sent.
-        // `mark_owner_lost` records that in the cursors and in `sent_until`.
-        if skipped_handover {
-            session.mark_owner_lost(self.time);
-        }
-        (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
-        session.pending_handover = None;
-        let grant = SessionGrant {
+        ));
+    }
+    for subscription in subscriptions
+        .iter()
+        .filter(|subscription| !subscription.is_logged())
+    {
+        // Give the new owner its own route for each subscription that is not logged, so that
+        // messages reach it as soon as the client is connected. If the route limit is reached,
+        // the owner gets the error later, when it adds the route itself.
+        let _ = routes_and_retained::add_route(tx, &subscription.filter);
+    }
+    let previous_reader = tx.core.reader_node(client);
+    // Stores the new connection's will. The returned `will` is that of the previous connection,
+    // which the sender must publish.
+    let (epoch, will) = clients::transfer_ownership(tx, client, request.will.as_ref());
+    let was_connected = resumed
+        .as_ref()
+        .is_some_and(|resumed| resumed.expires.is_none());
+    // The client is still connected to another node, so the handover was skipped or timed out.
+    // Unlike `request.force_takeover`, this is false if the handover has completed.
+    let skipped_handover =
+        was_connected && previous_reader.is_some_and(|reader| reader != tx.origin.node);
+    let mut session = resumed.unwrap_or_else(|| {
+        *tx.sessions_created += 1;
+        PersistentSession {
+            id: SessionId::from_revision(tx.revision, *tx.sessions_created),
             epoch,
-            session: session.id,
-            previous_epoch,
-            checkpoint: session.checkpoint(),
-            sent_until: session.sent_until,
-            subscriptions,
-            will,
+            user: request.user.as_deref().map(Box::from),
+            expiry_s: 0,
+            expires: None,
+            cursors: CompactCursors::new(&request.cursors),
+            // No message published after this time has been sent to the client.
+            sent_until: tx.time,
+            // Packet IDs of the client's QoS 2 publishes that await its PUBREL.
+            awaiting_rel: Box::default(),
+            pending_handover: None,
+        }
+    });
+    // Without a final checkpoint, any message up to now may already have been sent.
+    // `mark_owner_lost` records that in the cursors and in `sent_until`.
+    if skipped_handover {
+        session.mark_owner_lost(tx.time);
+    }
+    (session.epoch, session.expiry_s, session.expires) = (epoch, request.expiry_s, None);
+    session.pending_handover = None;
+    let grant = SessionGrant {
+        epoch,
+        session: session.id,
+        previous_epoch,
+        checkpoint: session.checkpoint(),
+        sent_until: session.sent_until,
+        subscriptions,
+        will,
+    };
+    tx.core.set_session(client, session);
+    if previous_reader != Some(tx.origin.node) {
+        if let Some(previous_reader) = previous_reader {
+            remove_reader_routes(tx, client, previous_reader);
+        }
+        add_reader_routes(tx, client, tx.origin.node);
+    }
+    Ok(Reply::SessionClaimed(grant))
+}
+
+/// Asks the current owner to hand over a connected session (one with no expiry time), and
+/// returns whether the claim must wait for that. The timeout runs from the first request, even
+/// if other nodes claim in the meantime.
+fn request_handover(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    session: &PersistentSession,
+) -> bool {
+    let owner = tx.core.owner(client).copied();
+    let owner = owner.filter(|owner| owner.node != tx.origin.node);
+    let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
+        return false;
+    };
+    let (claimant, now) = (tx.origin.node, tx.time);
+    let since = session
+        .pending_handover
+        .as_ref()
+        .map_or(now, |handover| handover.since);
+    if since.plus_millis(HANDOVER_TIMEOUT_MS) <= now {
+        return false;
+    }
+    let handover = Some(Box::new(PendingHandover {
+        requester: claimant,
+        since,
+    }));
+    tx.core
+        .update_session(client, |session| session.pending_handover = handover);
+    let (client, epoch) = (client.clone(), owner.epoch);
+    let notice = Notice::HandoverRequested { client, epoch };
+    tx.notices.push((owner.node, notice));
+    true
+}
+
+fn add_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeId) {
+    let logged: Vec<TopicFilter> = tx.core.logged_filters(client).collect();
+    for filter in logged {
+        add_route_ref(tx, node.reader(), &filter);
+    }
+}
+
+fn remove_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeId) {
+    let logged: Vec<TopicFilter> = tx.core.logged_filters(client).collect();
+    for filter in logged {
+        remove_route_ref(tx, node.reader(), &filter);
+    }
+}
+
+/// Adds a reference to a route of the pseudo node `holder`, creating the route if this is the
+/// first reference.
+pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
+    let route_exists = tx.view.has_route(holder, filter);
+    if tx.core.sessions.add_route_ref(holder, filter, route_exists) {
+        let origin = Origin {
+            node: holder,
+            incarnation: Incarnation::default(),
         };
-        self.core.set_session(client, session);
-        if previous_reader != Some(self.origin.node) {
-            if let Some(previous_reader) = previous_reader {
-                self.remove_reader_routes(client, previous_reader);
-            }
-            self.add_reader_routes(client, self.origin.node);
-        }
-        Ok(Reply::SessionClaimed(grant))
+        let filter = filter.clone();
+        tx.emit(Change::RouteAdded { origin, filter });
     }
+}
 
-    /// Asks the current owner to hand over a connected session (one with no expiry time), and
-    /// returns whether the claim must wait for that. The timeout runs from the first request, even
-    /// if other nodes claim in the meantime.
-    fn request_handover(&mut self, client: &ClientId, session: &PersistentSession) -> bool {
-        let owner = self.core.owner(client).copied();
-        let owner = owner.filter(|owner| owner.node != self.origin.node);
-        let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
-            return false;
-        };
-        let (claimant, now) = (self.origin.node, self.time);
-        let since = session
-            .pending_handover
-            .as_ref()
-            .map_or(now, |handover| handover.since);
-        if since.plus_millis(HANDOVER_TIMEOUT_MS) <= now {
-            return false;
-        }
-        let handover = Some(Box::new(PendingHandover {
-            requester: claimant,
-            since,
-        }));
-        self.core
-            .update_session(client, |session| session.pending_handover = handover);
-        let (client, epoch) = (client.clone(), owner.epoch);
-        let notice = Notice::HandoverRequested { client, epoch };
-        self.notices.push((owner.node, notice));
-        true
+/// Removes a reference to a route, deleting the route if it was the last.
+pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
+    let route_exists = tx.view.has_route(holder, filter);
+    if tx
+        .core
+        .sessions
+        .remove_route_ref(holder, filter, route_exists)
+    {
+        let (node, filter) = (holder, filter.clone());
+        tx.emit(Change::RouteRemoved { node, filter });
     }
+}
 
-    fn add_reader_routes(&mut self, client: &ClientId, node: NodeId) {
-        let logged: Vec<TopicFilter> = self.core.logged_filters(client).collect();
-        for filter in logged {
-            self.add_route_ref(node.reader(), &filter);
-        }
-    }
-
-    fn remove_reader_routes(&mut self, client: &ClientId, node: NodeId) {
-        let logged: Vec<TopicFilter> = self.core.logged_filters(client).collect();
-        for filter in logged {
-            self.remove_route_ref(node.reader(), &filter);
-        }
-    }
-
-    /// Adds a reference to a route of the pseudo node `holder`, creating the route if this is the
-    /// first reference.
-    pub(in crate::state) fn add_route_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
-        let route_exists = self.view.has_route(holder, filter);
-        if self
-            .core
-            .sessions
-            .add_route_ref(holder, filter, route_exists)
-        {
-            let origin = Origin {
-                node: holder,
-                incarnation: Incarnation::default(),
-            };
-            let filter = filter.clone();
-            self.emit(Change::RouteAdded { origin, filter });
-        }
-    }
-
-    /// Removes a reference to a route, deleting the route if it was the last.
-    pub(in crate::state) fn remove_route_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
-        let route_exists = self.view.has_route(holder, filter);
-        if self
-            .core
-            .sessions
-            .remove_route_ref(holder, filter, route_exists)
-        {
-            let (node, filter) = (holder, filter.clone());
-            self.emit(Change::RouteRemoved { node, filter });
-        }
-    }
-
-    /// Checks that the sender owns the client under `epoch` and that the session exists.
-    fn check_owner(&self, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
-        let owner = self.core.owner(client);
-        let is_stale_owner = rules::is_fenced(owner, self.origin, epoch);
-        // A mutant is a deliberate bug, injected to verify that the tests detect it.
-        if is_stale_owner && !self.mutant.is(Mutant::StaleOwnerWrites) {
-            let current_epoch = owner.map(|owner| owner.epoch);
-            return Err(Rejection::ClaimLost {
-                current: current_epoch,
-            });
-        }
-        match self.core.rows.sessions.contains(client) {
-            true => Ok(()),
-            false => Err(Rejection::NoSuchClient),
-        }
-    }
-
-    /// Adds or replaces a subscription. The reply carries `since`, the revision after which
-    /// published messages match the subscription. A replacement keeps the previous `since`, unless
-    /// the subscription changes kind (logged, logged for a group, or neither).
-    pub(in crate::state) fn subscribe(
-        &mut self,
-        client: &ClientId,
-        request: &SubscriptionRequest,
-    ) -> CommandResult {
-        self.check_owner(client, request.epoch)?;
-        let Subscription { filter, params, .. } = &request.subscription;
-        let previous = self.core.subscription(client, filter);
-        let was_logged = previous.is_some_and(|previous| is_logged(filter, previous.params));
-        let is_logged = is_logged(filter, *params);
-        let size = PersistentSubscription::size(client, filter);
-        if previous.is_none() && !self.core.sessions.has_capacity_for(size) {
-            return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
-        }
-        // In both cases a new route may be needed.
-        if (is_logged && !was_logged || is_logged_for_group(filter, *params))
-            && !self.view.has_capacity_for_route(filter)
-        {
-            return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
-        }
-        let was_for_group =
-            previous.is_some_and(|previous| is_logged_for_group(filter, previous.params));
-        let is_same_delivery =
-            is_logged == was_logged && is_logged_for_group(filter, *params) == was_for_group;
-        let unchanged = previous.filter(|_| is_same_delivery);
-        let subscription = PersistentSubscription {
-            since: unchanged.map_or(self.revision, |previous| previous.since),
-            params: *params,
-        };
-        self.core.set_subscription(client, filter, subscription);
-        // Maintains the group's session and route if the subscription is or was logged for a group.
-        self.update_group_membership(client, filter, (previous, Some(subscription)));
-        let reader = self.core.reader_node(client).map(NodeId::reader);
-        for holder in [NodeId::LOG].into_iter().chain(reader) {
-            match (was_logged, is_logged) {
-                (false, true) => self.add_route_ref(holder, filter),
-                (true, false) => self.remove_route_ref(holder, filter),
-                _ => {}
-            }
-        }
-        Ok(Reply::Subscribed {
-            since: subscription.since,
-        })
-    }
-
-    pub(in crate::state) fn unsubscribe(
-        &mut self,
-        client: &ClientId,
-        epoch: Epoch,
-        filter: &TopicFilter,
-    ) -> CommandResult {
-        self.check_owner(client, epoch)?;
-        self.drop_subscription(client, filter);
-        Ok(Reply::Done)
-    }
-
-    fn drop_subscription(&mut self, client: &ClientId, filter: &TopicFilter) {
-        let removed = self.core.remove_subscription(client, filter);
-        self.update_group_membership(client, filter, (removed, None));
-        if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
-            self.remove_route_ref(NodeId::LOG, filter);
-            if let Some(node) = self.core.reader_node(client) {
-                self.remove_route_ref(node.reader(), filter);
-            }
-        }
-    }
-
-    /// Stores a checkpoint from the session's owner.
-    pub(in crate::state) fn commit_cursors(
-        &mut self,
-        client: &ClientId,
-        epoch: Epoch,
-        checkpoint: &SessionCheckpoint,
-    ) -> CommandResult {
-        self.check_owner(client, epoch)?;
-        // This deliberate bug occasionally moves the cursors backwards.
-        let mutant_rewinds =
-            self.mutant.is(Mutant::CursorRegression) && self.revision.get().is_multiple_of(16);
-        let time = self.time;
-        self.core.update_session(client, |session| {
-            session.apply_checkpoint(checkpoint, time);
-            if mutant_rewinds {
-                let halve = |cursor: &mut Cursor| cursor.next = Offset::new(cursor.next.get() / 2);
-                let cursors = &mut session.cursors;
-                cursors.update(|cursors| cursors.iter_mut().for_each(halve));
-            }
+/// Checks that the sender owns the client under `epoch` and that the session exists.
+fn check_owner(tx: &Transaction<'_>, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
+    let owner = tx.core.owner(client);
+    let is_stale_owner = rules::is_fenced(owner, tx.origin, epoch);
+    // A mutant is a deliberate bug, injected to verify that the tests detect it.
+    if is_stale_owner && !tx.mutant.is(Mutant::StaleOwnerWrites) {
+        let current_epoch = owner.map(|owner| owner.epoch);
+        return Err(Rejection::ClaimLost {
+            current: current_epoch,
         });
-        Ok(Reply::Done)
     }
-
-    /// Handles the client's disconnect: starts the session's expiry timer and notifies any node
-    /// that is waiting for a handover. The sender normally remains the owner. If `expiry_s` is
-    /// `None`, it never accepted the connection, and gives up ownership too.
-    pub(in crate::state) fn leave_session(
-        &mut self,
-        client: &ClientId,
-        epoch: Epoch,
-        expiry_s: Option<u32>,
-    ) -> CommandResult {
-        self.check_owner(client, epoch)?;
-        let (time, mut handover) = (self.time, None);
-        self.core.update_session(client, |session| {
-            session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
-            session.start_expiry(time);
-            handover = session.pending_handover.take();
-        });
-        if let Some(PendingHandover {
-            requester: claimant,
-            ..
-        }) = handover.as_deref()
-        {
-            let client = client.clone();
-            self.notices
-                .push((*claimant, Notice::HandoverComplete { client }));
-        }
-        if expiry_s.is_none() {
-            if let Some(reader) = self.core.reader_node(client) {
-                self.remove_reader_routes(client, reader);
-            }
-            // Leaves the client without an owner, and starts the delay of its will.
-            self.core.orphan_client(client, time);
-        }
-        Ok(Reply::Done)
+    match tx.core.rows.sessions.contains(client) {
+        true => Ok(()),
+        false => Err(Rejection::NoSuchClient),
     }
+}
 
-    /// Moves the cursors of offline sessions in `shard` forward to the given offsets.
-    /// `drops_messages` is set if the skipped range holds messages that these sessions subscribed
-    /// to.
-    pub(in crate::state) fn advance_cursors(
-        &mut self,
-        shard: u8,
-        sessions: &[(ClientId, Offset)],
-        drops_messages: bool,
-    ) -> CommandResult {
-        // A session that loses messages gets a new epoch, which invalidates any copy in its owner's
-        // memory. The owner cannot already have this epoch: a claim earlier in this Raft entry
-        // would have marked the session as connected, and `skip_to` ignores connected sessions.
-        let epoch = drops_messages.then_some(Epoch::new(self.revision));
-        for (client, next) in sessions {
-            self.core
-                .update_session(client, |session| session.skip_to(shard, *next, epoch));
-        }
-        Ok(Reply::Done)
+/// Adds or replaces a subscription. The reply carries `since`, the revision after which
+/// published messages match the subscription. A replacement keeps the previous `since`, unless
+/// the subscription changes kind (logged, logged for a group, or neither).
+pub(super) fn subscribe(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    request: &SubscriptionRequest,
+) -> CommandResult {
+    check_owner(tx, client, request.epoch)?;
+    let Subscription { filter, params, .. } = &request.subscription;
+    let previous = tx.core.subscription(client, filter);
+    let was_logged = previous.is_some_and(|previous| is_logged(filter, previous.params));
+    let is_logged = is_logged(filter, *params);
+    let size = PersistentSubscription::size(client, filter);
+    if previous.is_none() && !tx.core.sessions.has_capacity_for(size) {
+        return Err(too_large(CommandLimit::Sessions, MAX_SESSION_BYTES));
     }
-
-    /// Deletes a bounded number of expired sessions, oldest first, and tells their owners to drop
-    /// them.
-    pub(in crate::state) fn expire_sessions(&mut self) -> CommandResult {
-        let cutoff = self.time.minus_millis(EXPIRY_GRACE_MS);
-        let (mut rows, mut bytes) = (0, 0);
-        while rows < MAX_EXPIRED_ROWS
-            && bytes < MAX_EXPIRED_BYTES
-            && let Some(client) = self.core.sessions.oldest_expired(cutoff).cloned()
-        {
-            // A group's session expires when its last persistent subscriber leaves, but the expiry
-            // is postponed for as long as the group has non-persistent subscribers.
-            if self.postpone_group_expiry_if_active(&client) {
-                rows += 1;
-                continue;
-            }
-            bytes += client.as_str().len() + self.core.subscription_bytes(&client);
-            rows += 1 + self.delete_session(&client);
-            if let Some(owner) = self.core.owner(&client).copied() {
-                let (client, epoch) = (client.clone(), owner.epoch);
-                self.notices
-                    .push((owner.node, Notice::Kicked { client, epoch }));
-            }
-            self.core.orphan_client(&client, self.time);
-        }
-        Ok(Reply::Done)
+    // In both cases a new route may be needed.
+    if (is_logged && !was_logged || is_logged_for_group(filter, *params))
+        && !tx.view.has_capacity_for_route(filter)
+    {
+        return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
     }
-
-    /// Deletes a session and its subscriptions, but leaves the client's ownership unchanged.
-    /// Returns the number of subscriptions deleted.
-    pub(in crate::state) fn delete_session(&mut self, client: &ClientId) -> usize {
-        if !self.core.rows.sessions.contains(client) {
-            return 0;
+    let was_for_group =
+        previous.is_some_and(|previous| is_logged_for_group(filter, previous.params));
+    let is_same_delivery =
+        is_logged == was_logged && is_logged_for_group(filter, *params) == was_for_group;
+    let unchanged = previous.filter(|_| is_same_delivery);
+    let subscription = PersistentSubscription {
+        since: unchanged.map_or(tx.revision, |previous| previous.since),
+        params: *params,
+    };
+    tx.core.set_subscription(client, filter, subscription);
+    // Maintains the group's session and route if the subscription is or was logged for a group.
+    groups::update_group_membership(tx, client, filter, (previous, Some(subscription)));
+    let reader = tx.core.reader_node(client).map(NodeId::reader);
+    for holder in [NodeId::LOG].into_iter().chain(reader) {
+        match (was_logged, is_logged) {
+            (false, true) => add_route_ref(tx, holder, filter),
+            (true, false) => remove_route_ref(tx, holder, filter),
+            _ => {}
         }
-        let filters = self
-            .core
-            .subscriptions_of(client)
-            .map(|subscription| subscription.filter);
-        let filters: Vec<TopicFilter> = filters.collect();
-        let count = filters.len();
-        for filter in filters {
-            self.drop_subscription(client, &filter);
-        }
-        self.core.remove_session(client);
-        // A group's session holds its own reference to the group's route.
-        if let Some(group) = client.to_group() {
-            self.remove_route_ref(NodeId::LOG, &group);
-        }
-        count
     }
+    Ok(Reply::Subscribed {
+        since: subscription.since,
+    })
+}
 
-    /// Drops all reader routes of a node that has gone down or restarted.
-    pub(in crate::state) fn drop_reader_routes(&mut self, node: NodeId) {
-        let reader = node.reader();
-        self.core.sessions.clear_route_refs(reader);
-        if self.view.tables.routes_of(reader).next().is_some() {
-            self.emit(Change::RoutesDropped { node: reader });
+pub(super) fn unsubscribe(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+    filter: &TopicFilter,
+) -> CommandResult {
+    check_owner(tx, client, epoch)?;
+    drop_subscription(tx, client, filter);
+    Ok(Reply::Done)
+}
+
+fn drop_subscription(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
+    let removed = tx.core.remove_subscription(client, filter);
+    groups::update_group_membership(tx, client, filter, (removed, None));
+    if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
+        remove_route_ref(tx, NodeId::LOG, filter);
+        if let Some(node) = tx.core.reader_node(client) {
+            remove_route_ref(tx, node.reader(), filter);
         }
     }
 }
 
-impl CoreTables {
-    /// The node that holds the session's reader routes: its owner, even while the client is
-    /// offline, so that disconnecting and reconnecting change no routes.
-    fn reader_node(&self, client: &ClientId) -> Option<NodeId> {
-        self.rows.sessions.get(client)?;
-        self.owner(client).map(|owner| owner.node)
-    }
-
-    pub(in crate::state) fn subscription_bytes(&self, client: &ClientId) -> usize {
-        if !self.rows.sessions.contains(client) {
-            return 0;
+/// Stores a checkpoint from the session's owner.
+pub(super) fn commit_cursors(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+    checkpoint: &SessionCheckpoint,
+) -> CommandResult {
+    check_owner(tx, client, epoch)?;
+    // This deliberate bug occasionally moves the cursors backwards.
+    let mutant_rewinds =
+        tx.mutant.is(Mutant::CursorRegression) && tx.revision.get().is_multiple_of(16);
+    let time = tx.time;
+    tx.core.update_session(client, |session| {
+        session.apply_checkpoint(checkpoint, time);
+        if mutant_rewinds {
+            let halve = |cursor: &mut Cursor| cursor.next = Offset::new(cursor.next.get() / 2);
+            let cursors = &mut session.cursors;
+            cursors.update(|cursors| cursors.iter_mut().for_each(halve));
         }
-        self.subscriptions_of(client)
-            .map(|subscription| PersistentSubscription::size(client, &subscription.filter))
-            .sum()
-    }
+    });
+    Ok(Reply::Done)
+}
 
-    pub(in crate::state) fn subscription(
-        &self,
-        client: &ClientId,
-        filter: &TopicFilter,
-    ) -> Option<PersistentSubscription> {
-        let key = (client.clone(), filter.clone());
-        self.rows.subscriptions.get(&key).copied()
-    }
-
-    pub(in crate::state) fn subscriptions_of(
-        &self,
-        client: &ClientId,
-    ) -> impl Iterator<Item = Subscription> + use<'_> {
+/// Handles the client's disconnect: starts the session's expiry timer and notifies any node
+/// that is waiting for a handover. The sender normally remains the owner. If `expiry_s` is
+/// `None`, it never accepted the connection, and gives up ownership too.
+pub(super) fn leave_session(
+    tx: &mut Transaction<'_>,
+    client: &ClientId,
+    epoch: Epoch,
+    expiry_s: Option<u32>,
+) -> CommandResult {
+    check_owner(tx, client, epoch)?;
+    let (time, mut handover) = (tx.time, None);
+    tx.core.update_session(client, |session| {
+        session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
+        session.start_expiry(time);
+        handover = session.pending_handover.take();
+    });
+    if let Some(PendingHandover {
+        requester: claimant,
+        ..
+    }) = handover.as_deref()
+    {
         let client = client.clone();
-        let from = (client.clone(), TopicFilter::min_value());
-        let rows = self.rows.subscriptions.range(from..);
-        let rows = rows.take_while(move |((row_client, _), _)| *row_client == client);
-        rows.map(|((_, filter), subscription)| Subscription {
-            filter: filter.clone(),
-            since: subscription.since,
-            params: subscription.params,
-        })
+        tx.notices
+            .push((*claimant, Notice::HandoverComplete { client }));
     }
-
-    pub(in crate::state) fn logged_filters(
-        &self,
-        client: &ClientId,
-    ) -> impl Iterator<Item = TopicFilter> + use<'_> {
-        let subscriptions = self.subscriptions_of(client);
-        let logged = subscriptions.filter(Subscription::is_logged);
-        logged.map(|subscription| subscription.filter)
-    }
-
-    pub(in crate::state) fn set_subscription(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-        subscription: PersistentSubscription,
-    ) {
-        let key = (self.intern_client_id(client), filter.clone());
-        if self.rows.subscriptions.insert(key, subscription).is_none() {
-            self.sessions.add_subscription(client, filter);
+    if expiry_s.is_none() {
+        if let Some(reader) = tx.core.reader_node(client) {
+            remove_reader_routes(tx, client, reader);
         }
+        // Leaves the client without an owner, and starts the delay of its will.
+        tx.core.orphan_client(client, time);
     }
-
-    fn remove_subscription(
-        &mut self,
-        client: &ClientId,
-        filter: &TopicFilter,
-    ) -> Option<PersistentSubscription> {
-        let key = (client.clone(), filter.clone());
-        let removed = self.rows.subscriptions.remove(&key)?;
-        self.sessions.remove_subscription(client, filter);
-        Some(removed)
-    }
-
-    pub(in crate::state) fn set_session(&mut self, client: &ClientId, session: PersistentSession) {
-        let client = self.intern_client_id(client);
-        if let Some(previous) = self.rows.sessions.get(&client) {
-            self.sessions.remove_session(&client, previous);
-        }
-        self.sessions.add_session(&client, &session);
-        self.rows.sessions.insert(client, session);
-    }
-
-    /// Returns an equal client ID that shares the allocation of the session's key, if there is one.
-    pub(in crate::state) fn intern_client_id(&self, client: &ClientId) -> ClientId {
-        let stored = self.rows.sessions.stored_key(client);
-        stored.unwrap_or(client).clone()
-    }
-
-    pub(in crate::state) fn update_session(
-        &mut self,
-        client: &ClientId,
-        update: impl FnOnce(&mut PersistentSession),
-    ) {
-        if let Some(mut session) = self.rows.sessions.get(client).cloned() {
-            update(&mut session);
-            self.set_session(client, session);
-        }
-    }
-
-    fn remove_session(&mut self, client: &ClientId) {
-        if let Some(removed) = self.rows.sessions.remove(client) {
-            self.sessions.remove_session(client, &removed);
-        }
-    }
+    Ok(Reply::Done)
 }
 
-impl ClusterState {
-    pub fn session_count(&self) -> usize {
-        self.core.rows.sessions.len()
+/// Moves the cursors of offline sessions in `shard` forward to the given offsets.
+/// `drops_messages` is set if the skipped range holds messages that these sessions subscribed
+/// to.
+pub(super) fn advance_cursors(
+    tx: &mut Transaction<'_>,
+    shard: u8,
+    sessions: &[(ClientId, Offset)],
+    drops_messages: bool,
+) -> CommandResult {
+    // A session that loses messages gets a new epoch, which invalidates any copy in its owner's
+    // memory. The owner cannot already have this epoch: a claim earlier in this Raft entry
+    // would have marked the session as connected, and `skip_to` ignores connected sessions.
+    let epoch = drops_messages.then_some(Epoch::new(tx.revision));
+    for (client, next) in sessions {
+        tx.core
+            .update_session(client, |session| session.skip_to(shard, *next, epoch));
     }
+    Ok(Reply::Done)
+}
 
-    /// Whether any session is past its expiry and grace period, so that `ExpireSessions` should be
-    /// proposed.
-    pub fn has_expired_sessions(&self, now: Timestamp) -> bool {
-        let cutoff = now.minus_millis(EXPIRY_GRACE_MS);
-        self.core.sessions.oldest_expired(cutoff).is_some()
-    }
-
-    /// Takes a point-in-time copy of all sessions, which can be scanned without blocking the state
-    /// machine.
-    pub fn sessions_snapshot(&self) -> SessionsSnapshot {
-        SessionsSnapshot {
-            sessions: self.core.rows.sessions.clone(),
-            subscriptions: self.core.rows.subscriptions.clone(),
+/// Deletes a bounded number of expired sessions, oldest first, and tells their owners to drop
+/// them.
+pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
+    let cutoff = tx.time.minus_millis(EXPIRY_GRACE_MS);
+    let (mut rows, mut bytes) = (0, 0);
+    while rows < MAX_EXPIRED_ROWS
+        && bytes < MAX_EXPIRED_BYTES
+        && let Some(client) = tx.core.sessions.oldest_expired(cutoff).cloned()
+    {
+        // A group's session expires when its last persistent subscriber leaves, but the expiry
+        // is postponed for as long as the group has non-persistent subscribers.
+        if groups::postpone_group_expiry_if_active(tx, &client) {
+            rows += 1;
+            continue;
         }
+        bytes += client.as_str().len() + tx.core.subscription_bytes(&client);
+        rows += 1 + delete_session(tx, &client);
+        if let Some(owner) = tx.core.owner(&client).copied() {
+            let (client, epoch) = (client.clone(), owner.epoch);
+            tx.notices
+                .push((owner.node, Notice::Kicked { client, epoch }));
+        }
+        tx.core.orphan_client(&client, tx.time);
     }
+    Ok(Reply::Done)
+}
 
-    /// The session's filters that are served from the message log. `None` if `node` does not own
-    /// the client.
-    pub fn logged_filters(&self, node: NodeId, client: &ClientId) -> Option<Vec<TopicFilter>> {
-        self.core.owner(client).filter(|owner| owner.node == node)?;
-        Some(self.core.logged_filters(client).collect())
+/// Deletes a session and its subscriptions, but leaves the client's ownership unchanged.
+/// Returns the number of subscriptions deleted.
+pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usize {
+    if !tx.core.rows.sessions.contains(client) {
+        return 0;
     }
+    let filters = tx
+        .core
+        .subscriptions_of(client)
+        .map(|subscription| subscription.filter);
+    let filters: Vec<TopicFilter> = filters.collect();
+    let count = filters.len();
+    for filter in filters {
+        drop_subscription(tx, client, &filter);
+    }
+    tx.core.remove_session(client);
+    // A group's session holds its own reference to the group's route.
+    if let Some(group) = client.to_group() {
+        remove_route_ref(tx, NodeId::LOG, &group);
+    }
+    count
+}
 
-    /// The revision at which the session subscribed to `filter`.
-    pub fn subscribed_since(&self, client: &ClientId, filter: &TopicFilter) -> Option<Revision> {
-        let subscription = self.core.subscription(client, filter);
-        subscription.map(|subscription| subscription.since)
+/// Drops all reader routes of a node that has gone down or restarted.
+pub(super) fn drop_reader_routes(tx: &mut Transaction<'_>, node: NodeId) {
+    let reader = node.reader();
+    tx.core.sessions.clear_route_refs(reader);
+    if tx.view.tables.routes_of(reader).next().is_some() {
+        tx.emit(Change::RoutesDropped { node: reader });
     }
 }

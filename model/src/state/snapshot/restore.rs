@@ -2,19 +2,18 @@
 //! against the snapshot's digest (a hash of its rows).
 //!
 //! The state has two parts: the *view*, the tables that all nodes replicate, and the *core* tables,
-//! which only cores (Raft members) hold. Nodes outside Raft restore only the view.
+//! which only cores hold. Nodes outside Raft restore only the view.
 
+use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
-use crate::protocol::frame;
-use crate::protocol::frame::FrameError;
+use crate::routing::route_table::RouteKey;
 use crate::session::client_id::ClientId;
+use crate::state::Progress;
 use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
-use crate::state::schema::RouteKey;
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
-use crate::state::table::{Schema, Table};
 use crate::state::view::{ClusterView, ViewTables};
-use crate::state::{ClusterState, Progress};
+use crate::table::{Schema, Table};
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,25 +31,6 @@ pub enum RestoreError {
     DigestMismatch { recorded: Digest, computed: Digest },
     #[error("the snapshot is inconsistent: {detail}")]
     Inconsistent { detail: String },
-}
-
-impl ClusterState {
-    /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
-    /// match the snapshot's digest, and the invariants between tables hold.
-    ///
-    /// `hash_seed` seeds the in-memory topic index and does not affect results.
-    pub fn restore(
-        hash_seed: u64,
-        chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
-    ) -> Result<Self, RestoreError> {
-        let mut restorer = Restorer::default();
-        for bytes in chunks {
-            let chunk = frame::decode(CHUNK_FORMAT, bytes.as_ref());
-            let chunk = chunk.map_err(|source| restorer.order.decode_error(source))?;
-            restorer.push(chunk)?;
-        }
-        restorer.finish(hash_seed)
-    }
 }
 
 /// Rebuilds a view from the chunks of [`ClusterState::view_snapshot`] as they arrive.
@@ -170,7 +150,7 @@ impl Restorer {
         (stored_client.unwrap_or(client), filter)
     }
 
-    fn finish(self, hash_seed: u64) -> Result<ClusterState, RestoreError> {
+    fn finish(self, hash_seed: u64) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
         self.order.finish()?;
         let recorded = self.digest;
         let computed = self.view.digest().with(self.core.digest());
@@ -182,12 +162,7 @@ impl Restorer {
         }
         let mut view = ClusterView::from_tables(self.view, hash_seed);
         view.advance(self.progress.revision);
-        Ok(ClusterState::from_parts(
-            self.progress,
-            view,
-            CoreTables::from_rows(self.core),
-            hash_seed,
-        ))
+        Ok((self.progress, view, CoreTables::from_rows(self.core)))
     }
 }
 
@@ -195,6 +170,19 @@ fn insert_rows<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
     for (key, value) in rows {
         table.insert(key, value);
     }
+}
+
+pub(in crate::state) fn restore(
+    hash_seed: u64,
+    chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
+    let mut restorer = Restorer::default();
+    for bytes in chunks {
+        let chunk = frame::decode(CHUNK_FORMAT, bytes.as_ref());
+        let chunk = chunk.map_err(|source| restorer.order.decode_error(source))?;
+        restorer.push(chunk)?;
+    }
+    restorer.finish(hash_seed)
 }
 
 #[cfg(test)]
@@ -208,6 +196,7 @@ mod tests {
     use crate::limits::{MAX_EVENTS, MAX_TOKENS};
     use crate::samples::member;
     use crate::session::owner::Owner;
+    use crate::state::ClusterState;
     use crate::state::change::Change;
 
     fn token(role: TokenRole, used_by: Option<u64>) -> Token {

@@ -1,19 +1,19 @@
 //! Encodes the cluster state at one revision (Raft log index) as a snapshot, table by table, in
 //! chunks of bounded size.
 //!
-//! The state has two parts: the *view*, which every node holds, and the tables that only *cores*
-//! (the Raft members) hold.
+//! The state has two parts: the *view*, which every node holds, and the tables that only cores
+//! hold.
 
 use crate::cluster::ban::BanSubject;
+use crate::frame;
 use crate::ids::{Digest, NodeId, Revision, TokenId};
-use crate::protocol::frame;
+use crate::routing::route_table::{RouteKey, Routes};
 use crate::session::client_id::ClientId;
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
-use crate::state::schema::{RouteKey, Routes};
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk};
-use crate::state::table::{Schema, Table};
 use crate::state::view::ViewTables;
+use crate::table::{Schema, Table};
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 

@@ -8,8 +8,8 @@ use std::ops::{Bound, RangeBounds};
 
 use imbl::OrdMap;
 
+use crate::digest::RowHasher;
 use crate::ids::Digest;
-use crate::state::digest::RowHasher;
 
 /// Defines a table's row type and how rows are hashed into its digest.
 pub(crate) trait Schema {

@@ -1,0 +1,68 @@
+//! Command handlers for routes and retained messages.
+
+use crate::limits::{CommandLimit, MAX_ROUTE_BYTES};
+use crate::mutant::Mutant;
+use crate::retained::{Message, Retained, RetainedQuota};
+use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::change::Change;
+use crate::state::reply::{Rejection, Reply};
+use crate::topic::filter::TopicFilter;
+use crate::topic::name::TopicName;
+
+pub(super) fn add_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
+    let origin = tx.origin;
+    if tx.mutant_skips_command() {
+        return Ok(Reply::Done);
+    }
+    if !tx.view.has_route(origin.node, filter) {
+        if !tx.view.has_capacity_for_route(filter) {
+            return Err(too_large(CommandLimit::Routes, MAX_ROUTE_BYTES));
+        }
+        let filter = filter.clone();
+        tx.emit(Change::RouteAdded { origin, filter });
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn remove_route(tx: &mut Transaction<'_>, filter: &TopicFilter) -> CommandResult {
+    let node = tx.origin.node;
+    if tx.view.has_route(node, filter) {
+        let filter = filter.clone();
+        tx.emit(Change::RouteRemoved { node, filter });
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn retain(
+    tx: &mut Transaction<'_>,
+    topic: &TopicName,
+    message: &Message,
+    quota: RetainedQuota,
+) -> CommandResult {
+    tx.view
+        .check_retained(topic, message, quota)
+        .map_err(|(kind, limit)| Rejection::TooLarge { kind, limit })?;
+    if tx.mutant.is(Mutant::RetainedByClock) {
+        // Injected bug: order retained messages by a fake clock instead of by log position.
+        let fake_time = |message: &Message| message.payload.last().copied();
+        let existing = tx.view.retained(topic);
+        if existing.is_some_and(|existing| fake_time(&existing.message) > fake_time(message)) {
+            return Ok(Reply::Done);
+        }
+    }
+    let topic = topic.clone();
+    let retained = Retained {
+        revision: tx.revision,
+        message: message.clone(),
+    };
+    tx.emit(Change::RetainedSet { topic, retained });
+    Ok(Reply::Done)
+}
+
+pub(super) fn clear_retained(tx: &mut Transaction<'_>, topic: &TopicName) -> CommandResult {
+    if tx.view.retained(topic).is_some() {
+        let topic = topic.clone();
+        tx.emit(Change::RetainedCleared { topic });
+    }
+    Ok(Reply::Done)
+}

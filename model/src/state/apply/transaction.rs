@@ -1,0 +1,78 @@
+//! What a command handler may read and change.
+
+use crate::cluster::event::{Event, EventKind};
+use crate::ids::{NodeId, Origin, Revision, Timestamp};
+use crate::limits::CommandLimit;
+use crate::mutant::{ActiveMutant, Mutant};
+use crate::state::change::Change;
+use crate::state::core_tables::CoreTables;
+use crate::state::notice::Notice;
+use crate::state::reply::{Rejection, Reply};
+use crate::state::view::ClusterView;
+
+/// The context in which the commands of one request run.
+pub(in crate::state) struct Transaction<'a> {
+    /// The tables that all nodes replicate. Modified only through `emit`.
+    pub(in crate::state) view: &'a mut ClusterView,
+    /// The tables that only cores (the Raft members) hold.
+    pub(in crate::state) core: &'a mut CoreTables,
+    /// The changes made to `view`, to be streamed to the nodes outside Raft.
+    pub(in crate::state) changes: &'a mut Vec<Change>,
+    /// Notifications for individual nodes, for example that a client was taken over.
+    pub(in crate::state) notices: &'a mut Vec<(NodeId, Notice)>,
+    /// The node that sent the request, and its incarnation (restart counter).
+    pub(in crate::state) origin: Origin,
+    /// The Raft log index of the entry being applied.
+    pub(in crate::state) revision: Revision,
+    /// The leader's wall clock time, taken from the Raft log so that all replicas use the same
+    /// value.
+    pub(in crate::state) time: Timestamp,
+    /// The size of the wills and subscriptions that this request's claims of client IDs have
+    /// returned, moved or deleted so far. Once it reaches a limit, further such claims are
+    /// rejected, and the sender retries them in its next request.
+    pub(in crate::state) claimed_bytes: usize,
+    /// Persistent sessions created by the whole entry so far; used to derive unique session IDs.
+    pub(in crate::state) sessions_created: &'a mut u64,
+    /// The deliberate bug, if any, injected to verify that the tests detect it.
+    pub(in crate::state) mutant: ActiveMutant,
+    /// Seeds the in-memory indexes. May differ between replicas, so it must not affect results.
+    pub(in crate::state) hash_seed: u64,
+}
+
+pub(super) type CommandResult = Result<Reply, Rejection>;
+
+impl Transaction<'_> {
+    /// Applies a change to the view and queues it for streaming to other nodes.
+    pub(super) fn emit(&mut self, change: Change) {
+        self.view.apply_change(&change);
+        self.changes.push(change);
+    }
+
+    /// Adds an event to the cluster history, attributed to the sender.
+    pub(super) fn record_event(&mut self, kind: EventKind) {
+        self.record_event_by(self.origin.node, kind);
+    }
+
+    /// Adds an event to the cluster history, attributed to `requested_by`.
+    pub(super) fn record_event_by(&mut self, requested_by: NodeId, kind: EventKind) {
+        let member = self.view.member(requested_by);
+        let event = Event {
+            time: self.time,
+            requested_by: member.map(|member| member.name.clone()),
+            kind,
+        };
+        self.core.record_event(self.revision, event);
+    }
+
+    /// Whether the injected `NondeterministicApply` bug makes this replica skip the command. The
+    /// result depends on `hash_seed` on purpose, so that the replicas diverge.
+    pub(super) fn mutant_skips_command(&self) -> bool {
+        self.mutant.is(Mutant::NondeterministicApply)
+            && self.revision.get() % 7 == self.hash_seed % 7
+    }
+}
+
+pub(super) fn too_large(kind: CommandLimit, limit: usize) -> Rejection {
+    let limit = limit as u64;
+    Rejection::TooLarge { kind, limit }
+}
