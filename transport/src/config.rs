@@ -7,7 +7,7 @@ use std::time::Duration;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, VarInt};
 use quorate_model::cluster::node_name::NodeName;
 
-use crate::connection::hello::{PROTOCOLS, ProtocolRange};
+use crate::protocol::{PROTOCOLS, ProtocolRange};
 
 /// Receive window of a single stream.
 const STREAM_WINDOW_BYTES: u32 = 16 << 20;

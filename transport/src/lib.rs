@@ -4,49 +4,58 @@
 //! [`PeerDirectory`], and carries RPCs and one-way streams. Incoming requests go to a [`Serve`]
 //! implementation. Message bodies are opaque bytes; failed calls are not retried.
 //!
-//! A node that is not a member yet connects to a core (a node that runs Raft) without a
-//! certificate, through a [`JoinConnection`], and may only use the admission service.
+//! A node that is not a member yet connects to a core without a certificate, through a
+//! [`JoinConnection`], and may only use the admission service.
 //!
-//! - `admission`: joining a cluster with a token or cookie (shared secret), and the probes with
-//!   which new cores find each other to form one.
-//! - `config`: limits, timeouts and QUIC parameters.
-//! - `connection`: dialling, accepting and the handshake between nodes.
-//! - `endpoint`: the `Transport` handle and its shared state.
+//! The modules, from the lowest layer up. A module imports only from those listed before it.
+//!
 //! - `environment`: runtime, clock and resolver, which the simulator replaces.
-//! - `pki`: the cluster CA, node certificates and TLS configuration.
-//! - `rpc`: framing and multiplexed request/response calls.
-//! - `stream`: one-way streams, direct or relayed through a core.
 //! - `tasks`: ownership and shutdown of background tasks.
+//! - `refusal_log`: rate-limited logging of refused connections and requests.
+//! - `protocol`, `config`: protocol versions; limits, timeouts and QUIC parameters.
+//! - `pki`: the cluster CA, node certificates and TLS configuration.
+//! - `rpc`: framing, multiplexed request/response calls and one-way streams.
+//! - `connection`: one connection, the handshake between nodes and their addresses.
+//! - `admission`: joining a cluster with a token or cookie, and the probes with which new cores
+//!   find each other to form one.
+//! - `endpoint`: the `Transport` handle, which dials and accepts connections.
+//! - `forward`: the interface through which the broker receives forwarded messages.
 
 pub mod admission;
 mod config;
 mod connection;
 mod endpoint;
 mod environment;
+mod forward;
 mod pki;
+mod protocol;
+mod refusal_log;
 mod rpc;
-mod stream;
 mod tasks;
 
 pub use admission::connection::{JoinConnection, JoinConnectionError};
 pub use admission::cookie::{CookieKey, Prover};
-pub use admission::token::{JoinToken, SessionBinding, TokenError, verify_token_proof};
+pub use admission::rediscovery::find_members;
+pub use admission::token::{JoinToken, TokenError, verify_token_proof};
 pub use config::{TransportConfig, TransportLimits, TransportTiming};
 pub use connection::backoff::Backoff;
 pub use connection::directory::{PeerDirectory, PeerEntry};
-pub use connection::hello::{Hello, NoCommonProtocol, PROTOCOLS, ProtocolRange, Refusal};
-pub use connection::rediscovery::find_members;
-pub use connection::refusal_log::RefusalLog;
-pub use endpoint::{Transport, TransportError, TransportParts};
+pub use connection::hello::{Hello, Refusal};
+pub use endpoint::Transport;
+pub use endpoint::connector::{TransportError, TransportParts};
 pub use environment::{Environment, Resolve, SystemResolver};
+pub use forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
 pub use pki::authority::{
     CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey,
 };
 pub use pki::credentials::{Credentials, CredentialsError};
 pub use pki::identity::{IdentityError, PeerIdentity, Subject};
+pub use pki::session::SessionBinding;
 pub use pki::verifier::{CaFingerprint, Trust, UntrustedReason};
+pub use protocol::{NoCommonProtocol, PROTOCOLS, ProtocolRange};
+pub use refusal_log::RefusalLog;
 pub use rpc::link::{Link, LinkError};
 pub use rpc::memory_link::{MemoryLink, MemoryNetwork};
+pub use rpc::one_way::{OneWayError, OneWayReceiver, OneWaySender};
 pub use rpc::service::{Caller, KnownPeer, Serve, Service};
-pub use stream::forward::{ForwardHandler, NoForwarding, StreamRoute, dispatch_forwarded};
-pub use stream::one_way::{OneWayError, OneWayReceiver, OneWaySender};
+pub use tasks::TaskGroup;

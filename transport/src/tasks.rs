@@ -1,56 +1,76 @@
-//! Ownership of the transport's background tasks, so that shutdown can cancel and await them all.
+//! Ownership of background tasks, so that shutdown can cancel and await them all.
 
-use std::future::Future;
-use std::panic::AssertUnwindSafe;
+use std::fmt;
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::future::BoxFuture;
 use quinn::Runtime;
-use tokio::sync::watch;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 /// A set of tasks that are cancelled when the group is stopped or its last clone is dropped.
-#[derive(Debug, Clone)]
-pub(crate) struct TaskGroup {
-    runtime: Arc<dyn Runtime>,
-    /// The number of tasks that have not finished yet.
-    running: watch::Sender<usize>,
-    stop: watch::Sender<bool>,
+#[derive(Clone)]
+pub struct TaskGroup {
+    /// Tasks are not spawned on tokio directly, because the simulator attaches each to its node.
+    spawner: Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
+    tracker: TaskTracker,
+    stop: Arc<DropGuard>,
 }
 
 impl TaskGroup {
     pub(crate) fn new(runtime: Arc<dyn Runtime>) -> Self {
+        Self::with_spawner(move |task| runtime.spawn(task))
+    }
+
+    pub fn with_spawner(spawner: impl Fn(BoxFuture<'static, ()>) + Send + Sync + 'static) -> Self {
         Self {
-            runtime,
-            running: watch::Sender::new(0),
-            stop: watch::Sender::new(false),
+            spawner: Arc::new(spawner),
+            tracker: TaskTracker::new(),
+            stop: Arc::new(CancellationToken::new().drop_guard()),
         }
     }
 
-    /// Spawns `task`. It is dropped at its next await point once the group stops.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.running.send_modify(|running| *running += 1);
-        let (running, mut stop) = (self.running.clone(), self.stop.subscribe());
-        self.runtime.spawn(Box::pin(async move {
-            let stopped = async move {
-                // A closed channel means that the group was dropped, which also stops the task.
-                let _ = stop.wait_for(|is_stopping| *is_stopping).await;
-            };
-            // A panic in one task must not hang the shutdown. The panic hook has already reported
-            // it.
-            let task = AssertUnwindSafe(task).catch_unwind();
+    /// Spawns `task`. It is dropped at its next await point once the group is cancelled.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let stop = self.stop.token().clone();
+        self.spawn_graceful(async move {
+            // `run_until_cancelled` would poll the task once more after the cancellation.
             tokio::select! {
                 biased;
-                () = stopped => {}
-                _ = task => {}
+                () = stop.cancelled() => {}
+                () = task => {}
             }
-            running.send_modify(|running| *running -= 1);
-        }));
+        });
     }
 
-    /// Cancels all tasks and waits until they have ended.
-    pub(crate) async fn stop(&self) {
-        self.stop.send_replace(true);
-        let mut running = self.running.subscribe();
-        let _ = running.wait_for(|running| *running == 0).await;
+    /// Spawns a task that is never cancelled. It must return by itself once the group is stopping.
+    pub fn spawn_graceful(&self, task: impl Future<Output = ()> + Send + 'static) {
+        (self.spawner)(Box::pin(self.tracker.track_future(task)));
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.stop.token().is_cancelled()
+    }
+
+    /// Completes once the group is cancelled.
+    pub async fn stopping(&self) {
+        self.stop.token().cancelled().await;
+    }
+
+    pub fn cancel(&self) {
+        self.stop.token().cancel();
+    }
+
+    /// Cancels the group and waits until all its tasks have ended.
+    pub async fn stop(&self) {
+        self.cancel();
+        self.tracker.close();
+        self.tracker.wait().await;
+    }
+}
+
+impl fmt::Debug for TaskGroup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TaskGroup").field(&self.tracker).finish()
     }
 }

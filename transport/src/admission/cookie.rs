@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 
 use ring::{hmac, pbkdf2};
 
-use crate::admission::token::SessionBinding;
+use crate::pki::session::SessionBinding;
 
 /// Slows down brute-force attacks on a captured proof. The key is derived once per start.
 const PBKDF2_ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();

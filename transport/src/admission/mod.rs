@@ -1,5 +1,4 @@
-//! Admission: how a node that is not a member yet authenticates to a core (a node that runs Raft)
-//! and joins its cluster.
+//! Admission: how a node that is not a member yet authenticates to a core and joins its cluster.
 //!
 //! This module holds the messages, the joining node's logic, and the proofs by which a node shows
 //! that it has a credential. The `quorate-core` crate accepts or refuses the requests.
@@ -10,6 +9,7 @@
 //! - `cookie`: admission with the cookie, a secret that all nodes share.
 //! - `token`: admission with a join token, an expiring credential that an operator creates.
 //! - `probe`: the requests that cores send to find each other before a cluster exists.
+//! - `rediscovery`: finds members that have moved, by connecting as a joining node would.
 //! - `slots`: the server's limit on concurrent join connections.
 //! - `stored_credentials`: the key and certificates that an admitted node persists.
 //! - `wire`: request and response types, including `PeerHint`, a core's last known addresses.
@@ -18,6 +18,7 @@ mod client;
 pub(crate) mod connection;
 pub(crate) mod cookie;
 mod probe;
+pub(crate) mod rediscovery;
 pub(crate) mod slots;
 mod stored_credentials;
 pub(crate) mod token;

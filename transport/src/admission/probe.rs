@@ -1,7 +1,7 @@
-//! Bootstrap probes: how a core (a node that runs Raft) without a cluster asks other cores for
-//! their state. A probe can also request a *promise*: a durable commitment to support only one
-//! core, the *founder*, in creating the cluster. This module defines the messages, sends probes and
-//! authenticates incoming ones.
+//! Bootstrap probes: how a core without a cluster asks other cores for their state. A probe can
+//! also request a *promise*: a durable commitment to support only one core, the *founder*, in
+//! creating the cluster. This module defines the messages, sends probes and authenticates incoming
+//! ones.
 //!
 //! Both sides authenticate with the cookie, the secret that all nodes share.
 
@@ -19,13 +19,13 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::admission::connection::{JoinConnection, JoinConnectionError};
 use crate::admission::cookie::{CookieKey, Prover};
-use crate::admission::token::SessionBinding;
 use crate::config::TransportConfig;
-use crate::connection::hello::{NoCommonProtocol, ProtocolRange};
 use crate::environment::Environment;
 use crate::pki::credentials::Credentials;
 use crate::pki::identity::Subject;
+use crate::pki::session::SessionBinding;
 use crate::pki::verifier::{Trust, UntrustedReason};
+use crate::protocol::{NoCommonProtocol, ProtocolRange};
 
 const REQUEST_FORMAT: Format = Format::new(*b"QMET", 1);
 const REPLY_FORMAT: Format = Format::new(*b"QMTA", 1);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::connection::{CloseCode, close};
+use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::{Caller, Serve, Service};
 
 /// A joining node sends two requests per connection. The limit makes guessing credentials cost a

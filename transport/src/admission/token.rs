@@ -15,6 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::pki::session::SessionBinding;
 use crate::pki::verifier::CaFingerprint;
 
 const PREFIX: &str = "qrt1-";
@@ -35,11 +36,6 @@ pub struct JoinToken {
     /// The seed of the Ed25519 key pair: the token's secret.
     seed: [u8; SEED_BYTES],
 }
-
-/// Keying material exported from a TLS session. Only its two endpoints can derive it, so a proof
-/// that covers it is valid in that session alone.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct SessionBinding(pub [u8; 32]);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
@@ -154,12 +150,6 @@ impl FromStr for JoinToken {
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "JoinToken({}, <redacted>)", self.id)
-    }
-}
-
-impl fmt::Debug for SessionBinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SessionBinding")
     }
 }
 

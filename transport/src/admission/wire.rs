@@ -1,10 +1,11 @@
 //! The requests and responses of the admission protocol, and their encoding. A node joins a cluster
-//! by sending these requests to a core (a node that runs Raft). It authenticates with a join token
-//! or with the cookie, a secret that all nodes share.
+//! by sending these requests to a core. It authenticates with a join token or with the cookie, a
+//! secret that all nodes share.
 
 use bytes::Bytes;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
+use quorate_model::cluster::member::Member;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::rules::TokenRefusal;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, TokenId};
@@ -12,7 +13,8 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_model::state::reply::Rejection;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::connection::hello::{NoCommonProtocol, ProtocolRange};
+use crate::connection::directory::PeerDirectory;
+use crate::protocol::{NoCommonProtocol, ProtocolRange};
 
 const REQUEST_FORMAT: Format = Format::new(*b"QARQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QADM", 1);
@@ -140,6 +142,23 @@ pub struct PeerHint {
     /// The core's restart counter when the addresses were recorded. Of two hints for the same core,
     /// the one with the higher value is more recent.
     pub incarnation: Incarnation,
+}
+
+impl From<&Member> for PeerHint {
+    fn from(member: &Member) -> Self {
+        Self {
+            node: member.id,
+            name: member.name.clone(),
+            addresses: member.addresses.clone(),
+            incarnation: member.incarnation,
+        }
+    }
+}
+
+impl PeerHint {
+    pub fn add_to(self, directory: &PeerDirectory) {
+        directory.set_member(self.node, self.name, self.addresses, self.incarnation);
+    }
 }
 
 impl AdmissionRequest {

@@ -159,7 +159,7 @@ mod tests {
     use quorate_model::ids::ClusterId;
 
     use super::*;
-    use crate::connection::hello::PROTOCOLS;
+    use crate::protocol::PROTOCOLS;
 
     const NODE: NodeId = NodeId::new(7);
 

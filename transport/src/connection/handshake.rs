@@ -12,9 +12,9 @@ use rustls::pki_types::CertificateDer;
 
 use crate::connection::directory::PeerDirectory;
 use crate::connection::hello::{Hello, HelloResponse, MAX_HELLO_BYTES, Refusal};
-use crate::connection::{CloseCode, close};
 use crate::pki::credentials::PEER_PROTOCOL;
 use crate::pki::identity::{IdentityError, PeerIdentity, Subject};
+use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::KnownPeer;
 
 /// Why a connection to a node could not be established. In the messages, "it" is the other node.

@@ -9,40 +9,12 @@ use quorate_model::protocol::frame::{self, Format};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::pki::identity::{PeerIdentity, Subject};
-
-/// The protocol versions that this build supports.
-pub const PROTOCOLS: ProtocolRange = ProtocolRange { min: 1, max: 1 };
+use crate::protocol::{NoCommonProtocol, ProtocolRange};
 
 pub(crate) const MAX_HELLO_BYTES: usize = 16 * 1024;
 
 const HELLO_FORMAT: Format = Format::new(*b"QHEL", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QHAN", 1);
-
-/// An inclusive range of versions of the node-to-node protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub struct ProtocolRange {
-    pub min: u16,
-    pub max: u16,
-}
-
-/// Two builds have no protocol version in common.
-#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
-#[error("it speaks protocols {} to {}, this build {} to {}; upgrade the older one", theirs.min, theirs.max, ours.min, ours.max)]
-pub struct NoCommonProtocol {
-    pub ours: ProtocolRange,
-    pub theirs: ProtocolRange,
-}
-
-impl ProtocolRange {
-    /// Checks that the two ranges overlap.
-    pub fn check(self, theirs: Self) -> Result<(), NoCommonProtocol> {
-        if theirs.max < self.min || self.max < theirs.min {
-            let ours = self;
-            return Err(NoCommonProtocol { ours, theirs });
-        }
-        Ok(())
-    }
-}
 
 /// A node's description of itself. Its certificate must confirm the identity and roles.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
@@ -184,6 +156,7 @@ mod golden_tests;
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::protocol::PROTOCOLS;
 
     fn hello(node: u64) -> Hello {
         Hello {

@@ -5,61 +5,33 @@
 //! *channel* is a bidirectional stream that carries requests and responses; small requests to a
 //! service share one channel. A *one-way* stream carries frames that get no response.
 //!
-//! - `accept`, `dial`: incoming and outgoing connection attempts.
+//! - `dial`: races the connection attempts to a node's addresses.
 //! - `hello`, `handshake`: the identity exchange that follows the TLS handshake.
-//! - `peer_link`: all connections to one node, and redialling with `backoff` and `jitter`.
-//! - `directory`, `rediscovery`: the addresses of nodes, and finding members that have moved.
-//! - `refusal_log`: rate-limited logging of refused connections and requests.
-//! - `null_socket`: releasing the UDP port at shutdown.
+//! - `directory`: the addresses of nodes.
+//! - `backoff`, `jitter`: delays between attempts.
 
-pub(crate) mod accept;
 pub(crate) mod backoff;
 pub(crate) mod dial;
 pub(crate) mod directory;
 pub(crate) mod handshake;
 pub(crate) mod hello;
 pub(crate) mod jitter;
-pub(crate) mod null_socket;
-pub(crate) mod peer_link;
-pub(crate) mod rediscovery;
-pub(crate) mod refusal_log;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::VarInt;
 use tokio::time::Instant;
 
 use crate::config::TransportLimits;
-use crate::connection::refusal_log::RefusalLog;
 use crate::rpc::channel::{MAX_SHARED_REQUEST_BYTES, RpcChannel};
-use crate::rpc::frame::{FrameError, Preface};
+use crate::rpc::close::{CloseCode, ConnectionContext, close};
+use crate::rpc::frame::Preface;
 use crate::rpc::link::LinkError;
+use crate::rpc::one_way::OneWaySender;
 use crate::rpc::service::{KnownPeer, Service};
-use crate::stream::one_way::OneWaySender;
 use crate::tasks::TaskGroup;
-
-/// The QUIC application error code with which a connection is closed. Part of the wire format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(u32)]
-pub(crate) enum CloseCode {
-    Stopping = 1,
-    Refused = 2,
-    ProtocolViolation = 3,
-    /// The peer opened a stream to a service that it may not use.
-    NotAllowed = 4,
-    /// Newer connections, or a newer run of either node, supersede this connection.
-    Replaced = 5,
-}
-
-/// What a stream needs to close its connection and log a protocol violation.
-#[derive(Debug, Clone)]
-pub(crate) struct ConnectionContext {
-    pub(crate) quic: quinn::Connection,
-    pub(crate) refusals: Arc<RefusalLog>,
-}
 
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -78,16 +50,6 @@ pub(crate) struct Connection {
 struct Activity {
     datagrams: u64,
     changed_at: Instant,
-}
-
-impl ConnectionContext {
-    /// Logs the peer's protocol violation and closes the connection.
-    pub(crate) fn close_on_violation(&self, error: &FrameError) {
-        let detail = format!("protocol violation: {error}");
-        self.refusals
-            .record_connection(self.quic.remote_address(), &detail);
-        close(&self.quic, CloseCode::ProtocolViolation, &error.to_string());
-    }
 }
 
 impl Connection {
@@ -212,8 +174,4 @@ impl Connection {
             self.max_message_bytes,
         ))
     }
-}
-
-pub(crate) fn close(quic: &quinn::Connection, code: CloseCode, reason: &str) {
-    quic.close(VarInt::from_u32(code as u32), reason.as_bytes());
 }

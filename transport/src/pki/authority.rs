@@ -1,7 +1,6 @@
 //! The cluster's built-in certificate authority (CA) and the node keys that it certifies.
 //!
-//! The CA is created when the cluster forms. Every core (Raft member) stores it, so any core can
-//! admit a node.
+//! The CA is created when the cluster forms. Every core stores it, so any core can admit a node.
 
 use std::fmt;
 
@@ -18,8 +17,8 @@ use ring::signature::{ED25519, UnparsedPublicKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use time::{Duration, OffsetDateTime};
 
-use crate::admission::token::SessionBinding;
 use crate::pki::identity::PeerIdentity;
+use crate::pki::session::SessionBinding;
 
 /// Long enough that operators need not plan for expiry; the `rotate-ca` command creates a new CA.
 const CA_LIFETIME: Duration = Duration::days(3650);

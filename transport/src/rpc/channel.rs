@@ -19,7 +19,7 @@ use futures::stream::FuturesUnordered;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::connection::ConnectionContext;
+use crate::rpc::close::ConnectionContext;
 use crate::rpc::frame::{
     Frame, FrameError, FrameKind, FrameReader, PREFACE_BYTES, Preface, encode_frames,
 };

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
 
-use crate::connection::{CloseCode, ConnectionContext, close};
 use crate::rpc::channel::{read_preface, serve_stream};
+use crate::rpc::close::{CloseCode, ConnectionContext, close};
 use crate::rpc::frame::Preface;
+use crate::rpc::one_way::OneWayReceiver;
 use crate::rpc::service::{Caller, Serve, Service};
-use crate::stream::one_way::OneWayReceiver;
 use crate::tasks::TaskGroup;
 
 /// A stream that sends no preface within this time is dropped.
@@ -80,10 +80,9 @@ impl StreamServer {
             return;
         };
         // Unauthenticated callers cannot open unidirectional streams.
-        if let Caller::Node(peer) = self.caller.clone() {
-            let handler = Arc::clone(&self.handler);
-            let receiver = OneWayReceiver::new(self, receive);
-            handler.receive(peer, service, receiver).await;
+        if let Caller::Node(peer) = self.caller {
+            let receiver = OneWayReceiver::new(self.context, receive, self.max_one_way_frame_bytes);
+            self.handler.receive(peer, service, receiver).await;
         }
     }
 

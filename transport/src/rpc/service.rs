@@ -10,8 +10,8 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 
-use crate::admission::token::SessionBinding;
-use crate::stream::one_way::OneWayReceiver;
+use crate::pki::session::SessionBinding;
+use crate::rpc::one_way::OneWayReceiver;
 
 /// The service that a stream addresses. The discriminants are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use quorate_model::ids::NodeId;
 
+use crate::rpc::close::ConnectionContext;
 use crate::rpc::frame::{FrameError, FrameKind, FrameReader, FrameRef, Preface, encode_frames};
 use crate::rpc::link::LinkError;
-use crate::rpc::server::StreamServer;
 
 /// Maximum number of chunks per read. A chunk holds about one packet's data.
 const MAX_CHUNKS_PER_READ: usize = 64;
@@ -32,7 +32,7 @@ pub struct OneWaySender {
 /// The receiving end of a one-way stream.
 pub struct OneWayReceiver {
     /// Used to close the whole connection if the sender violates the protocol.
-    server: StreamServer,
+    context: ConnectionContext,
     stream: RecvStream,
     reader: FrameReader,
     next_sequence: u64,
@@ -136,10 +136,14 @@ impl OneWaySender {
 }
 
 impl OneWayReceiver {
-    pub(crate) fn new(server: StreamServer, stream: RecvStream) -> Self {
+    pub(crate) fn new(
+        context: ConnectionContext,
+        stream: RecvStream,
+        max_frame_bytes: usize,
+    ) -> Self {
         Self {
-            reader: FrameReader::new(FrameKind::OneWay, server.max_one_way_frame_bytes),
-            server,
+            reader: FrameReader::new(FrameKind::OneWay, max_frame_bytes),
+            context,
             stream,
             next_sequence: 0,
         }
@@ -203,7 +207,7 @@ impl OneWayReceiver {
     }
 
     fn close_on_violation(&self, error: &FrameError) -> OneWayError {
-        self.server.context.close_on_violation(error);
+        self.context.close_on_violation(error);
         OneWayError::ProtocolViolation(error.to_string())
     }
 }

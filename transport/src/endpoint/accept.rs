@@ -10,20 +10,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quinn::{ConnectionError, Endpoint, Incoming, VarInt};
 use tokio::sync::Notify;
 
-use crate::admission::connection;
 use crate::admission::slots::AdmissionSlots;
 use crate::config::PEER_WINDOW_BYTES;
 use crate::connection::handshake::{self, HandshakeError};
-use crate::connection::{CloseCode, close};
-use crate::endpoint::TransportInner;
+use crate::endpoint::connector::Connector;
+use crate::endpoint::peer_link::PeerLinks;
+use crate::refusal_log::RefusalLog;
+use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::KnownPeer;
 
 /// Logged when a dialler stalls, whether the handshake timeout or QUIC's idle timeout fires first.
 const HANDSHAKE_TIMED_OUT: &str = "the handshake timed out";
 
-/// Incoming connections that are not authenticated: handshakes in progress and join connections.
-#[derive(Debug, Default)]
-pub(crate) struct PendingPeers {
+pub(crate) struct Acceptor {
+    connector: Arc<Connector>,
+    links: Arc<PeerLinks>,
+    refusals: Arc<RefusalLog>,
     handshakes: Arc<Handshakes>,
     /// Bounds the number of join connections.
     join_slots: Arc<AdmissionSlots>,
@@ -45,28 +47,6 @@ struct HandshakeGuard {
 enum Accepted {
     Peer(KnownPeer, quinn::Connection),
     Unauthenticated(quinn::Connection),
-}
-
-pub(crate) async fn accept_loop(inner: Arc<TransportInner>, endpoint: Endpoint) {
-    let limit = inner.config.limits.max_handshakes;
-    while let Some(incoming) = endpoint.accept().await {
-        let handshakes = &inner.pending_peers.handshakes;
-        if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
-            // Under load, make the sender validate its address with a QUIC Retry. `retry` fails
-            // only if the sender has already answered one.
-            let _ = incoming.retry();
-            continue;
-        }
-        let handshake = handshakes.register(limit);
-        let acceptor = Arc::clone(&inner);
-        inner.tasks.spawn(async move {
-            tokio::select! {
-                biased;
-                () = handshake.abort.notified() => {}
-                () = acceptor.accept_one(incoming) => {}
-            }
-        });
-    }
 }
 
 impl Handshakes {
@@ -103,11 +83,48 @@ impl Drop for HandshakeGuard {
     }
 }
 
-impl TransportInner {
+impl Acceptor {
+    pub(crate) fn new(
+        connector: Arc<Connector>,
+        links: Arc<PeerLinks>,
+        refusals: Arc<RefusalLog>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            connector,
+            links,
+            refusals,
+            handshakes: Arc::default(),
+            join_slots: Arc::default(),
+        })
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
+        let limit = self.connector.config().limits.max_handshakes;
+        while let Some(incoming) = endpoint.accept().await {
+            let handshakes = &self.handshakes;
+            if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
+                // Under load, make the sender validate its address with a QUIC Retry. `retry` fails
+                // only if the sender has already answered one.
+                let _ = incoming.retry();
+                continue;
+            }
+            let handshake = handshakes.register(limit);
+            let acceptor = Arc::clone(&self);
+            self.connector.tasks().spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = handshake.abort.notified() => {}
+                    () = acceptor.accept_one(incoming) => {}
+                }
+            });
+        }
+    }
+
     /// Completes one handshake and starts serving the connection, or logs why it was refused.
     async fn accept_one(self: Arc<Self>, incoming: Incoming) {
         let address = incoming.remote_address();
-        let accepted = tokio::time::timeout(self.config.timing.handshake_timeout, async {
+        let timeout = self.connector.config().timing.handshake_timeout;
+        let accepted = tokio::time::timeout(timeout, async {
             let quic = incoming.accept()?.await.map_err(|error| match error {
                 ConnectionError::TimedOut => {
                     HandshakeError::Connection(String::from(HANDSHAKE_TIMED_OUT))
@@ -118,12 +135,7 @@ impl TransportInner {
             if !handshake::uses_peer_protocol(&quic) {
                 return Ok(Accepted::Unauthenticated(quic));
             }
-            // `hello` identifies this node and its incarnation, a counter that increases when the
-            // node restarts or rejoins. The handshake fails if the incarnation changes meanwhile,
-            // because the peer would keep the outdated one.
-            let hello = self.hello();
-            let peer = handshake::respond(&quic, &hello, &self.directory).await?;
-            self.check_incarnation_unchanged(&hello)?;
+            let peer = self.connector.respond(&quic).await?;
             Ok::<_, HandshakeError>(Accepted::Peer(peer, quic))
         });
         match accepted.await {
@@ -131,11 +143,12 @@ impl TransportInner {
                 // The peer is authenticated: lift the limits that apply to unknown diallers.
                 quic.set_receive_window(VarInt::from_u32(PEER_WINDOW_BYTES));
                 quic.set_send_window(u64::from(PEER_WINDOW_BYTES));
-                let streams = VarInt::from_u32(self.config.limits.max_streams);
+                let streams = VarInt::from_u32(self.connector.config().limits.max_streams);
                 quic.set_max_concurrent_bi_streams(streams);
                 quic.set_max_concurrent_uni_streams(streams);
-                let connection = self.start_serving(peer, quic);
-                self.add_connection(connection);
+                let node = peer.node;
+                let connection = self.connector.start_serving(peer, quic);
+                self.links.get_or_create(node).add_connection(connection);
             }
             Ok(Ok(Accepted::Unauthenticated(quic))) => {
                 self.accept_join_connection(quic);
@@ -150,21 +163,11 @@ impl TransportInner {
     /// Serves a join connection in a task of its own. It lasts much longer than a handshake, so
     /// counting it as one would let a few of them lock out members.
     fn accept_join_connection(&self, quic: quinn::Connection) {
-        let capacity = self.config.limits.max_join_connections;
-        let Some(slot) = self
-            .pending_peers
-            .join_slots
-            .try_acquire(quic.clone(), capacity)
-        else {
+        let capacity = self.connector.config().limits.max_join_connections;
+        let Some(slot) = self.join_slots.try_acquire(quic.clone(), capacity) else {
             let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);
         };
-        // The request handler is gone only after shutdown has begun. The connection is then
-        // dropped.
-        if let Some(handler) = self.lock_handler().clone() {
-            let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
-            self.tasks
-                .spawn(connection::serve(quic, slot, handler, refusals, tasks));
-        }
+        self.connector.start_serving_join(quic, slot);
     }
 }

@@ -4,7 +4,7 @@
 //! Either side may dial, and every QUIC connection carries calls (RPCs) in both directions. A node
 //! that restarts at a new address is therefore reachable by each peer that it has dialled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,13 +14,15 @@ use quorate_model::ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::connection::Connection;
 use crate::connection::backoff::Backoff;
-use crate::connection::refusal_log::REFUSAL_WARN_DELAY;
-use crate::connection::{CloseCode, Connection};
-use crate::endpoint::TransportInner;
+use crate::connection::directory::PeerDirectory;
+use crate::endpoint::connector::{Connector, DialFailure};
+use crate::refusal_log::REFUSAL_WARN_DELAY;
+use crate::rpc::close::CloseCode;
 use crate::rpc::link::LinkError;
+use crate::rpc::one_way::OneWaySender;
 use crate::rpc::service::Service;
-use crate::stream::one_way::OneWaySender;
 
 /// How long dialling continues after a call last needed a connection.
 const KEEP_DIALING_FOR: Duration = Duration::from_secs(10);
@@ -29,6 +31,55 @@ const KEEP_DIALING_FOR: Duration = Duration::from_secs(10);
 const MAX_CONNECTIONS: usize = 3;
 /// Maximum number of distinct failure reasons to warn about until the next successful connection.
 const MAX_WARNINGS: usize = 8;
+
+/// At this many `PeerLink`s, those that are disconnected and lead to a node missing from the
+/// `PeerDirectory` are dropped.
+const LINK_PRUNE_THRESHOLD: usize = 1_024;
+
+/// The links to all nodes that this one has called or been dialled by.
+pub(crate) struct PeerLinks {
+    directory: Arc<PeerDirectory>,
+    peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
+}
+
+impl PeerLinks {
+    pub(crate) fn new(directory: Arc<PeerDirectory>) -> Self {
+        let peers = Mutex::default();
+        Self { directory, peers }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<Arc<PeerLink>> {
+        self.lock().get(&node).cloned()
+    }
+
+    pub(crate) fn get_or_create(&self, node: NodeId) -> Arc<PeerLink> {
+        let mut peers = self.lock();
+        if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&node) {
+            peers.retain(|node, link| link.is_connected() || self.directory.entry(*node).is_some());
+        }
+        Arc::clone(
+            peers
+                .entry(node)
+                .or_insert_with(|| Arc::new(PeerLink::new(node))),
+        )
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<PeerLink>> {
+        self.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn remove(&self, node: NodeId) -> Option<Arc<PeerLink>> {
+        self.lock().remove(&node)
+    }
+
+    pub(crate) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerLink>>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct PeerLink {
@@ -55,17 +106,8 @@ struct State {
     warned_reasons: BTreeSet<String>,
 }
 
-/// Why a connection attempt failed.
-#[derive(Debug, Clone)]
-pub(crate) struct DialFailure {
-    pub(crate) detail: String,
-    /// Whether a prompt retry would probably fail in the same way, because the handshake was
-    /// refused or a certificate was rejected. Such a failure is also called a *refusal*.
-    pub(crate) is_persistent: bool,
-}
-
 impl PeerLink {
-    pub(crate) fn new(node: NodeId) -> Self {
+    fn new(node: NodeId) -> Self {
         Self {
             node,
             state: Mutex::default(),
@@ -78,15 +120,15 @@ impl PeerLink {
     /// waiting for the timeout.
     pub(crate) async fn call(
         self: &Arc<Self>,
-        transport: &Arc<TransportInner>,
+        connector: &Arc<Connector>,
         service: Service,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, LinkError> {
         let to = self.node;
         let deadline = Instant::now() + timeout;
-        let connection = self.connect_until(deadline, transport).await?;
-        let timing = &transport.config.timing;
+        let connection = self.connect_until(deadline, connector).await?;
+        let timing = &connector.config().timing;
         let mut call = pin!(connection.call(service, request));
         let datagrams_before = connection.datagrams_received();
         loop {
@@ -108,12 +150,12 @@ impl PeerLink {
                     return Err(self.unreachable("the connection went silent and was replaced"));
                 }
                 // Force a dial, although the silent connection is still open.
-                self.ensure_dialing(transport, true);
+                self.ensure_dialing(connector, true);
             }
         }
         // The call has timed out. Replace a silent connection for the sake of later calls.
         if connection.is_silent_for(timing.redial_after_silence) {
-            self.ensure_dialing(transport, true);
+            self.ensure_dialing(connector, true);
         }
         Err(self.timed_out(timeout))
     }
@@ -126,12 +168,12 @@ impl PeerLink {
     /// Opens a unidirectional stream to `service`, for frames that get no response.
     pub(crate) async fn open_one_way(
         self: &Arc<Self>,
-        transport: &Arc<TransportInner>,
+        connector: &Arc<Connector>,
         service: Service,
         timeout: Duration,
     ) -> Result<OneWaySender, LinkError> {
         let deadline = Instant::now() + timeout;
-        let connection = self.connect_until(deadline, transport).await?;
+        let connection = self.connect_until(deadline, connector).await?;
         let opening = timeout_at(deadline, connection.open_one_way(service));
         opening.await.map_err(|_| self.timed_out(timeout))?
     }
@@ -139,9 +181,9 @@ impl PeerLink {
     async fn connect_until(
         self: &Arc<Self>,
         deadline: Instant,
-        transport: &Arc<TransportInner>,
+        connector: &Arc<Connector>,
     ) -> Result<Arc<Connection>, LinkError> {
-        match timeout_at(deadline, self.connect(transport)).await {
+        match timeout_at(deadline, self.connect(connector)).await {
             Ok(result) => result,
             // Not `Timeout`, because no request was sent. Callers must back off rather than retry
             // at once.
@@ -152,14 +194,14 @@ impl PeerLink {
     /// Returns the newest open connection, or waits for the result of the next dial.
     async fn connect(
         self: &Arc<Self>,
-        transport: &Arc<TransportInner>,
+        connector: &Arc<Connector>,
     ) -> Result<Arc<Connection>, LinkError> {
         let mut changed = self.changed.subscribe();
         if let Some(connection) = self.newest_connection() {
             return Ok(connection);
         }
         // If the dial task's last attempt failed, report that failure without waiting.
-        if let Some(failure) = self.ensure_dialing(transport, false) {
+        if let Some(failure) = self.ensure_dialing(connector, false) {
             return Err(self.unreachable(&failure.detail));
         }
         loop {
@@ -194,7 +236,7 @@ impl PeerLink {
     /// already running. With `force`, a new task dials once even if a connection is open.
     fn ensure_dialing(
         self: &Arc<Self>,
-        transport: &Arc<TransportInner>,
+        connector: &Arc<Connector>,
         force: bool,
     ) -> Option<DialFailure> {
         let mut state = self.lock();
@@ -205,22 +247,22 @@ impl PeerLink {
         state.is_dialing = true;
         state.last_failure = None;
         state.refused_since = None;
-        let (link, inner) = (Arc::clone(self), Arc::clone(transport));
-        transport
-            .tasks
-            .spawn(async move { link.dial_loop(&inner, force).await });
+        let (link, dialer) = (Arc::clone(self), Arc::clone(connector));
+        connector
+            .tasks()
+            .spawn(async move { link.dial_loop(&dialer, force).await });
         None
     }
 
     /// Dials until a connection is open or none has been needed for `KEEP_DIALING_FOR`.
-    async fn dial_loop(&self, transport: &Arc<TransportInner>, mut force: bool) {
+    async fn dial_loop(&self, connector: &Connector, mut force: bool) {
         loop {
             if !force && self.newest_connection().is_some() {
                 break;
             }
-            let failure = match transport.dial(self.node).await {
+            let failure = match connector.dial(self.node).await {
                 Ok(connection) => {
-                    transport.add_connection(connection);
+                    self.add_connection(connection);
                     break;
                 }
                 Err(failure) => failure,
@@ -230,7 +272,7 @@ impl PeerLink {
             if self.newest_connection().is_some() {
                 break;
             }
-            let timing = &transport.config.timing;
+            let timing = &connector.config().timing;
             let max_delay = if failure.is_persistent {
                 timing.max_refused_backoff
             } else {
@@ -240,7 +282,7 @@ impl PeerLink {
                 let mut state = self.lock();
                 self.record_failure(&mut state, &failure);
                 // Jitter keeps nodes that failed together from redialling together.
-                let jitter = 0.5 + transport.next_jitter() / 2.0;
+                let jitter = 0.5 + connector.next_jitter() / 2.0;
                 state.backoff.next_delay_up_to(max_delay).mul_f64(jitter)
             };
             self.notify_changed();
@@ -279,6 +321,7 @@ impl PeerLink {
     /// Adds a connection dialled by either side, and closes those to older incarnations of the
     /// node, that is, from before it restarted or rejoined.
     pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
+        tracing::debug!(node = %self.node, name = %connection.peer.name, "connected");
         {
             let mut state = self.lock();
             state.backoff.reset();

@@ -10,9 +10,9 @@ use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
 
 use crate::endpoint::Transport;
+use crate::rpc::one_way::OneWayReceiver;
+use crate::rpc::relay::read_origin;
 use crate::rpc::service::{KnownPeer, Service};
-use crate::stream::one_way::OneWayReceiver;
-use crate::stream::relay::read_origin;
 
 /// The path by which a stream reached this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,226 @@
+//! [`Transport`], a node's QUIC endpoint for talking to the other nodes of its cluster.
+//!
+//! It keeps one `PeerLink` per remote node, which holds the connections to that node and dials it
+//! when needed. A connection carries calls in both directions, whichever side dialled it. After the
+//! TLS handshake, the nodes exchange a `Hello` that announces their *incarnation*, a counter that
+//! increases whenever a node restarts or rejoins the cluster.
+//!
+//! ```text
+//! call ── PeerLink ── dial ── handshake ──┐
+//!                                         ├── Connection ── outgoing RPC channels
+//! accept ── handshake ────────────────────┘       └── incoming streams ── Serve
+//! ```
+//!
+//! - `connector`: establishes connections in either direction.
+//! - `peer_link`: all connections to one node, and redialling.
+//! - `accept`: the accept loop, and the limits on unauthenticated diallers.
+//! - `null_socket`: releasing the UDP port at shutdown.
+
+mod accept;
+pub(crate) mod connector;
+mod null_socket;
+mod peer_link;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quinn::Runtime;
+use quorate_model::ids::{Incarnation, NodeId};
+use tokio::sync::watch;
+
+use crate::connection::hello::Refusal;
+use crate::endpoint::accept::Acceptor;
+use crate::endpoint::connector::{Connector, TransportError, TransportParts};
+use crate::endpoint::null_socket::release_port;
+use crate::endpoint::peer_link::PeerLinks;
+use crate::pki::credentials::Credentials;
+use crate::rpc::close::CloseCode;
+use crate::rpc::link::{Link, LinkError};
+use crate::rpc::one_way::{OneWayReceiver, OneWaySender};
+use crate::rpc::relay;
+use crate::rpc::service::{KnownPeer, Service};
+
+/// Timeout for opening the second hop of a relayed stream, from the core to the destination.
+const SECOND_HOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Handle to a node's endpoint. Clones share the endpoint, which runs until
+/// [`Transport::shutdown`].
+#[derive(Clone)]
+pub struct Transport {
+    connector: Arc<Connector>,
+    links: Arc<PeerLinks>,
+}
+
+impl Transport {
+    /// Creates the endpoint and starts accepting connections.
+    pub fn start(parts: TransportParts) -> Result<Self, TransportError> {
+        let links = Arc::new(PeerLinks::new(Arc::clone(&parts.directory)));
+        let refusals = Arc::clone(&parts.refusals);
+        let (connector, endpoint) = Connector::new(parts)?;
+        let connector = Arc::new(connector);
+        let acceptor = Acceptor::new(Arc::clone(&connector), Arc::clone(&links), refusals);
+        connector.tasks().spawn(acceptor.run(endpoint));
+        Ok(Self { connector, links })
+    }
+
+    /// Returns a handle for calling one RPC `service` on any node. Despite its name, a [`Link`] is
+    /// not tied to one node as a `PeerLink` is.
+    pub fn link(&self, service: Service) -> Arc<dyn Link> {
+        Arc::new(ServiceLink {
+            transport: self.clone(),
+            service,
+        })
+    }
+
+    /// Sends `request` to `service` on node `to` and waits for the response, dialling if necessary.
+    pub async fn call(
+        &self,
+        to: NodeId,
+        service: Service,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, LinkError> {
+        let limit = self.connector.config().limits.max_message_bytes;
+        if request.len() > limit {
+            let bytes = request.len();
+            return Err(LinkError::TooLarge { to, bytes, limit });
+        }
+        let link = self.links.get_or_create(to);
+        link.call(&self.connector, service, request, timeout).await
+    }
+
+    /// Opens an ordered one-way stream of frames to a node.
+    pub async fn open_one_way(
+        &self,
+        to: NodeId,
+        service: Service,
+        timeout: Duration,
+    ) -> Result<OneWaySender, LinkError> {
+        let link = self.links.get_or_create(to);
+        link.open_one_way(&self.connector, service, timeout).await
+    }
+
+    /// Opens a one-way stream to `to` through the core `via`. Success does not mean that the core
+    /// can reach `to`; if it cannot, the stream closes shortly afterwards.
+    pub async fn open_relayed(
+        &self,
+        via: NodeId,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<OneWaySender, LinkError> {
+        let mut stream = self.open_one_way(via, Service::Relay, timeout).await?;
+        stream.send(&[relay::encode_destination(to)]).await?;
+        Ok(stream)
+    }
+
+    /// Runs on a core: copies the frames of `incoming` to the destination named in its first frame,
+    /// until either hop ends.
+    pub async fn relay(self, from: KnownPeer, mut incoming: OneWayReceiver) {
+        let Some(to) = relay::read_destination(&from, &mut incoming).await else {
+            return;
+        };
+        match self
+            .open_one_way(to, Service::Relayed, SECOND_HOP_TIMEOUT)
+            .await
+        {
+            Ok(outgoing) => relay::copy_frames(&from, incoming, outgoing).await,
+            Err(error) => tracing::debug!(%error, "cannot reach the relay destination"),
+        }
+    }
+
+    /// Uses `credentials` for new connections. Open connections are not affected.
+    pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), TransportError> {
+        self.connector.set_credentials(credentials)?;
+        // Peers that refused the old certificate may accept the new one, so cut short any backoff
+        // between dial attempts.
+        for link in self.links.all() {
+            link.dial_now();
+        }
+        Ok(())
+    }
+
+    /// The runtime on which the transport's tasks run.
+    pub fn runtime(&self) -> &dyn Runtime {
+        self.connector.runtime()
+    }
+
+    /// The incarnation that this node announces in handshakes.
+    pub fn incarnation(&self) -> Incarnation {
+        self.connector.hello().incarnation
+    }
+
+    /// Switches to a new incarnation without a restart. Closes all connections, so that peers learn
+    /// the new incarnation from a fresh handshake.
+    pub fn set_incarnation(&self, incarnation: Incarnation) {
+        self.connector.set_incarnation(incarnation);
+        for link in self.links.all() {
+            link.close(CloseCode::Replaced, "the node has a new incarnation");
+            link.dial_now();
+        }
+    }
+
+    /// Closes all connections to a node that was removed from the cluster.
+    pub fn disconnect(&self, node: NodeId) {
+        let link = self.links.remove(node);
+        if let Some(link) = link {
+            link.close(CloseCode::Refused, "the node was removed from the cluster");
+        }
+    }
+
+    /// Watches for a core reporting that this node was removed from the cluster, or that a newer
+    /// incarnation has superseded it.
+    pub fn watch_eviction(&self) -> watch::Receiver<Option<Refusal>> {
+        self.connector.watch_eviction()
+    }
+
+    /// Why the last attempt to connect to `node` was refused, if retrying is unlikely to help.
+    pub fn persistent_refusal(&self, node: NodeId) -> Option<String> {
+        let link = self.links.get(node);
+        link.and_then(|link| link.persistent_refusal())
+    }
+
+    pub fn is_connected(&self, node: NodeId) -> bool {
+        self.links.get(node).is_some_and(|link| link.is_connected())
+    }
+
+    /// Closes all connections and waits for every task to end. Spends up to `drain_timeout`
+    /// notifying peers. The UDP port is released shortly afterwards.
+    pub async fn shutdown(&self, drain_timeout: Duration) {
+        let Some(endpoint) = self.connector.close().await else {
+            return;
+        };
+        self.links.clear();
+        // Peers that miss the close detect it through their idle timeout.
+        let _ = tokio::time::timeout(drain_timeout, endpoint.wait_idle()).await;
+        release_port(&endpoint);
+    }
+}
+
+/// A `Link` that sends every call to one service.
+struct ServiceLink {
+    transport: Transport,
+    service: Service,
+}
+
+impl Link for ServiceLink {
+    fn call(
+        &self,
+        to: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
+        let (transport, service) = (self.transport.clone(), self.service);
+        Box::pin(async move { transport.call(to, service, request, timeout).await })
+    }
+}
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transport")
+            .field("node", &self.connector.hello().node)
+            .finish_non_exhaustive()
+    }
+}
