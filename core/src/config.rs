@@ -1,4 +1,4 @@
-//! Settings and limits for a core (a Raft member of the cluster), fixed at startup.
+//! Settings and limits for a core, fixed at startup.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -11,10 +11,12 @@ use quorate_model::mutant::ActiveMutant;
 use quorate_model::timing::Timing;
 use quorate_raft_store::StoreConfig;
 
-use crate::raft::propose::leader_queue::MAX_REQUEST_BYTES;
-
 /// Allowance for the framing and headers around a peer message's payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 * 1024;
+/// A generous allowance for a batch's framing around its requests.
+const BATCH_OVERHEAD_BYTES: usize = 64 * 1024;
+/// The largest request that fits into an entry of its own.
+pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
 
 /// Settings of one core. The defaults from `new` suit a local network and a disk that syncs within
 /// a few tens of milliseconds.

@@ -17,64 +17,75 @@
 //!
 //! # Modules
 //!
+//! From the lowest layer up. A module imports only from those listed before it.
+//!
+//! - `runtime`, `clock`, `metrics`, `config`: task spawning, wall time, status and settings.
 //! - `raft`: runs one openraft group: proposals, reads, elections, snapshots and peer RPCs.
-//! - `state`: the metadata group's state machine, its clocks and the [`Core`] handle.
-//! - `node`: a core node's lifecycle and its identity on disk.
-//! - `bootstrap`: creating a cluster, or finding one to join on first start.
-//! - `membership`: joining, leaving, node certificates and reconciling the Raft voters.
-//! - `lease`: tracking which nodes are alive and which revision each has applied.
+//! - `leader_task`: periodic work that only a group's leader does.
+//! - `state`: the metadata group's state machine and the [`Core`] handle.
+//! - `local`: the node's settings, its machine, and its identity and stores on disk.
+//! - `peers`: calls to other nodes, their addresses and their clocks.
 //! - `feed`: the stream of state changes that replicants poll.
+//! - `lease`: tracking which nodes are alive and which revision each has applied.
 //! - `message_log`: the message log's shards, their retention and shared subscriptions.
 //! - `sessions`: wills and expiry for clients of failed nodes, and session queries.
+//! - `membership`: admission, removal, node certificates and reconciling the Raft voters.
 //! - `api`: control requests from other nodes and queries from operators.
-//! - `config`, `metrics`, `runtime`: settings, status reporting and task spawning.
+//! - `lifecycle`: starting and stopping incarnations; this core's own join and leave.
+//! - `bootstrap`: creating a cluster, or finding one to join on first start.
+//! - `node`: the [`CoreNode`] handle.
 //! - `fuzzing`: entry points for fuzzing the peer protocol.
 
 mod api;
 mod bootstrap;
+mod clock;
 mod config;
 mod feed;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod leader_task;
 mod lease;
+mod lifecycle;
+mod local;
 mod membership;
 mod message_log;
 mod metrics;
 mod node;
+mod peers;
 mod raft;
 mod runtime;
 mod sessions;
 mod state;
 
-pub use state::core::{Core, StartError};
-
 pub use api::queries::{ClusterReport, QueryError};
 pub use bootstrap::bootstrapper::{BootstrapStatus, ProbeOutcome};
 pub use bootstrap::init::InitError;
-pub use bootstrap::mode::{BootstrapDiscovery, BootstrapMode};
+pub use clock::{SystemClock, WallClock};
 pub use config::{BacklogQuota, CompactionConfig, CoreConfig, CoreLimits, ElectionTiming};
-pub use membership::join::JoinOptions;
-pub use membership::join_error::JoinError;
-pub use membership::leave::LeaveError;
-pub use membership::operation::{
-    MembershipOperation, OperationError, OperationProgress, OperationStep,
-};
-pub use metrics::{CoreMetrics, ProposalMetrics, Role, StoreMetrics};
-pub use node::active_member::SyncGeneration;
-pub use node::core_node::{CoreNode, NodeSettings, Phase};
-pub use node::error::NodeError;
-pub use node::identity::{
+pub use lifecycle::active_member::SyncGeneration;
+pub use lifecycle::join::JoinOptions;
+pub use local::bootstrap_mode::{BootstrapDiscovery, BootstrapMode};
+pub use local::context::NodeSettings;
+pub use local::error::NodeError;
+pub use local::identity::{
     Candidacy, MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin,
 };
-pub use node::platform::{DiskError, FaultPoint, Platform};
+pub use local::platform::{DiskError, FaultPoint, Platform};
+pub use membership::join_error::JoinError;
+pub use membership::operation::{
+    LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
+};
+pub use metrics::{CoreMetrics, ProposalMetrics, Role, StoreMetrics};
+pub use node::core_node::{CoreNode, Phase};
 pub use quorate_model::protocol::control::NodeReport;
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};
 pub use raft::io_mode::{IoMode, SyncHook};
 pub use raft::membership::{FormError, MembershipError};
 pub use raft::propose::proposer::{Committed, CommittedMany, ProposeError};
 pub use raft::read::reader::{Read, ReadError, Stale};
+pub use raft::replica::StartError;
 pub use raft::supervisor::CoreFailure;
 pub use raft::types::{Outcomes, TypeConfig};
 pub use runtime::{RaftRuntime, TaskContext, set_context_provider, spawn};
-pub use state::clock::{SystemClock, WallClock};
+pub use state::core::Core;
 pub use state::observer::{ApplyObserver, NoObserver};

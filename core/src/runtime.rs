@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
+use quorate_transport::TaskGroup;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep, Timeout};
 
@@ -39,6 +40,11 @@ fn current_context() -> Option<Box<dyn TaskContext>> {
 /// Spawns a tokio task in the context of the running task.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     spawn_boxed(Box::pin(task))
+}
+
+/// A task group whose tasks inherit the [`TaskContext`] of the task that spawns them.
+pub(crate) fn new_task_group() -> TaskGroup {
+    TaskGroup::with_spawner(|task| drop(spawn(task)))
 }
 
 /// Boxing instantiates tokio's task code once per output type instead of once per future.

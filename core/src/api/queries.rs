@@ -1,41 +1,34 @@
-//! The methods of `CoreNode` that implement the admin API on a *core* (a node that is a Raft
-//! member). They cover cluster status, membership history, join tokens (expiring credentials that
-//! admit a node to the cluster) and statistics of the message log, which stores messages for
-//! persistent sessions in one Raft group per shard.
-//!
-//! Status works without a quorum. History and token operations need one.
-//!
-//! `active_member()` returns the components that run only while the node is in a cluster. Among
-//! them are `core`, the handle to the replicated cluster state, and `control`, which sends and
-//! serves management requests between nodes. `core.read_stale` reads the local state, which may
-//! lag, whereas `core.read_with_timeout` is linearizable.
+//! The operations behind a core's admin API: cluster status, membership history, join tokens and
+//! CA rotation. Status works without a quorum; the others need one.
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use quorate_model::cluster::Cluster;
+use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::event::Event;
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::token::{Token, TokenRole};
-use quorate_model::ids::{NodeId, Offset, Revision, Timestamp, TokenId};
+use quorate_model::ids::{NodeId, Revision, Timestamp, TokenId};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
-use quorate_transport::{CaFingerprint, JoinToken};
+use quorate_transport::{CaFingerprint, CertificateAuthority, JoinToken};
 use tokio::time::Instant;
 
-use crate::api::control;
-use crate::membership::names;
+use crate::api::control::ControlService;
+use crate::local::context::NodeContext;
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::FaultPoint;
 use crate::metrics::CoreMetrics;
-use crate::node::active_member::ActiveMember;
-use crate::node::core_node::CoreNode;
+use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
 use crate::raft::read::reader::ReadError;
+use crate::state::members::name_or_id;
 
 const CONTROL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits parallel report requests: a cluster may be large, and each may need a TLS handshake.
@@ -106,12 +99,30 @@ impl ClusterReport {
     }
 }
 
-impl CoreNode {
-    /// Returns the cluster status from the local state and the members' reports. Works without a
-    /// quorum. Returns `None` if this node is not in a cluster.
-    pub async fn status(&self) -> Option<ClusterReport> {
-        let active = self.inner.active_member()?;
-        let core = &active.core;
+pub(crate) struct Queries {
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    peers: Peers,
+    control: Arc<ControlService>,
+}
+
+impl Queries {
+    pub(crate) const fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        peers: Peers,
+        control: Arc<ControlService>,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            peers,
+            control,
+        }
+    }
+
+    pub(crate) async fn status(&self) -> ClusterReport {
+        let core = self.peers.core();
         let local_read = core.read_stale(|state| {
             let members: Vec<Member> = state.view().members().cloned().collect();
             let newest_ca_serial = state.authorities().last().map_or(0, |(serial, _)| serial);
@@ -125,84 +136,57 @@ impl CoreNode {
         });
         let (cluster, members, newest_ca_serial, ca_count) = local_read.value;
         let peers = members.iter().map(|member| member.id);
-        let peers: Vec<NodeId> = peers.filter(|id| *id != active.node).collect();
+        let peers: Vec<NodeId> = peers.filter(|id| *id != core.node()).collect();
         let requests = peers.into_iter().map(|node| {
-            let control = Arc::clone(&active.control);
-            async move { Some((node, control.fetch_report(node).await?)) }
+            let peers = self.peers.clone();
+            async move { Some((node, peers.fetch_report(node).await?)) }
         });
         let requests = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REPORTS);
         let mut reports: BTreeMap<_, _> = requests.filter_map(ready).collect().await;
-        reports.insert(active.node, active.control.report());
-        Some(ClusterReport {
+        reports.insert(core.node(), self.control.report());
+        ClusterReport {
             cluster,
             metrics: core.metrics(),
             members,
             reports,
             newest_ca_serial,
             ca_count,
-        })
+        }
     }
 
-    /// Like `status`, but reflects everything committed before the call. Needs a quorum.
-    pub(crate) async fn confirmed_status(&self) -> Result<ClusterReport, QueryError> {
-        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
-        active
-            .core
-            // An empty linearizable read brings the local state up to date.
-            .read_with_timeout(self.timing().query_timeout, |_| ())
-            .await?;
-        self.status().await.ok_or(QueryError::NotInCluster)
+    /// Like `status`, but reflects everything committed before the call.
+    async fn confirmed_status(&self) -> Result<ClusterReport, QueryError> {
+        self.read(|_| ()).await?;
+        Ok(self.status().await)
     }
 
-    /// For each shard of the message log, the offsets stored on this core and their size in bytes.
-    pub fn message_log_usage(&self) -> Vec<(Range<Offset>, u64)> {
-        let active = self.inner.active_member();
-        let shards = active.map_or_else(Vec::new, |active| active.shards.all());
-        let usage = shards
-            .iter()
-            .map(|shard| (shard.retained(), shard.retained_bytes()));
-        usage.collect()
+    async fn read<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Result<T, ReadError> {
+        let timeout = self.context.settings.timing.query_timeout;
+        Ok(self
+            .peers
+            .core()
+            .read_with_timeout(timeout, query)
+            .await?
+            .value)
     }
 
-    /// Number of messages that this node has dropped from sessions that had more unconsumed
-    /// messages than their quota allows.
-    pub fn dropped_messages(&self) -> u64 {
-        let active = self.inner.active_member();
-        active.map_or(0, |active| active.shards.dropped.load(Relaxed))
+    pub(crate) async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
+        let events = self.read(|state| {
+            let total = state.events().count();
+            let skipped = total.saturating_sub(limit);
+            let events = state.events().skip(skipped);
+            events
+                .map(|(revision, event)| (revision, event.clone()))
+                .collect()
+        });
+        Ok(events.await?)
     }
 
-    /// Raft metrics of this core's replica of each message log shard. Empty until the shards are
-    /// open.
-    pub fn shards(&self) -> Vec<CoreMetrics> {
-        let active = self.inner.active_member();
-        let shards = active.map_or_else(Vec::new, |active| active.shards.all());
-        shards.iter().map(|shard| shard.replica.metrics()).collect()
-    }
-
-    /// Returns the last `limit` membership events, oldest first, each with the revision (Raft log
-    /// index) at which it was committed.
-    pub async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
-        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
-        let events = active
-            .core
-            .read_with_timeout(self.timing().query_timeout, |state| {
-                let total = state.events().count();
-                let skipped = total.saturating_sub(limit);
-                let events = state.events().skip(skipped);
-                events
-                    .map(|(revision, event)| (revision, event.clone()))
-                    .collect()
-            });
-        Ok(events.await?.value)
-    }
-
-    /// Creates a token with which a node can join, and returns it with its expiry time.
-    pub async fn create_token(
+    pub(crate) async fn create_token(
         &self,
         role: TokenRole,
         lifetime: Duration,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
-        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
         let ca_fingerprint = self.token_ca_fingerprint()?;
         let token = JoinToken::generate(role, ca_fingerprint).map_err(internal)?;
         let command = Command::CreateToken {
@@ -219,15 +203,10 @@ impl CoreNode {
             other => other,
         })?;
         // The expiry time is set when the command is applied, so read it back from the state.
-        let expires = active
-            .core
-            .read_with_timeout(self.timing().query_timeout, |state| {
-                state.token(id).map(|token| token.expires)
-            });
-        let expires = expires.await;
+        let expires = self.read(|state| state.token(id).map(|token| token.expires));
         let expires = expires
-            .map_err(|_| QueryError::TokenOutcomeUnknown { id })?
-            .value;
+            .await
+            .map_err(|_| QueryError::TokenOutcomeUnknown { id })?;
         let expires = expires
             .ok_or_else(|| internal("the token was revoked immediately after its creation"))?;
         Ok((token, expires))
@@ -236,7 +215,7 @@ impl CoreNode {
     /// The CA fingerprint to embed in a join token. The joining node uses it to verify the
     /// certificate of the core that it contacts.
     fn token_ca_fingerprint(&self) -> Result<CaFingerprint, QueryError> {
-        if let Some(external_credentials) = &self.inner.context.settings.pki {
+        if let Some(external_credentials) = &self.context.settings.pki {
             let trusted = external_credentials.trusted().first();
             return trusted
                 .map(CaFingerprint::from_certificate)
@@ -244,67 +223,97 @@ impl CoreNode {
         }
         // Without an external CA (`pki`), use the cluster CA that signed this node's certificate,
         // which is the first in the list.
-        let identity = self.inner.identity();
-        let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
+        let membership = self.identity.membership().ok_or(QueryError::NotInCluster)?;
         let signer = membership.credentials.authorities.first();
         let signer =
             signer.map(|(_, certificate)| CaFingerprint::from_certificate(&certificate[..].into()));
         signer.ok_or_else(|| internal("no certificate authority is trusted"))
     }
 
-    /// Sends one control request to a member, which may be this node.
-    pub async fn call_member(
+    pub(crate) async fn rotate_ca(&self) -> Result<(), QueryError> {
+        let membership = self.identity.membership().ok_or(QueryError::NotInCluster)?;
+        // `confirmed_status` is a linearizable read, so it includes every CA committed so far.
+        let status = self.confirmed_status().await?;
+        let serial = status.newest_ca_serial + 1;
+        let generated =
+            CertificateAuthority::generate(membership.cluster, serial, self.context.clock.now());
+        let authority = generated.map_err(internal)?;
+        self.propose(Command::AddAuthority {
+            serial,
+            certificate: authority.certificate().to_vec(),
+            key: SecretKey::new(authority.key_bytes().to_vec()),
+        })
+        .await
+    }
+
+    pub(crate) async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
+        let status = self.confirmed_status().await?;
+        if status.ca_count < 2 {
+            return Err(QueryError::NoRotation);
+        }
+        let newest = status.newest_ca_serial;
+        let not_renewed = status.members.iter().filter(|member| {
+            let report = status.reports.get(&member.id);
+            // `authority` is the serial of the CA that signed the member's certificate.
+            report.is_none_or(|report| report.authority != newest)
+        });
+        let not_renewed: Vec<String> = not_renewed.map(|member| member.name.to_string()).collect();
+        if !not_renewed.is_empty() {
+            return Err(QueryError::OldCaStillNeeded {
+                nodes: not_renewed.join(", "),
+            });
+        }
+        self.context.fault_point(FaultPoint::OldCaRetiring);
+        let command = Command::RemoveAuthority {
+            serial: newest - 1,
+            renewed: status.members.iter().map(|member| member.id).collect(),
+        };
+        self.propose(command).await.map_err(|error| match error {
+            // The node was admitted after the check above, with a certificate from the old CA.
+            QueryError::Rejected(Rejection::AuthorityInUse { node }) => {
+                let name = self
+                    .peers
+                    .core()
+                    .read_stale(|state| name_or_id(state, node));
+                QueryError::OldCaStillNeeded { nodes: name.value }
+            }
+            other => other,
+        })
+    }
+
+    pub(crate) async fn call_member(
         &self,
         node: NodeId,
         request: ControlRequest,
     ) -> Result<ControlResponse, String> {
-        let active = self
-            .inner
-            .active_member()
-            .ok_or("this node is not in a cluster")?;
-        if node == active.node {
-            let response = active.control.serve(node, request).await;
+        if node == self.peers.core().node() {
+            let response = self.control.serve(node, request).await;
             return response.map_err(|refusal| refusal.to_string());
         }
-        let transport = active.control.transport.get();
-        let transport = transport.ok_or("this node is still starting")?;
-        control::call(transport, node, &request, CONTROL_CALL_TIMEOUT).await
+        self.peers.call(node, &request, CONTROL_CALL_TIMEOUT).await
     }
 
-    /// Returns the current time, against which to compare expiry times, and all join tokens.
-    pub async fn tokens(&self) -> Result<(Timestamp, Vec<(TokenId, Token)>), QueryError> {
-        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
-        let tokens = active
-            .core
-            .read_with_timeout(self.timing().query_timeout, |state| {
-                state
-                    .tokens()
-                    .map(|(id, token)| (id, token.clone()))
-                    .collect()
-            });
-        Ok((self.inner.context.clock.now(), tokens.await?.value))
+    pub(crate) async fn tokens(&self) -> Result<(Timestamp, Vec<(TokenId, Token)>), QueryError> {
+        let tokens = self.read(|state| {
+            state
+                .tokens()
+                .map(|(id, token)| (id, token.clone()))
+                .collect()
+        });
+        Ok((self.context.clock.now(), tokens.await?))
     }
 
-    pub async fn revoke_token(&self, id: TokenId) -> Result<(), QueryError> {
+    pub(crate) async fn revoke_token(&self, id: TokenId) -> Result<(), QueryError> {
         self.propose(Command::RevokeToken { id }).await
-    }
-
-    /// Returns the name of `node`, or `None` if it is not a member.
-    pub fn member_name(&self, node: NodeId) -> Option<String> {
-        let active = self.inner.active_member()?;
-        active
-            .core
-            .read_stale(|state| names::member_name(state, node))
-            .value
     }
 
     /// Waits briefly for a newly started node to form its cluster, so that a command issued right
     /// after startup does not have to be retried.
-    async fn wait_formed(&self, active: &ActiveMember) {
+    async fn wait_formed(&self) {
         let deadline = Instant::now() + FORMATION_TIMEOUT;
         let is_formed = || {
-            active
-                .core
+            self.peers
+                .core()
                 .read_stale(|state| state.view().cluster().is_some())
                 .value
         };
@@ -314,19 +323,19 @@ impl CoreNode {
     }
 
     /// Proposes `command` and waits until it is applied. A rejection is returned as an error.
-    pub(crate) async fn propose(&self, command: Command) -> Result<(), QueryError> {
-        let active = self.inner.active_member().ok_or(QueryError::NotInCluster)?;
-        self.wait_formed(&active).await;
-        match active
-            .core
-            .propose_with_timeout(command, self.timing().query_timeout)
-            .await?
+    async fn propose(&self, command: Command) -> Result<(), QueryError> {
+        self.wait_formed().await;
+        let timeout = self.context.settings.timing.query_timeout;
+        let committed = self
+            .peers
+            .core()
+            .propose_with_timeout(command, timeout)
+            .await?;
+        committed
             .reply
             .into_result()
-        {
-            Err(rejection) => Err(QueryError::Rejected(rejection)),
-            Ok(_) => Ok(()),
-        }
+            .map(drop)
+            .map_err(QueryError::Rejected)
     }
 }
 

@@ -1,5 +1,4 @@
-//! The bootstrap task: probes the discovered cores (Raft nodes) until this core joins or forms a
-//! cluster.
+//! The bootstrap task: probes the discovered cores until this core joins or forms a cluster.
 //!
 //! `BootstrapState` decides each step; this module does the I/O. To avoid forming two clusters,
 //! each core durably *promises* to one *founder*, which needs promises from the expected number of
@@ -18,16 +17,21 @@ use quorate_model::cluster::rules::{BootstrapAction, BootstrapState, ProbeRound,
 use quorate_model::ids::{ClusterId, NodeId};
 use quorate_transport::admission::{ProbeError, Prober};
 use quorate_transport::{JoinConnectionError, find_members};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::bootstrap::mode::BootstrapDiscovery;
-use crate::bootstrap::startup::{founding_membership, new_node_id};
-use crate::membership::join::JoinOptions;
-use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, NodeInner};
-use crate::node::error::NodeError;
-use crate::node::identity::{Candidacy, MembershipState};
-use crate::node::platform::{DiskError, FaultPoint};
+use crate::bootstrap::init::{claim_cluster, promise_to_self};
+use crate::bootstrap::server::BootstrapServer;
+use crate::lifecycle::active_member::ActiveMember;
+use crate::lifecycle::driver::Lifecycle;
+use crate::lifecycle::join::{JoinOptions, Joiner};
+use crate::local::bootstrap_mode::BootstrapDiscovery;
+use crate::local::context::NodeContext;
+use crate::local::error::NodeError;
+use crate::local::identity::{Candidacy, MembershipState};
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::{DiskError, FaultPoint};
+use crate::membership::founding::founding_membership;
 
 /// Delay between two probe rounds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -60,9 +64,11 @@ pub struct BootstrapStatus {
 }
 
 pub(crate) struct Bootstrapper {
-    /// The running core's shared state. Its `context` holds the settings, and its `identity()` is
-    /// the durable record of its membership.
-    inner: Arc<NodeInner>,
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    lifecycle: Arc<Lifecycle>,
+    joiner: Arc<Joiner>,
+    status: watch::Sender<BootstrapStatus>,
     discovery: Arc<dyn BootstrapDiscovery>,
     /// The decision logic. Created in the first round, and again if the node ID or the expected
     /// number of cores changes.
@@ -78,77 +84,86 @@ pub(crate) struct Bootstrapper {
     last_duplicate_check: Option<(Instant, Duration)>,
 }
 
-/// Runs the bootstrap task until the node stops.
-pub(crate) async fn run(inner: Arc<NodeInner>, discovery: Arc<dyn BootstrapDiscovery>) {
-    let mut bootstrapper = Bootstrapper {
-        inner: Arc::clone(&inner),
-        discovery,
-        state: None,
-        started_at: Instant::now(),
-        join_attempts: 0,
-        last_logged_reason: None,
-        leaderless_since: None,
-        last_duplicate_check: None,
-    };
-    let probe_loop = async {
-        loop {
-            let delay = bootstrapper.run_round().await;
-            tokio::time::sleep(delay).await;
+/// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
+/// other state, or if discovery is not configured.
+pub(crate) async fn restart(
+    context: &NodeContext,
+    store: &Arc<IdentityStore>,
+) -> Result<(), DiskError> {
+    if context.settings.bootstrap_mode.discovery().is_none() {
+        return Ok(());
+    }
+    let node = context.new_node_id();
+    let founder_name = context.settings.name.clone();
+    let update = store.update(move |identity| {
+        if let MembershipState::Removed {
+            claimed_cluster, ..
+        } = &identity.state
+            && identity.pending_join.is_none()
+        {
+            // An unfinished `quorate node init` may have claimed a cluster ID, and a retry must
+            // claim the same one. Keep that ID as a promise to this node itself.
+            let promise = claimed_cluster.map(|cluster| BootstrapPromise {
+                founder: node,
+                founder_name,
+                cluster,
+            });
+            // Join only: other nodes may rely on the promise that this node gave for its
+            // earlier cluster, so it must not help to form another.
+            identity.state = MembershipState::Bootstrapping(Candidacy {
+                node,
+                is_join_only: true,
+                promise,
+                may_have_claimed: false,
+            });
         }
-    };
-    tokio::select! {
-        biased;
-        () = inner.stopping() => {}
-        () = probe_loop => {}
-    }
-}
-
-impl CoreNode {
-    /// Returns the latest probe results and what bootstrap is waiting for.
-    pub fn bootstrap_status(&self) -> BootstrapStatus {
-        self.inner.bootstrap_status.borrow().clone()
-    }
-
-    /// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
-    /// other state, or if discovery is not configured.
-    pub async fn restart_bootstrap(&self) -> Result<(), DiskError> {
-        let inner = &self.inner;
-        if inner.context.settings.bootstrap_mode.discovery().is_none() {
-            return Ok(());
-        }
-        let node = new_node_id(&inner.context);
-        let founder_name = inner.context.settings.name.clone();
-        let update = inner.update_identity(move |identity| {
-            if let MembershipState::Removed {
-                claimed_cluster, ..
-            } = &identity.state
-                && identity.pending_join.is_none()
-            {
-                // An unfinished `quorate node init` may have claimed a cluster ID, and a retry must
-                // claim the same one. Keep that ID as a promise to this node itself.
-                let promise = claimed_cluster.map(|cluster| BootstrapPromise {
-                    founder: node,
-                    founder_name,
-                    cluster,
-                });
-                // Join only: other nodes may rely on the promise that this node gave for its
-                // earlier cluster, so it must not help to form another.
-                identity.state = MembershipState::Bootstrapping(Candidacy {
-                    node,
-                    is_join_only: true,
-                    promise,
-                    may_have_claimed: false,
-                });
-            }
-        });
-        update.await
-    }
+    });
+    update.await
 }
 
 impl Bootstrapper {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        lifecycle: Arc<Lifecycle>,
+        joiner: Arc<Joiner>,
+        status: watch::Sender<BootstrapStatus>,
+        discovery: Arc<dyn BootstrapDiscovery>,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            lifecycle,
+            joiner,
+            status,
+            discovery,
+            state: None,
+            started_at: Instant::now(),
+            join_attempts: 0,
+            last_logged_reason: None,
+            leaderless_since: None,
+            last_duplicate_check: None,
+        }
+    }
+
+    /// Starts answering the probes of other cores, unless the server is already running.
+    pub(crate) async fn start_server(&self) -> Result<(), NodeError> {
+        let server = BootstrapServer::new(Arc::clone(&self.context), Arc::clone(&self.identity));
+        self.lifecycle
+            .start_bootstrap_server(Arc::new(server))
+            .await
+    }
+
+    pub(crate) async fn run(mut self) {
+        loop {
+            let delay = self.run_round().await;
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     /// Runs one round and returns the delay before the next.
     async fn run_round(&mut self) -> Duration {
-        let identity = self.inner.identity();
+        let identity = self.identity.get();
         // The candidacy is this node's durable bootstrap state: its ID and its promise.
         let candidacy = match identity.state {
             // A join is under way in a separate task; wait for its outcome.
@@ -164,10 +179,8 @@ impl Bootstrapper {
                 return IDLE_INTERVAL;
             }
         };
-        // Start answering the probes of other cores, unless the server is already running. Failing
-        // to start it is fatal.
-        if let Err(error) = self.inner.start_bootstrap_server().await {
-            self.inner.report_fatal_error(error.to_string());
+        if let Err(error) = self.start_server().await {
+            self.context.fail(error);
             return IDLE_INTERVAL;
         }
         self.last_duplicate_check = None;
@@ -180,16 +193,13 @@ impl Bootstrapper {
         let probes = self.probe_all(addresses, None).await;
         let action = self.decide(candidacy, &probes);
         // The node may have joined or formed a cluster while the probes were in flight.
-        if !matches!(
-            self.inner.identity().state,
-            MembershipState::Bootstrapping(_)
-        ) {
+        if !matches!(self.identity.get().state, MembershipState::Bootstrapping(_)) {
             return IDLE_INTERVAL;
         }
         let waiting_for = match &action {
             BootstrapAction::Wait(reason) => Some(describe_wait_reason(reason, &probes)),
             // Report why the previous join failed, if there was one.
-            BootstrapAction::Join(_) => self.last_join_error(),
+            BootstrapAction::Join(_) => self.joiner.last_error(),
             // Keep the previous reason: a claim that was refused may be refused again.
             BootstrapAction::Form => self.last_logged_reason.clone(),
             _ => None,
@@ -201,17 +211,10 @@ impl Bootstrapper {
         match self.execute(action, &probes).await {
             Ok(delay) => delay,
             Err(error) => {
-                self.inner.report_fatal_error(error.to_string());
+                self.context.fail(error);
                 IDLE_INTERVAL
             }
         }
-    }
-
-    fn last_join_error(&self) -> Option<String> {
-        // The running or most recent join or leave.
-        let operation = self.inner.operation.borrow();
-        let outcome = operation.as_ref()?.outcome.as_ref()?;
-        outcome.as_ref().err().map(ToString::to_string)
     }
 
     /// Warns if a discovered core belongs to a different cluster of the same name, which an
@@ -253,10 +256,8 @@ impl Bootstrapper {
     /// Runs one round as a member. After a while without a leader, rediscovers the other members,
     /// because all their addresses may have changed.
     async fn run_member_round(&mut self, cluster: ClusterId) -> Duration {
-        // `active` holds the services that run while this node is a member. Its `core` is the Raft
-        // handle, and its `directory` is the table of peer addresses that `find_members` updates.
-        let active = self.inner.active_member();
-        let has_leader = |active: &Arc<ActiveMember>| active.core.metrics().leader.is_some();
+        let active = self.lifecycle.active_member();
+        let has_leader = |active: &Arc<ActiveMember>| active.core().metrics().leader.is_some();
         let Some(active) = active.filter(|active| !has_leader(active)) else {
             self.leaderless_since = None;
             self.check_for_duplicate_cluster(cluster).await;
@@ -267,7 +268,7 @@ impl Bootstrapper {
         if let Some(addresses) = addresses
             && since.elapsed() >= REDISCOVERY_DELAY
         {
-            let context = &self.inner.context;
+            let context = &self.context;
             find_members(
                 &context.settings.environment,
                 &context.settings.transport,
@@ -283,7 +284,7 @@ impl Bootstrapper {
     }
 
     fn without_own_addresses(&self, mut addresses: Vec<String>) -> Vec<String> {
-        let own_addresses = &self.inner.context.settings.advertise;
+        let own_addresses = &self.context.settings.advertise;
         addresses.retain(|address| !own_addresses.contains(address));
         addresses
     }
@@ -296,10 +297,11 @@ impl Bootstrapper {
             .discovery
             .expected_cores()
             .filter(|_| !candidacy.is_join_only);
+        let promise = self.stored_promise();
         let previous = self.state.take();
         let previous = previous.filter(|previous| previous.is_configured_for(node, expected_cores));
         let new_state = || {
-            let settings = &self.inner.context.settings;
+            let settings = &self.context.settings;
             BootstrapState::new(
                 node,
                 settings.name.clone(),
@@ -330,7 +332,6 @@ impl Bootstrapper {
             failures: unreachable.collect(),
         };
         let now_ms = self.started_at.elapsed().as_millis() as u64;
-        let promise = stored_promise(&self.inner);
         match state.step(now_ms, promise.as_ref(), &round) {
             // The discovery backend may have recorded this node's claim, in which case no other
             // cluster can be formed, so finish forming this one. That is safe because the node had
@@ -346,9 +347,16 @@ impl Bootstrapper {
         }
     }
 
+    fn stored_promise(&self) -> Option<BootstrapPromise> {
+        match self.identity.get().state {
+            MembershipState::Bootstrapping(candidacy) => candidacy.promise,
+            _ => None,
+        }
+    }
+
     /// Whether this node may already have registered its cluster with the discovery backend.
     fn may_have_claimed(&self) -> bool {
-        let state = self.inner.identity().state;
+        let state = self.identity.get().state;
         matches!(state, MembershipState::Bootstrapping(candidacy) if candidacy.may_have_claimed)
     }
 
@@ -363,7 +371,7 @@ impl Bootstrapper {
             BootstrapAction::Join(cluster) => return self.join(cluster, probes).await,
             // Become the founder.
             BootstrapAction::Propose => {
-                self.inner.promise_to_self().await?;
+                promise_to_self(&self.context, &self.identity).await?;
                 return Ok(Duration::ZERO);
             }
             BootstrapAction::RequestPromises(nodes) => {
@@ -378,7 +386,7 @@ impl Bootstrapper {
 
     /// Asks `nodes` to promise to this node's cluster. The next probe round shows whether they did.
     async fn request_promises(&self, nodes: &[NodeId], probes: &[ProbeOutcome]) {
-        let Some(promise) = stored_promise(&self.inner) else {
+        let Some(promise) = self.stored_promise() else {
             return;
         };
         let is_target = |probe: &&ProbeOutcome| {
@@ -396,9 +404,9 @@ impl Bootstrapper {
     async fn release_promise(&self) -> Result<(), NodeError> {
         // Take the lock so that the promise is not withdrawn while a concurrent `quorate node init`
         // is forming the promised cluster.
-        let _membership_guard = self.inner.membership_lock.lock().await;
-        let current_promise = stored_promise(&self.inner);
-        let update = self.inner.update_identity(|identity| {
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let current_promise = self.stored_promise();
+        let update = self.identity.update(|identity| {
             if let MembershipState::Bootstrapping(candidacy) = &mut identity.state
                 && candidacy.promise == current_promise
             {
@@ -411,17 +419,11 @@ impl Bootstrapper {
     /// Claims the promised cluster with the discovery backend, persists the membership and starts
     /// the node as its founder.
     async fn form_cluster(&mut self, probes: &[ProbeOutcome]) -> Result<Duration, NodeError> {
-        let Some(promise) = stored_promise(&self.inner) else {
+        let Some(promise) = self.stored_promise() else {
             return Ok(PROBE_INTERVAL);
         };
-        // At each fault point, a test may crash or pause the node: once it has enough promises,
-        // once it has claimed the cluster, and once it has persisted its membership.
-        let fault_point = |point| self.inner.context.platform.fault_point(point);
-        fault_point(FaultPoint::BootstrapAgreed);
-        let claim_result = self
-            .inner
-            .claim_cluster(&*self.discovery, promise.cluster)
-            .await?;
+        self.context.fault_point(FaultPoint::BootstrapAgreed);
+        let claim_result = claim_cluster(&self.identity, &*self.discovery, promise.cluster).await?;
         if let Err(reason) = claim_result {
             self.publish_status(BootstrapStatus {
                 probes: probes.to_vec(),
@@ -429,11 +431,10 @@ impl Bootstrapper {
             });
             return Ok(CLAIM_RETRY_DELAY);
         }
-        fault_point(FaultPoint::BootstrapClaimed);
-        let inner = &self.inner;
-        let _membership_guard = inner.membership_lock.lock().await;
-        let membership = founding_membership(&inner.context, promise.founder, promise.cluster)?;
-        let update = inner.update_identity(move |identity| {
+        self.context.fault_point(FaultPoint::BootstrapClaimed);
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let membership = founding_membership(&self.context, promise.founder, promise.cluster)?;
+        let update = self.identity.update(move |identity| {
             // While the claim was in flight, an operator may have run `quorate node init` or
             // started a join. In that case, leave the state as it is.
             let is_promise_unchanged = matches!(&identity.state, MembershipState::Bootstrapping(candidacy)
@@ -443,13 +444,10 @@ impl Bootstrapper {
             }
         });
         update.await?;
-        if inner.identity().membership().is_some() && !*inner.is_stopping.borrow() {
-            inner
-                .context
-                .platform
-                .fault_point(FaultPoint::BootstrapStarted);
+        if self.identity.get().membership().is_some() && !self.lifecycle.tasks().is_stopping() {
+            self.context.fault_point(FaultPoint::BootstrapStarted);
             // Start running as a member of the new cluster.
-            inner.start_incarnation().await?;
+            self.lifecycle.start_incarnation().await?;
         }
         Ok(IDLE_INTERVAL)
     }
@@ -472,9 +470,6 @@ impl Bootstrapper {
             return Ok(PROBE_INTERVAL);
         };
         tracing::info!(%core, cluster_id = %cluster, "discovered an existing cluster; joining it");
-        let node = CoreNode {
-            inner: Arc::clone(&self.inner),
-        };
         let options = JoinOptions {
             core: (*core).clone(),
             // Without a token, the node authenticates with the cookie, the secret that all nodes
@@ -487,7 +482,7 @@ impl Bootstrapper {
         // cluster in the meantime.
         let is_bootstrapping =
             |state: &MembershipState| matches!(state, MembershipState::Bootstrapping(_));
-        if let Err(error) = node.join_if(options, is_bootstrapping).await {
+        if let Err(error) = self.joiner.join_if(options, is_bootstrapping).await {
             tracing::warn!(%core, %error, "failed to start joining the discovered cluster");
         }
         self.join_attempts += 1;
@@ -522,7 +517,7 @@ impl Bootstrapper {
         address: &str,
         requested_promise: Option<BootstrapPromise>,
     ) -> Result<ProbeResponse, ProbeError> {
-        let context = &self.inner.context;
+        let context = &self.context;
         let settings = &context.settings;
         let Some(cookie) = &settings.cookie else {
             let reason = String::from("node.cookie is not set, so this node cannot authenticate");
@@ -546,8 +541,8 @@ impl Bootstrapper {
     /// operators.
     fn clear_wait_reason(&mut self) {
         self.last_logged_reason = None;
-        let status = &self.inner.bootstrap_status;
-        status.send_if_modified(|current| current.waiting_for.take().is_some());
+        self.status
+            .send_if_modified(|current| current.waiting_for.take().is_some());
     }
 
     /// Publishes `status`, and logs the wait reason if it has changed.
@@ -558,7 +553,7 @@ impl Bootstrapper {
                 tracing::info!(%reason, "waiting to form or join a cluster");
             }
         }
-        self.inner.bootstrap_status.send_if_modified(|current| {
+        self.status.send_if_modified(|current| {
             let is_changed = *current != status;
             *current = status;
             is_changed
@@ -579,12 +574,5 @@ fn describe_wait_reason(reason: &WaitReason, probes: &[ProbeOutcome]) -> String 
     match refusals.next() {
         Some((address, error)) if lacks_cores => format!("{reason}; {address}: {error}"),
         _ => reason.to_string(),
-    }
-}
-
-fn stored_promise(inner: &NodeInner) -> Option<BootstrapPromise> {
-    match inner.identity().state {
-        MembershipState::Bootstrapping(candidacy) => candidacy.promise,
-        _ => None,
     }
 }

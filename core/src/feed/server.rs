@@ -1,7 +1,6 @@
-//! Serves the *feed* RPCs on a core (Raft member). They come from replicants (broker nodes outside
-//! Raft): long polls for changes to their *view* of the cluster state, requests for snapshot
-//! chunks, and proposals to relay to the leader. Positions in the feed are *revisions* (Raft log
-//! indexes).
+//! Serves the *feed* RPCs on a core. They come from replicants: long polls for changes to their
+//! *view* of the cluster state, requests for snapshot chunks, and proposals to relay to the leader.
+//! Positions in the feed are *revisions* (Raft log indexes).
 //!
 //! Each poll also counts as a heartbeat for the replicant's *lease*, its permission to serve
 //! clients. A lease belongs to one *incarnation* (run) of a node.
@@ -10,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::cluster::rules;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::Request;
+use quorate_model::state::permissions::may_replicant_propose;
 use quorate_transport::{KnownPeer, RefusalLog};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -72,11 +71,9 @@ impl FeedServer {
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let response = match FeedRequest::decode(request) {
             Ok(_) if !self.is_current_member(from) => {
-                FeedResponse::Refused(FeedRefusal::Unavailable {
-                    detail: String::from(
-                        "this core does not know this node yet, or its incarnation is superseded",
-                    ),
-                })
+                FeedResponse::Refused(FeedRefusal::unavailable(
+                    "this core does not know this node yet, or its incarnation is superseded",
+                ))
             }
             Ok(FeedRequest::Poll(poll)) => self.poll(from, poll).await,
             Ok(FeedRequest::Snapshot { chunk: 0, .. })
@@ -103,7 +100,7 @@ impl FeedServer {
                 Ok(outcome) => FeedResponse::Proposed { outcome },
                 Err(refusal) => FeedResponse::Refused(refusal),
             },
-            Err(error) => FeedResponse::Refused(malformed(error)),
+            Err(error) => FeedResponse::Refused(FeedRefusal::malformed(error)),
         };
         if let FeedResponse::Refused(refusal) = &response
             && matches!(
@@ -228,7 +225,7 @@ impl FeedServer {
     /// Relays a replicant's request to the leader. Retries are deduplicated and get the original
     /// outcome.
     async fn propose(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, FeedRefusal> {
-        let request = wire::decode_request(bytes).map_err(malformed)?;
+        let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
         if request.origin.node != from {
             let detail = format!("node {from} cannot propose on behalf of {}", request.origin);
             return Err(FeedRefusal::NotAllowed { detail });
@@ -241,16 +238,10 @@ impl FeedServer {
 fn check_commands(request: &Request) -> Result<(), FeedRefusal> {
     let mut commands = request.commands.iter();
     let node = request.origin.node;
-    match commands.find(|command| !rules::may_replicant_propose(node, command)) {
+    match commands.find(|command| !may_replicant_propose(node, command)) {
         None => Ok(()),
         Some(_) => Err(FeedRefusal::NotAllowed {
             detail: String::from("only cores may propose this command"),
         }),
-    }
-}
-
-fn malformed(error: impl ToString) -> FeedRefusal {
-    FeedRefusal::Malformed {
-        detail: error.to_string(),
     }
 }

@@ -1,58 +1,52 @@
-//! The lease agent: the background tasks with which a core (Raft member) renews leases and reports
-//! progress to the leader. The core does both for itself and for the replicants (broker nodes
-//! outside Raft) that poll it for changes to the cluster state. On the leader, the agent also marks
-//! a node down once its lease has expired.
+//! The lease agent: the background tasks with which a core renews leases and reports progress to
+//! the leader. The core does both for itself and for the replicants that poll it.
 //!
-//! A node may serve MQTT clients only while it holds a lease, which is granted to an `Origin`: a
-//! node ID and the *incarnation* (run) of that node. Progress is measured in revisions (Raft
-//! indexes). A revision is *processed* once the node has applied it and its broker has acted on it.
+//! A revision is *processed* once the node has applied it and its broker has acted on it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{Origin, Revision};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
-use quorate_model::state::command::Command;
-use quorate_transport::Backoff;
+use quorate_transport::{Backoff, TaskGroup};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::{self, ControlService};
 use crate::feed::{FeedSubscribers, SubscriberReport};
-use crate::metrics::Role;
+use crate::lease::service::LeaseService;
+use crate::peers::client::Peers;
 use crate::state::observer::ApplyObserver;
 
 /// Limits the rate of renewal requests when many replicants arrive at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// State shared by the lease tasks of one core.
 pub(crate) struct LeaseAgent {
-    /// Gives access to the Raft state and the transport, and serves requests when this core leads.
-    pub(crate) control: Arc<ControlService>,
+    peers: Peers,
+    /// Serves the requests while this core is the leader.
+    service: Arc<LeaseService>,
     /// The replicants that poll this core, with their progress and pending renewals.
-    pub(crate) subscribers: Arc<FeedSubscribers>,
+    subscribers: Arc<FeedSubscribers>,
     /// This node's ID and incarnation, if it serves MQTT clients itself.
-    pub(crate) local_origin: Option<Origin>,
+    local_origin: Option<Origin>,
     /// Passes applied entries to this node's broker.
-    pub(crate) observer: Arc<dyn ApplyObserver>,
+    observer: Arc<dyn ApplyObserver>,
     /// The visibility watermark: the highest revision that every node with a lease has processed.
-    pub(crate) watermark: watch::Sender<Revision>,
+    watermark: watch::Sender<Revision>,
     /// The leader's response to the latest successful renewal. It may not be in effect yet.
-    pub(crate) latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
+    latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
     /// The number of entries that this node has applied and acted on, if it serves clients.
-    pub(crate) processed_entries: watch::Sender<u64>,
+    processed_entries: watch::Sender<u64>,
     /// When this node's own lease expires.
-    pub(crate) lease_deadline: watch::Sender<Option<Instant>>,
+    lease_deadline: watch::Sender<Option<Instant>>,
 }
 
 /// Leases granted by the leader to this node and its replicants. A grant takes effect only once
 /// this core has caught up to `required_revision`, because earlier entries may have moved clients
 /// to other nodes.
 #[derive(Debug)]
-pub(crate) struct LeaseGrant {
+struct LeaseGrant {
     /// When the renewal was sent. This node's lease is counted from here.
     requested_at: Instant,
     /// The replicants whose renewal was requested, each with the sequence number of its latest
@@ -80,10 +74,48 @@ impl LeaseGrant {
 }
 
 impl LeaseAgent {
+    pub(crate) fn new(
+        peers: Peers,
+        service: Arc<LeaseService>,
+        subscribers: Arc<FeedSubscribers>,
+        local_origin: Option<Origin>,
+        observer: Arc<dyn ApplyObserver>,
+    ) -> Self {
+        Self {
+            peers,
+            service,
+            subscribers,
+            local_origin,
+            observer,
+            watermark: watch::Sender::default(),
+            latest_grant: watch::Sender::default(),
+            processed_entries: watch::Sender::default(),
+            lease_deadline: watch::Sender::default(),
+        }
+    }
+
+    /// The channel closes when the agent's tasks have stopped.
+    pub(crate) fn watch_watermark(&self) -> watch::Receiver<Revision> {
+        self.watermark.subscribe()
+    }
+
+    pub(crate) fn watch_lease_deadline(&self) -> watch::Receiver<Option<Instant>> {
+        self.lease_deadline.subscribe()
+    }
+
+    pub(crate) fn spawn(self, tasks: &TaskGroup) {
+        let agent = Arc::new(self);
+        tasks.spawn(Arc::clone(&agent).renew_leases());
+        tasks.spawn(Arc::clone(&agent).grant_replicant_leases());
+        tasks.spawn(Arc::clone(&agent).extend_local_lease());
+        tasks.spawn(Arc::clone(&agent).report_progress());
+        tasks.spawn(agent.poll_watermark());
+    }
+
     /// Asks the leader to renew leases, at the renewal interval and whenever a new replicant
     /// arrives.
-    pub(crate) async fn renew_leases(self: Arc<Self>) {
-        let interval = self.control.core.config().timing.lease_renewal;
+    async fn renew_leases(self: Arc<Self>) {
+        let interval = self.peers.core().config().timing.lease_renewal;
         let mut backoff = Backoff::default();
         loop {
             let polls = self.subscribers.pending_renewals();
@@ -122,17 +154,17 @@ impl LeaseAgent {
     }
 
     /// Makes each effective grant available to the replicants' next poll responses.
-    pub(crate) async fn grant_replicant_leases(self: Arc<Self>) {
+    async fn grant_replicant_leases(self: Arc<Self>) {
         let mut grants = self.latest_grant.subscribe();
-        let mut applied = self.control.core.watch_applied();
+        let mut applied = self.peers.core().watch_applied();
         while let Some(grant) = LeaseGrant::next_effective(&mut grants, &mut applied).await {
             self.subscribers.grant_leases(&grant.polls, &grant.renewed);
         }
     }
 
     /// Extends this node's own lease with each effective grant.
-    pub(crate) async fn extend_local_lease(self: Arc<Self>) {
-        let lease_duration = self.control.core.config().timing.lease;
+    async fn extend_local_lease(self: Arc<Self>) {
+        let lease_duration = self.peers.core().config().timing.lease;
         let mut grants = self.latest_grant.subscribe();
         let mut processed_entries = self.processed_entries.subscribe();
         while let Some(grant) =
@@ -150,8 +182,8 @@ impl LeaseAgent {
 
     /// Reports the processed revisions of this node and its replicants to the leader whenever they
     /// change.
-    pub(crate) async fn report_progress(self: Arc<Self>) {
-        let mut applied = self.control.core.watch_applied();
+    async fn report_progress(self: Arc<Self>) {
+        let mut applied = self.peers.core().watch_applied();
         let mut backoff = Backoff::default();
         loop {
             let mut progress = self.subscribers.take_progress();
@@ -184,7 +216,7 @@ impl LeaseAgent {
     }
 
     /// Long-polls the leader for the visibility watermark.
-    pub(crate) async fn poll_watermark(self: Arc<Self>) {
+    async fn poll_watermark(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
             let current = *self.watermark.borrow();
@@ -206,61 +238,6 @@ impl LeaseAgent {
         }
     }
 
-    /// While this core is the leader, marks nodes down whose leases have expired.
-    pub(crate) async fn expire_leases(self: Arc<Self>) {
-        let core = &self.control.core;
-        loop {
-            let last_check = Instant::now();
-            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
-            let metrics = core.metrics();
-            if metrics.role != Role::Leader {
-                continue;
-            }
-            let leases = &self.control.leases;
-            let is_leader = self.control.confirm_leadership(metrics.term).await;
-            if !is_leader
-                || metrics.has_lost_quorum()
-                || last_check.elapsed() > 4 * EXPIRY_CHECK_INTERVAL
-            {
-                // This leader was cut off or stalled and may have missed renewals, so restart all
-                // lease timers.
-                leases.reset_deadlines(metrics.term);
-                continue;
-            }
-            // The timestamp that a Raft entry would get now. `ExpireLease` is rejected if its entry
-            // is much later than this, because another leader may have renewed the lease by then.
-            let decided_at = core.entry_time();
-            // `read_stale` reads the local copy of the cluster state, which may miss recent
-            // commits. That is safe: `ExpireLease` is rejected if the node has since moved on to a
-            // new incarnation.
-            let expired = core.read_stale(|state| leases.expired(metrics.term, state));
-            // Confirm leadership again, now that the deadlines have been read: a leader that was
-            // deposed in the meantime has missed renewals.
-            if expired.value.is_empty() || !self.control.confirm_leadership(metrics.term).await {
-                continue;
-            }
-            for Origin { node, incarnation } in expired.value {
-                let name = core.read_stale(|state| {
-                    let member = state.view().member(node);
-                    member.map(|member| member.name.to_string())
-                });
-                let name = name.value.unwrap_or_default();
-                let timeout_s = core.config().timing.lease_expiry.as_secs_f32();
-                tracing::warn!(
-                    name, %incarnation, timeout_s, "lease expired; marking the node down"
-                );
-                let command = Command::ExpireLease {
-                    node,
-                    incarnation,
-                    decided_at,
-                };
-                if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
-                    tracing::warn!(name, %error, "failed to mark the node down; will retry");
-                }
-            }
-        }
-    }
-
     fn raise_watermark(&self, revision: Revision) {
         self.watermark.send_if_modified(|watermark| {
             let advanced = revision > *watermark;
@@ -271,13 +248,13 @@ impl LeaseAgent {
 
     /// Returns `None` if there is no leader or the call fails.
     async fn call_leader(&self, request: ControlRequest) -> Option<ControlResponse> {
-        let core = &self.control.core;
+        let core = self.peers.core();
         let leader = core.metrics().leader?;
         if leader == core.node() {
-            return self.control.serve(leader, request).await.ok();
+            return self.service.serve(request).await.ok();
         }
-        let transport = self.control.transport.get()?;
-        control::call(transport, leader, &request, REQUEST_TIMEOUT)
+        self.peers
+            .call(leader, &request, REQUEST_TIMEOUT)
             .await
             .ok()
     }

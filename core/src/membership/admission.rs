@@ -1,44 +1,58 @@
-//! The admission service of a core (Raft member): verifies a joining node's credential, adds the
-//! node to the cluster state and issues its certificate. The credential is a *token* created by an
-//! operator, or the *cookie*, a secret shared by all nodes. The service also answers *probes*, with
-//! which new cores look for a cluster to join before they form one.
+//! The admission service of a core: verifies a joining node's credential, adds the node to the
+//! cluster state and issues its certificate. The credential is a *token* created by an operator, or
+//! the *cookie*, a secret shared by all nodes. The service also answers *probes*, with which new
+//! cores look for a cluster to join before they form one.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_model::cluster::candidate::{Candidate, JoinCredential};
 use quorate_model::cluster::probe::ProbeResponse;
 use quorate_model::cluster::rules::TokenRefusal;
-use quorate_model::ids::{ClusterId, NodeId, TokenId};
+use quorate_model::ids::{ClusterId, TokenId};
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::{
     AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
-    PeerHint, ProbeReply, ProbeRequest, Proof,
+    ProbeReply, ProbeRequest, Proof,
 };
 use quorate_transport::{NodePublicKey, PeerIdentity, Prover, SessionBinding, verify_token_proof};
 use rustls_pki_types::CertificateDer;
 
-use crate::node::core_node::NodeContext;
-use crate::node::identity::oldest_authority;
-use crate::node::platform::FaultPoint;
+use crate::local::context::NodeContext;
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::FaultPoint;
+use crate::membership::certificates::{oldest_authority, trusted_authorities};
 use crate::state::core::Core;
+use crate::state::members::core_peers;
 
 pub(crate) struct AdmissionService {
-    /// This node's Raft replica, through which the cluster state is read and changed.
-    pub(crate) core: Core,
-    pub(crate) cluster: ClusterId,
-    /// This node's settings, clock and other shared dependencies.
-    pub(crate) context: Arc<NodeContext>,
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    core: Core,
+    cluster: ClusterId,
 }
 
 impl AdmissionService {
+    pub(crate) const fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        core: Core,
+        cluster: ClusterId,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            core,
+            cluster,
+        }
+    }
+
     fn timeout(&self) -> Duration {
         self.core.config().timing.admission_timeout
     }
@@ -75,7 +89,7 @@ impl AdmissionService {
     /// cluster.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
-        let is_joining = self.context.is_joining.load(Relaxed);
+        let is_joining = self.identity.is_joining();
         match self.context.authenticate_probe(probe, session) {
             Ok(cookie_proof) => ProbeReply::Accepted {
                 response: ProbeResponse {
@@ -99,7 +113,7 @@ impl AdmissionService {
         request: AdmissionRequest,
     ) -> Result<AdmissionResponse, AdmissionRefusal> {
         // This core itself, not the caller, is joining a cluster.
-        if self.context.is_joining.load(Relaxed) {
+        if self.identity.is_joining() {
             return Err(unavailable(
                 "the contacted core is about to join another cluster",
             ));
@@ -224,11 +238,7 @@ impl AdmissionService {
         candidate: Candidate,
         credential: JoinCredential,
     ) -> Result<Admitted, AdmissionRefusal> {
-        // Tests may crash or pause the node at a fault point: here before the proposal, and below
-        // after its commit.
-        self.context
-            .platform
-            .fault_point(FaultPoint::AdmitProposing);
+        self.context.fault_point(FaultPoint::AdmitProposing);
         let command = Command::AddMember {
             candidate: candidate.clone(),
             credential,
@@ -242,9 +252,7 @@ impl AdmissionService {
             Rejection::Token(refusal) => AdmissionRefusal::Token(refusal),
             rejection => AdmissionRefusal::Rejected(rejection),
         })?;
-        self.context
-            .platform
-            .fault_point(FaultPoint::AdmitCommitted);
+        self.context.fault_point(FaultPoint::AdmitCommitted);
         // This read is linearizable, so it sees the member that was just added.
         let read = self.core.read_with_timeout(self.timeout(), |state| {
             self.issue_credentials(state, &candidate)
@@ -282,30 +290,6 @@ impl AdmissionService {
             peers: core_peers(state, candidate.id),
         })
     }
-}
-
-/// The serials and certificates of the trusted CAs, oldest first.
-pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
-    state
-        .authorities()
-        .map(|(serial, authority)| (serial, authority.certificate.clone()))
-        .collect()
-}
-
-/// The addresses of all cores other than `except`.
-pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> {
-    state
-        .view()
-        .members()
-        .filter(|member| member.roles.is_core() && member.id != except)
-        .map(|member| PeerHint {
-            node: member.id,
-            name: member.name.clone(),
-            addresses: member.addresses.clone(),
-            // Increases whenever that node restarts or rejoins.
-            incarnation: member.incarnation,
-        })
-        .collect()
 }
 
 fn malformed(error: impl ToString) -> AdmissionRefusal {

@@ -1,5 +1,5 @@
 //! Autoclean: the Raft leader removes members that have been down for longer than the configured
-//! limit. Cores (the nodes that run Raft) have a separate limit from the other nodes.
+//! limit. Cores have a separate limit from the other nodes.
 //!
 //! Removal takes the same path as `quorate cluster force-leave`, so it never breaks a quorum.
 
@@ -13,23 +13,26 @@ use quorate_model::cluster::rules::{AutocleanPolicy, VoterHealth, members_to_aut
 use quorate_model::ids::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
-use crate::metrics::Role;
-use crate::state::clock::WallClock;
-use crate::state::cluster_time::ClusterTime;
+use crate::clock::WallClock;
+use crate::leader_task::leader_task;
+use crate::membership::removal::RemovalService;
+use crate::peers::client::Peers;
 
 /// Autoclean limits are minutes or more, so a coarse interval is enough.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Cleaner {
-    /// Queries other nodes and removes members. `control.core` is this node's handle to Raft and
-    /// the replicated cluster state.
-    control: Arc<ControlService>,
+    peers: Peers,
+    removals: Arc<RemovalService>,
     /// The wall clock agreed among the voters.
-    time: Arc<ClusterTime>,
+    time: Arc<dyn WallClock>,
     /// How long a member may be down, with one limit for cores and one for the other nodes.
     policy: AutocleanPolicy,
-    /// When this core became the leader; `None` while it is not.
+}
+
+/// What this core has observed since it became the leader.
+#[derive(Default)]
+struct Observations {
     leader_since: Option<Instant>,
     /// When each unreachable core was first found unreachable. Tracked here because the cluster
     /// state marks a node down only when its lease (its permission to serve clients) expires, and a
@@ -37,53 +40,50 @@ struct Cleaner {
     unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
-pub(crate) async fn run(control: Arc<ControlService>, time: Arc<ClusterTime>) {
-    let policy = control.core.config().autoclean;
+pub(crate) async fn run(peers: Peers, removals: Arc<RemovalService>, time: Arc<dyn WallClock>) {
+    let policy = peers.core().config().autoclean;
     if policy == AutocleanPolicy::NEVER {
         return;
     }
-    let mut cleaner = Cleaner {
-        control,
+    let cleaner = Cleaner {
+        peers,
+        removals,
         time,
         policy,
-        leader_since: None,
-        unreachable_since: BTreeMap::new(),
     };
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if cleaner.control.core.metrics().role == Role::Leader {
-            cleaner.remove_overdue_members().await;
-        } else {
-            cleaner.leader_since = None;
-            cleaner.unreachable_since.clear();
-        }
-    }
+    let step = |observed| cleaner.step(observed);
+    leader_task(cleaner.peers.core().replica(), CHECK_INTERVAL, step).await;
 }
 
 impl Cleaner {
-    async fn remove_overdue_members(&mut self) {
-        self.leader_since.get_or_insert_with(Instant::now);
-        self.probe_cores().await;
+    async fn step(&self, mut observed: Observations) -> Observations {
+        observed.leader_since.get_or_insert_with(Instant::now);
+        self.probe_cores(&mut observed.unreachable_since).await;
+        self.remove_overdue_members(&observed).await;
+        observed
+    }
+
+    async fn remove_overdue_members(&self, observed: &Observations) {
         // Whether a core may be removed depends on which voters are reachable, and `voter_health`
         // finds that out by probing them all. Skip it if no member could be removed even with every
         // voter reachable.
-        let voters = self.control.core.metrics().voters.clone();
+        let voters = self.peers.core().metrics().voters;
         let all_alive = VoterHealth {
             alive: voters.clone(),
             voters,
         };
-        if self.overdue_members(&all_alive).is_empty() {
+        if self.overdue_members(observed, &all_alive).is_empty() {
             return;
         }
         // Fails only if this core is no longer the leader.
-        let Ok(voter_health) = self.control.voter_health().await else {
+        let Ok(voter_health) = self.removals.voter_health().await else {
             return;
         };
-        for name in self.overdue_members(&voter_health) {
+        for name in self.overdue_members(observed, &voter_health) {
             // The same safety checks apply as for an operator's `force-leave`. `own_id` is recorded
             // as the node that requested the removal.
-            let own_id = self.control.core.node();
-            match self.control.force_leave(own_id, &name).await {
+            let own_id = self.peers.core().node();
+            match self.removals.force_leave(own_id, &name).await {
                 Ok(_) => {
                     tracing::info!(node = %name, "autoclean: removing a node that stayed down");
                 }
@@ -95,40 +95,40 @@ impl Cleaner {
     }
 
     /// Updates `unreachable_since`, if autoclean is enabled for cores.
-    async fn probe_cores(&mut self) {
+    async fn probe_cores(&self, unreachable_since: &mut BTreeMap<NodeId, Instant>) {
         if self.policy.cores_ms.is_none() {
             return;
         }
-        let metrics = self.control.core.metrics();
+        let metrics = self.peers.core().metrics();
         for core in &metrics.voters {
-            // A core counts as reachable if it answers a request for its status report.
-            if *core == metrics.node || self.control.fetch_report(*core).await.is_some() {
-                self.unreachable_since.remove(core);
+            if self.peers.is_reachable(*core).await {
+                unreachable_since.remove(core);
             } else {
-                self.unreachable_since
-                    .entry(*core)
-                    .or_insert_with(Instant::now);
+                unreachable_since.entry(*core).or_insert_with(Instant::now);
             }
         }
-        self.unreachable_since
-            .retain(|core, _| metrics.voters.contains(core));
+        unreachable_since.retain(|core, _| metrics.voters.contains(core));
     }
 
     /// The names of the members that have been down long enough to be removed. At most one is a
     /// core, and a voter is included only if, according to `voter_health`, a reachable majority of
     /// at least three voters would remain.
-    fn overdue_members(&self, voter_health: &VoterHealth) -> Vec<NodeName> {
+    fn overdue_members(
+        &self,
+        observed: &Observations,
+        voter_health: &VoterHealth,
+    ) -> Vec<NodeName> {
         let now = self.time.now();
         // Members that are `retiring` are already leaving. A stale local read is safe here, because
         // `force_leave` looks the member up again and refuses if it responds.
-        let members = self.control.core.read_stale(|state| {
+        let members = self.peers.core().read_stale(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
             members.cloned().collect::<Vec<_>>()
         });
         let members = members
             .value
             .into_iter()
-            .map(|member| self.with_observed_liveness(member, now));
+            .map(|member| observed.with_observed_liveness(member, now));
         let members: Vec<Member> = members.collect();
         let overdue = members_to_autoclean(members.iter(), voter_health, self.policy, now);
         let overdue = members
@@ -136,7 +136,9 @@ impl Cleaner {
             .filter(|member| overdue.contains(&member.id));
         overdue.map(|member| member.name).collect()
     }
+}
 
+impl Observations {
     /// Adjusts `member.liveness` to what this leader has observed itself.
     fn with_observed_liveness(&self, mut member: Member, now: Timestamp) -> Member {
         // Converts a local instant to cluster time; `None` gives `now`.

@@ -1,9 +1,9 @@
 //! Automatic renewal of node certificates, and rotation of the cluster's certificate authority
 //! (CA).
 //!
-//! *Cores* (the Raft members) hold the CA keys in the replicated cluster state and issue their own
-//! certificates. *Replicants* (the other nodes) get theirs from a core. CAs are numbered by an
-//! increasing *serial*, and are passed around here as `(serial, certificate)` pairs.
+//! Cores hold the CA keys in the replicated cluster state and issue their own certificates.
+//! *Replicants* (the other nodes) get theirs from a core. CAs are numbered by an increasing
+//! *serial*, and are passed around here as `(serial, certificate)` pairs.
 //!
 //! ```text
 //! rotate: CA n+1 is added       ── every core trusts both CAs
@@ -15,27 +15,24 @@
 //! certificate from the new CA until every core trusts it.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-use quorate_model::cluster::authority::SecretKey;
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{ClusterId, NodeId, Timestamp};
 use quorate_model::protocol::control::{HeldCredentials, IssuedCredentials};
 use quorate_model::state::ClusterState;
-use quorate_model::state::command::Command;
-use quorate_model::state::reply::Rejection;
 use quorate_transport::admission::StoredCredentials;
 use quorate_transport::{
-    CLOCK_SKEW, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey, PeerIdentity,
+    CLOCK_SKEW, CaError, CertificateAuthority, NODE_LIFETIME, NodeKey, NodePublicKey, PeerIdentity,
+    Transport,
 };
 
-use crate::api::control::ControlService;
-use crate::api::queries::QueryError;
-use crate::membership::admission::trusted_authorities;
-use crate::node::active_member::ActiveMember;
-use crate::node::core_node::{CoreNode, NodeInner};
-use crate::node::error::NodeError;
-use crate::node::identity::{Membership, MembershipState, load_authority};
-use crate::node::platform::FaultPoint;
+use crate::local::context::NodeContext;
+use crate::local::error::NodeError;
+use crate::local::identity::Membership;
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::FaultPoint;
+use crate::peers::client::Peers;
 
 /// The next update that a node's credentials need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,91 +76,246 @@ fn next_action(
     }
 }
 
-/// Periodically renews this core's certificate and updates its trusted CAs.
-///
-/// `inner` is the node's long-lived state, including its identity on disk. `active` holds the
-/// services that run under its current cluster membership; the task ends with that membership.
-pub(crate) async fn run(inner: Arc<NodeInner>, active: Arc<ActiveMember>) {
-    if inner.context.settings.pki.is_some() {
-        // Certificates from an external CA are renewed by the operator.
-        return;
+/// Keeps this core's credentials up to date, and issues those of its replicants.
+pub(crate) struct Certificates {
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    peers: Peers,
+    /// The CA that signed the certificate in use. A newer certificate may already be on disk.
+    signing_ca_serial: AtomicU32,
+    newest_trusted_ca_serial: AtomicU32,
+}
+
+impl Certificates {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        peers: Peers,
+        in_use: &StoredCredentials,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            peers,
+            signing_ca_serial: AtomicU32::new(in_use.issuer_serial()),
+            newest_trusted_ca_serial: AtomicU32::new(in_use.newest_ca_serial()),
+        }
     }
-    loop {
-        tokio::time::sleep(inner.context.settings.timing.certificate_check).await;
-        let identity = inner.identity();
-        let Some(membership) = identity
-            .membership()
-            .filter(|membership| membership.node == active.node)
-        else {
+
+    pub(crate) fn signing_ca_serial(&self) -> u32 {
+        self.signing_ca_serial.load(Relaxed)
+    }
+
+    pub(crate) fn newest_trusted_ca_serial(&self) -> u32 {
+        self.newest_trusted_ca_serial.load(Relaxed)
+    }
+
+    /// Periodically renews this core's certificate and updates its trusted CAs.
+    pub(crate) async fn run(self: Arc<Self>, transport: Transport) {
+        if self.context.settings.pki.is_some() {
+            // Certificates from an external CA are renewed by the operator.
             return;
-        };
-        let now = inner.context.clock.now();
-        // `read_stale` reads this core's copy of the cluster state, which may miss recent commits.
-        // A later check picks those up.
-        let cluster_cas = active.core.read_stale(trusted_authorities).value;
-        let result = match next_action(&membership.credentials, &cluster_cas, now) {
-            CredentialAction::UpToDate => continue,
-            CredentialAction::UpdateTrust => {
-                update_trust(&inner, &active, membership, cluster_cas).await
-            }
-            CredentialAction::Renew => {
-                let signer = membership.credentials.issuer_serial();
-                renew_certificate(&inner, &active, membership, cluster_cas, signer).await
-            }
-            CredentialAction::SwitchCa if is_trusted_by_all(&active, &cluster_cas).await => {
-                let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
-                renew_certificate(&inner, &active, membership, cluster_cas, newest).await
-            }
-            // Some node has not yet reported that it trusts the newest CA.
-            CredentialAction::SwitchCa => continue,
-        };
-        match result {
-            Ok(()) => {}
-            Err(NodeError::Disk(error)) => return inner.report_fatal_error(error.to_string()),
-            Err(error) => {
-                tracing::error!(%error, "failed to update this node's TLS credentials; retrying");
+        }
+        loop {
+            tokio::time::sleep(self.context.settings.timing.certificate_check).await;
+            let membership = self.identity.membership();
+            let node = self.peers.core().node();
+            let Some(membership) = membership
+                .as_ref()
+                .filter(|membership| membership.node == node)
+            else {
+                return;
+            };
+            let now = self.context.clock.now();
+            // `read_stale` reads this core's copy of the cluster state, which may miss recent
+            // commits. A later check picks those up.
+            let cluster_cas = self.peers.core().read_stale(trusted_authorities).value;
+            let result = match next_action(&membership.credentials, &cluster_cas, now) {
+                CredentialAction::UpToDate => continue,
+                CredentialAction::UpdateTrust => {
+                    let mut credentials = membership.credentials.clone();
+                    credentials.authorities =
+                        with_signer_first(cluster_cas, credentials.issuer_serial());
+                    self.install_credentials(&transport, credentials).await
+                }
+                CredentialAction::Renew => {
+                    let signer = membership.credentials.issuer_serial();
+                    self.renew_certificate(&transport, membership, cluster_cas, signer)
+                        .await
+                }
+                CredentialAction::SwitchCa if self.is_trusted_by_all(&cluster_cas).await => {
+                    let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
+                    self.renew_certificate(&transport, membership, cluster_cas, newest)
+                        .await
+                }
+                // Some node has not yet reported that it trusts the newest CA.
+                CredentialAction::SwitchCa => continue,
+            };
+            match result {
+                Ok(()) => {}
+                Err(NodeError::Disk(error)) => return self.context.fail(error),
+                Err(error) => {
+                    tracing::error!(%error, "failed to update this node's TLS credentials; retrying");
+                }
             }
         }
+    }
+
+    /// Issues new credentials to a replicant, or returns `None` if its current ones are up to date.
+    /// The new certificate comes from the CA that signed this core's own certificate, so a
+    /// replicant switches CA after its core has.
+    pub(crate) fn renew_for_replicant(
+        &self,
+        node: NodeId,
+        current: &HeldCredentials,
+    ) -> Result<Option<IssuedCredentials>, String> {
+        let (now, signer) = (
+            self.context.clock.now(),
+            self.signing_ca_serial.load(Relaxed),
+        );
+        let issue = |state: &ClusterState| {
+            let cluster_cas = trusted_authorities(state);
+            let mut trusted = current.trusted.clone();
+            trusted.sort_unstable();
+            let is_trust_current = cluster_cas.iter().map(|(serial, _)| *serial).eq(trusted);
+            if is_trust_current && current.signer == signer && !needs_renewal(current.issued, now) {
+                return Ok(None);
+            }
+            let view = state.view();
+            let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
+                return Err(format!(
+                    "node {node} is not in this core's cluster state yet"
+                ));
+            };
+            let authority = load_authority(cluster.id, state, signer);
+            let authority =
+                authority.ok_or("this core's signing CA is not in its cluster state yet")?;
+            let authority = authority.map_err(|error| error.to_string())?;
+            let identity = PeerIdentity::for_node(cluster.id, node, member.roles);
+            let key = NodePublicKey::new(member.key);
+            let issued = authority.issue(&identity, &key, now);
+            Ok(Some(IssuedCredentials {
+                certificate: issued.map_err(|error| error.to_string())?.to_vec(),
+                authorities: with_signer_first(cluster_cas, signer),
+                issued: now,
+            }))
+        };
+        self.peers.core().read_stale(issue).value
+    }
+
+    /// Whether every other core, and every replicant that is up, reports that it trusts the newest
+    /// CA.
+    async fn is_trusted_by_all(&self, cluster_cas: &[(u32, Vec<u8>)]) -> bool {
+        let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
+        let peers = self.peers.core().read_stale(|state| {
+            let members = state.view().members();
+            let peers = members.filter(|member| member.id != self.peers.core().node());
+            // A replicant that is down need not be waited for: if it cannot connect when it
+            // returns, it requests admission again and so gets new credentials.
+            let required = peers.filter(|member| member.roles.is_core() || member.is_up());
+            required.map(|member| member.id).collect::<Vec<_>>()
+        });
+        for node in peers.value {
+            let report = self.peers.fetch_report(node).await;
+            // `trusted` is the serial of the newest CA that the node trusts.
+            if report.is_none_or(|report| report.trusted < newest) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Issues and installs a new certificate for this core from the CA with serial `signer`. Does
+    /// nothing if that CA is no longer in the cluster state.
+    async fn renew_certificate(
+        &self,
+        transport: &Transport,
+        membership: &Membership,
+        cluster_cas: Vec<(u32, Vec<u8>)>,
+        signer: u32,
+    ) -> Result<(), NodeError> {
+        let (cluster, now) = (membership.cluster, self.context.clock.now());
+        let load_signer = |state: &_| load_authority(cluster, state, signer);
+        let Some(authority) = self
+            .peers
+            .core()
+            .read_stale(load_signer)
+            .value
+            .transpose()?
+        else {
+            return Ok(());
+        };
+        let key = NodeKey::restore(membership.credentials.key.as_bytes())?;
+        let identity = PeerIdentity::for_node(cluster, membership.node, membership.roles);
+        let certificate = authority.issue(&identity, &key.public(), now)?;
+        let credentials = StoredCredentials {
+            key: membership.credentials.key.clone(),
+            certificate: certificate.to_vec(),
+            authorities: with_signer_first(cluster_cas, authority.serial()),
+            issued_at: now,
+        };
+        self.install_credentials(transport, credentials).await?;
+        tracing::info!(ca_serial = authority.serial(), "renewed node certificate");
+        Ok(())
+    }
+
+    /// Persists `credentials`, then uses them in the transport and in this node's status report.
+    async fn install_credentials(
+        &self,
+        transport: &Transport,
+        credentials: StoredCredentials,
+    ) -> Result<(), NodeError> {
+        let loaded = credentials.load()?;
+        let (signer, trusted) = (credentials.issuer_serial(), credentials.newest_ca_serial());
+        self.identity
+            .update_membership(|membership| membership.credentials = credentials)
+            .await?;
+        self.context.fault_point(FaultPoint::CredentialsPersisted);
+        transport.set_credentials(&loaded)?;
+        self.signing_ca_serial.store(signer, Relaxed);
+        self.newest_trusted_ca_serial.store(trusted, Relaxed);
+        Ok(())
     }
 }
 
-/// Issues new credentials to a replicant, or returns `None` if its current ones are up to date. The
-/// new certificate comes from the CA that signed this core's own certificate, so a replicant
-/// switches CA after its core has.
-pub(crate) fn renew_for_replicant(
-    control: &ControlService,
-    node: NodeId,
-    current: &HeldCredentials,
-) -> Result<Option<IssuedCredentials>, String> {
-    let (now, signer) = (control.clock.now(), control.signing_ca_serial.load(Relaxed));
-    let issue = |state: &ClusterState| {
-        let cluster_cas = trusted_authorities(state);
-        let mut trusted = current.trusted.clone();
-        trusted.sort_unstable();
-        let is_trust_current = cluster_cas.iter().map(|(serial, _)| *serial).eq(trusted);
-        if is_trust_current && current.signer == signer && !needs_renewal(current.issued, now) {
-            return Ok(None);
-        }
-        let view = state.view();
-        let (Some(cluster), Some(member)) = (view.cluster(), view.member(node)) else {
-            return Err(format!(
-                "node {node} is not in this core's cluster state yet"
-            ));
-        };
-        let authority = load_authority(cluster.id, state, signer);
-        let authority =
-            authority.ok_or("this core's signing CA is not in its cluster state yet")?;
-        let authority = authority.map_err(|error| error.to_string())?;
-        let identity = PeerIdentity::for_node(cluster.id, node, member.roles);
-        let key = NodePublicKey::new(member.key);
-        let issued = authority.issue(&identity, &key, now);
-        Ok(Some(IssuedCredentials {
-            certificate: issued.map_err(|error| error.to_string())?.to_vec(),
-            authorities: with_signer_first(cluster_cas, signer),
-            issued: now,
-        }))
-    };
-    control.core.read_stale(issue).value
+/// The serials and certificates of the trusted CAs, oldest first.
+pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
+    state
+        .authorities()
+        .map(|(serial, authority)| (serial, authority.certificate.clone()))
+        .collect()
+}
+
+/// Loads the oldest CA, which every member trusts even during a rotation.
+pub(crate) fn oldest_authority(
+    cluster: ClusterId,
+    state: &ClusterState,
+) -> Option<Result<CertificateAuthority, CaError>> {
+    let first = state.authorities().next()?;
+    Some(restore_authority(cluster, first))
+}
+
+/// Loads the CA with the given serial from the cluster state.
+fn load_authority(
+    cluster: ClusterId,
+    state: &ClusterState,
+    serial: u32,
+) -> Option<Result<CertificateAuthority, CaError>> {
+    let entry = state
+        .authorities()
+        .find(|(ca_serial, _)| *ca_serial == serial)?;
+    Some(restore_authority(cluster, entry))
+}
+
+fn restore_authority(
+    cluster: ClusterId,
+    (serial, authority): (
+        u32,
+        &quorate_model::cluster::authority::CertificateAuthority,
+    ),
+) -> Result<CertificateAuthority, CaError> {
+    let certificate = authority.certificate.clone();
+    CertificateAuthority::restore(cluster, serial, certificate, authority.key.as_bytes())
 }
 
 /// Whether two thirds of the certificate's lifetime have passed, or it is not valid yet because the
@@ -174,165 +326,16 @@ fn needs_renewal(issued: Timestamp, now: Timestamp) -> bool {
     is_old || i128::from(issued.millis_since(now)) > CLOCK_SKEW.whole_milliseconds()
 }
 
-/// Whether every other core, and every replicant that is up, reports that it trusts the newest CA.
-async fn is_trusted_by_all(active: &ActiveMember, cluster_cas: &[(u32, Vec<u8>)]) -> bool {
-    let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
-    let peers = active.core.read_stale(|state| {
-        let members = state.view().members();
-        let peers = members.filter(|member| member.id != active.node);
-        // A replicant that is down need not be waited for: if it cannot connect when it returns,
-        // it requests admission again and so gets new credentials.
-        let required = peers.filter(|member| member.roles.is_core() || member.is_up());
-        required.map(|member| member.id).collect::<Vec<_>>()
-    });
-    for node in peers.value {
-        let report = active.control.fetch_report(node).await;
-        // `trusted` is the serial of the newest CA that the node trusts.
-        if report.is_none_or(|report| report.trusted < newest) {
-            return false;
-        }
-    }
-    true
-}
-
-/// Replaces this core's trusted CAs with `cluster_cas`, and keeps its certificate.
-async fn update_trust(
-    inner: &Arc<NodeInner>,
-    active: &ActiveMember,
-    membership: &Membership,
-    cluster_cas: Vec<(u32, Vec<u8>)>,
-) -> Result<(), NodeError> {
-    let mut credentials = membership.credentials.clone();
-    let signer = credentials.issuer_serial();
-    credentials.authorities = with_signer_first(cluster_cas, signer);
-    install_credentials(inner, active, credentials).await
-}
-
-/// Issues and installs a new certificate for this core from the CA with serial `signer`. Does
-/// nothing if that CA is no longer in the cluster state.
-async fn renew_certificate(
-    inner: &Arc<NodeInner>,
-    active: &ActiveMember,
-    membership: &Membership,
-    cluster_cas: Vec<(u32, Vec<u8>)>,
-    signer: u32,
-) -> Result<(), NodeError> {
-    let (cluster, now) = (membership.cluster, inner.context.clock.now());
-    let load_signer = |state: &_| load_authority(cluster, state, signer);
-    let Some(authority) = active.core.read_stale(load_signer).value.transpose()? else {
-        return Ok(());
-    };
-    let key = NodeKey::restore(membership.credentials.key.as_bytes())?;
-    let identity = PeerIdentity::for_node(cluster, membership.node, membership.roles);
-    let certificate = authority.issue(&identity, &key.public(), now)?;
-    let credentials = StoredCredentials {
-        key: membership.credentials.key.clone(),
-        certificate: certificate.to_vec(),
-        authorities: with_signer_first(cluster_cas, authority.serial()),
-        issued_at: now,
-    };
-    install_credentials(inner, active, credentials).await?;
-    tracing::info!(ca_serial = authority.serial(), "renewed node certificate");
-    Ok(())
-}
-
 /// Moves the signing CA to the front, where stored credentials expect it.
 fn with_signer_first(mut cluster_cas: Vec<(u32, Vec<u8>)>, signer: u32) -> Vec<(u32, Vec<u8>)> {
     cluster_cas.sort_by_key(|(serial, _)| *serial != signer);
     cluster_cas
 }
 
-/// Persists `credentials`, then uses them in the transport and in this node's status report.
-async fn install_credentials(
-    inner: &Arc<NodeInner>,
-    active: &ActiveMember,
-    credentials: StoredCredentials,
-) -> Result<(), NodeError> {
-    let loaded = credentials.load()?;
-    let (signer, trusted) = (credentials.issuer_serial(), credentials.newest_ca_serial());
-    inner
-        .update_identity(|identity| {
-            if let MembershipState::InCluster(membership) = &mut identity.state {
-                membership.credentials = credentials;
-            }
-        })
-        .await?;
-    let platform = &inner.context.platform;
-    // Tests can crash the node at a fault point.
-    platform.fault_point(FaultPoint::CredentialsPersisted);
-    active.transport.set_credentials(&loaded)?;
-    active.control.signing_ca_serial.store(signer, Relaxed);
-    active
-        .control
-        .newest_trusted_ca_serial
-        .store(trusted, Relaxed);
-    Ok(())
-}
-
-impl CoreNode {
-    /// Starts a CA rotation by adding a new CA. Once all cores trust it, each gets a certificate
-    /// from it. The old CA stays trusted until [`CoreNode::finish_ca_rotation`].
-    pub async fn rotate_ca(&self) -> Result<(), QueryError> {
-        if self.inner.context.settings.pki.is_some() {
-            return Err(QueryError::ExternalCa);
-        }
-        let identity = self.inner.identity();
-        let membership = identity.membership().ok_or(QueryError::NotInCluster)?;
-        // `confirmed_status` is a linearizable read, so it includes every CA committed so far.
-        let status = self.confirmed_status().await?;
-        let serial = status.newest_ca_serial + 1;
-        let generated = CertificateAuthority::generate(
-            membership.cluster,
-            serial,
-            self.inner.context.clock.now(),
-        );
-        let authority = generated.map_err(|error| QueryError::Internal(error.to_string()))?;
-        self.propose(Command::AddAuthority {
-            serial,
-            certificate: authority.certificate().to_vec(),
-            key: SecretKey::new(authority.key_bytes().to_vec()),
-        })
-        .await
-    }
-
-    /// Removes the old CA. Fails while a member may still need that CA, because the member is
-    /// unreachable or has no certificate from the new CA yet.
-    pub async fn finish_ca_rotation(&self) -> Result<(), QueryError> {
-        let status = self.confirmed_status().await?;
-        if status.ca_count < 2 {
-            return Err(QueryError::NoRotation);
-        }
-        let newest = status.newest_ca_serial;
-        let not_renewed = status.members.iter().filter(|member| {
-            let report = status.reports.get(&member.id);
-            // `authority` is the serial of the CA that signed the member's certificate.
-            report.is_none_or(|report| report.authority != newest)
-        });
-        let not_renewed: Vec<String> = not_renewed.map(|member| member.name.to_string()).collect();
-        if !not_renewed.is_empty() {
-            return Err(QueryError::OldCaStillNeeded {
-                nodes: not_renewed.join(", "),
-            });
-        }
-        let platform = &self.inner.context.platform;
-        platform.fault_point(FaultPoint::OldCaRetiring);
-        let command = Command::RemoveAuthority {
-            serial: newest - 1,
-            renewed: status.members.iter().map(|member| member.id).collect(),
-        };
-        self.propose(command).await.map_err(|error| match error {
-            // The node was admitted after the check above, with a certificate from the old CA.
-            QueryError::Rejected(Rejection::AuthorityInUse { node }) => {
-                let name = self.member_name(node).unwrap_or_else(|| node.to_string());
-                QueryError::OldCaStillNeeded { nodes: name }
-            }
-            other => other,
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_model::cluster::authority::SecretKey;
+
     use super::*;
 
     fn test_ca(serial: u32) -> (u32, Vec<u8>) {

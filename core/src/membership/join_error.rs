@@ -1,5 +1,4 @@
-//! The errors that a core (a node that runs Raft) can meet when it tries to join a cluster, and the
-//! retry policy for each.
+//! The errors that a core can meet when it tries to join a cluster, and the retry policy for each.
 //!
 //! To join, the node asks a core of that cluster for *admission*: the core verifies the node's
 //! token, cookie (shared secret) or certificate and adds it as a member. Once the node may have
@@ -52,6 +51,10 @@ pub(crate) enum RetryDecision {
 }
 
 impl JoinError {
+    pub(crate) fn node(error: impl ToString) -> Self {
+        Self::Node(error.to_string())
+    }
+
     /// Whether a core refused only because it is unavailable for now, so that the same request may
     /// succeed later. Connection errors do not count as transient.
     pub(crate) fn is_transient(&self) -> bool {

@@ -1,27 +1,22 @@
-//! Adding nodes to a cluster and removing them.
+//! What a running core does to keep the cluster's membership, and its own, up to date.
 //!
 //! The member table in the replicated state is the source of truth; the leader adjusts the Raft
 //! voters and learners to match it.
 //!
-//! - `join`, `join_error`, `promotion`: the side of a joining core (a node that runs Raft), from
-//!   its request to becoming a voter.
+//! - `founding`: the credentials and the first entry of a new cluster.
 //! - `admission`: the cluster's side of a join.
-//! - `leave`: voluntary and forced removal.
-//! - `operation`: progress of a join or leave, as shown to operators.
+//! - `promotion`: the last stage of this core's own join.
+//! - `removal`, `autoclean`: the leader's side of a leave, and removal of members that stay down.
 //! - `reconciler`: the leader's task that changes the Raft membership.
-//! - `autoclean`: automatic removal of members that stay down.
+//! - `operation`, `join_error`: the progress and errors of a join or leave, as shown to operators.
 //! - `certificates`: certificate renewal and CA rotation.
-//! - `peer_sync`: keeps the transport's list of other nodes up to date.
-//! - `names`: member names for human-readable messages.
 
 pub(crate) mod admission;
 pub(crate) mod autoclean;
 pub(crate) mod certificates;
-pub(crate) mod join;
+pub(crate) mod founding;
 pub(crate) mod join_error;
-pub(crate) mod leave;
-pub(crate) mod names;
 pub(crate) mod operation;
-pub(crate) mod peer_sync;
 pub(crate) mod promotion;
 pub(crate) mod reconciler;
+pub(crate) mod removal;

@@ -1,10 +1,11 @@
-//! The progress of a core (a node that runs Raft) in joining or leaving a cluster, as the admin API
-//! reports it to operators.
+//! The progress of this core's join or leave, as the admin API reports it to operators.
 
 use std::fmt;
 
+use quorate_model::cluster::node_name::NodeName;
+use tokio::sync::watch;
+
 use crate::membership::join_error::JoinError;
-use crate::membership::leave::LeaveError;
 
 /// The state of a running or finished join or leave.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,6 +54,30 @@ pub enum OperationError {
     Leave(#[from] LeaveError),
 }
 
+/// Why a leave or forced leave failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LeaveError {
+    #[error("this node is not in a cluster")]
+    NotInCluster,
+    #[error("this node is already joining or leaving a cluster")]
+    Busy,
+    #[error("{0}")]
+    NotAllowed(String),
+    #[error("there is no node {0} in the cluster")]
+    UnknownNode(NodeName),
+    #[error("the cluster is unavailable: {0}")]
+    Unavailable(String),
+    /// The removal is committed, but waiting for it timed out. The leader will complete it.
+    #[error(
+        "the node's removal is still in progress; other cores may have to replicate its messages \
+         first"
+    )]
+    StillInProgress,
+    /// A local failure, such as a disk error.
+    #[error("{0}")]
+    Node(String),
+}
+
 impl MembershipOperation {
     pub(crate) const fn new(step: OperationStep) -> Self {
         Self {
@@ -84,5 +109,130 @@ impl fmt::Display for OperationStep {
             Self::TransferringLeadership => "transferring leadership",
             Self::Leaving => "leaving",
         })
+    }
+}
+
+/// The running or most recent join or leave. Decides which of the two takes precedence.
+#[derive(Clone, Default)]
+pub(crate) struct OperationStatus(watch::Sender<Option<MembershipOperation>>);
+
+impl OperationStatus {
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<MembershipOperation>> {
+        self.0.subscribe()
+    }
+
+    pub(crate) fn get(&self) -> Option<MembershipOperation> {
+        self.0.borrow().clone()
+    }
+
+    /// Replaces the operation with a running one at `step`.
+    pub(crate) fn begin(&self, step: OperationStep) {
+        self.0.send_replace(Some(MembershipOperation::new(step)));
+    }
+
+    /// Begins another request for admission. The previous attempt's error stays visible.
+    pub(crate) fn begin_attempt(&self) {
+        self.0.send_modify(|operation| {
+            let last_error = operation.take().and_then(|operation| operation.last_error);
+            *operation = Some(MembershipOperation {
+                last_error,
+                ..MembershipOperation::new(OperationStep::RequestingAdmission)
+            });
+        });
+    }
+
+    /// A leave may replace a running join, but not a running leave. Returns whether it has begun.
+    pub(crate) fn try_begin_leave(&self, step: OperationStep) -> bool {
+        self.replace_unless(MembershipOperation::new(step), |current| {
+            current.outcome.is_none() && !current.step.is_joining()
+        })
+    }
+
+    /// Publishes join progress, unless a leave has started since.
+    pub(crate) fn publish_join_progress(&self, next: MembershipOperation) {
+        self.replace_unless(next, |current| !current.step.is_joining());
+    }
+
+    /// Records why a join attempt failed. Returns whether that differs from the previous error.
+    pub(crate) fn record_retry(&self, error: &JoinError) -> bool {
+        let error = Some(error.to_string());
+        self.0.send_if_modified(|operation| {
+            let step = OperationStep::RequestingAdmission;
+            let operation = operation.get_or_insert(MembershipOperation::new(step));
+            let is_changed = operation.last_error != error;
+            operation.last_error = error;
+            is_changed
+        })
+    }
+
+    /// Sets the outcome of the operation that has begun.
+    pub(crate) fn finish(&self, outcome: Result<String, OperationError>) {
+        self.0.send_modify(|operation| {
+            if let Some(operation) = operation {
+                operation.outcome = Some(outcome);
+            }
+        });
+    }
+
+    pub(crate) fn cancel_join(&self, message: String) {
+        self.0.send_replace(Some(MembershipOperation {
+            outcome: Some(Ok(message)),
+            ..MembershipOperation::new(OperationStep::CancellingJoin)
+        }));
+    }
+
+    /// Ends a join that is still running with `error`.
+    pub(crate) fn abort_join(&self, error: JoinError) {
+        self.0.send_if_modified(|operation| match operation {
+            Some(operation) if operation.outcome.is_none() && operation.step.is_joining() => {
+                operation.outcome = Some(Err(error.into()));
+                true
+            }
+            _ => false,
+        });
+    }
+
+    fn replace_unless(
+        &self,
+        next: MembershipOperation,
+        keep: fn(&MembershipOperation) -> bool,
+    ) -> bool {
+        self.0.send_if_modified(|operation| {
+            let is_replaced = !operation.as_ref().is_some_and(keep);
+            if is_replaced {
+                *operation = Some(next);
+            }
+            is_replaced
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leave_takes_precedence_over_a_running_join() {
+        let status = OperationStatus::default();
+        status.begin(OperationStep::CatchingUp);
+        assert!(status.try_begin_leave(OperationStep::Leaving));
+        assert!(!status.try_begin_leave(OperationStep::TransferringLeadership));
+        status.publish_join_progress(MembershipOperation::new(OperationStep::Promoting));
+        status.abort_join(JoinError::Removed);
+        assert_eq!(
+            status.get(),
+            Some(MembershipOperation::new(OperationStep::Leaving))
+        );
+        status.finish(Err(LeaveError::StillInProgress.into()));
+        assert!(status.try_begin_leave(OperationStep::Leaving));
+    }
+
+    #[test]
+    fn repeated_error_is_not_new_in_the_next_attempt() {
+        let status = OperationStatus::default();
+        assert!(status.record_retry(&JoinError::Busy));
+        status.begin_attempt();
+        assert!(!status.record_retry(&JoinError::Busy));
+        assert!(status.record_retry(&JoinError::Removed));
     }
 }

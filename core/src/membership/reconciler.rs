@@ -7,9 +7,7 @@
 //! stores MQTT messages for persistent sessions. A core joins the metadata group first and leaves
 //! it last.
 //!
-//! The reconciler keeps no state, so any leader can finish a change that another one started. It
-//! reaches other nodes through `ControlService`, whose `core` field is the handle to the cluster
-//! state.
+//! The reconciler keeps no state, so any leader can finish a change that another one started.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,15 +19,15 @@ use quorate_model::ids::NodeId;
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
 
-use crate::api::control::ControlService;
-use crate::membership::names::name_or_id;
+use crate::local::platform::{FaultPoint, Platform};
 use crate::message_log::Shard;
-use crate::message_log::shards;
+use crate::message_log::shards::Shards;
 use crate::metrics::{CoreMetrics, Role};
-use crate::node::platform::FaultPoint;
+use crate::peers::client::Peers;
 use crate::raft::membership::{self, MembershipError};
 use crate::raft::replica::Replica;
 use crate::state::core::Core;
+use crate::state::members::name_or_id;
 
 /// Polling interval when there is nothing to do and no membership change arrives.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -48,9 +46,9 @@ pub(crate) enum ReconciledGroup {
 }
 
 impl ReconciledGroup {
-    fn replica<'a>(&'a self, control: &'a ControlService) -> &'a Replica {
+    fn replica<'a>(&'a self, core: &'a Core) -> &'a Replica {
         match self {
-            Self::Metadata => control.core.replica(),
+            Self::Metadata => core.replica(),
             Self::Shard(shard) => &shard.replica,
         }
     }
@@ -61,8 +59,7 @@ impl ReconciledGroup {
     /// The metadata group's leader commits the changes to the member table, so it reads its local
     /// copy (`read_stale`). A shard's leader may lag behind those changes, so it uses a
     /// linearizable read and gets an empty list if that fails.
-    async fn members(&self, control: &ControlService) -> Vec<Member> {
-        let core = &control.core;
+    async fn members(&self, core: &Core) -> Vec<Member> {
         match self {
             Self::Metadata => {
                 let members = core.read_stale(|state| state.view().members().cloned().collect());
@@ -79,143 +76,193 @@ impl ReconciledGroup {
     }
 }
 
-/// Reconciles `target` whenever this core is its leader. `changed` signals membership changes.
-pub(crate) async fn run(
-    control: Arc<ControlService>,
-    target: ReconciledGroup,
-    mut changed: watch::Receiver<u64>,
-) {
-    loop {
-        let delay = match reconcile_once(&control, &target).await {
-            RoundOutcome::Progressed => Duration::ZERO,
-            RoundOutcome::Blocked => RETRY_INTERVAL,
-            RoundOutcome::Idle => IDLE_INTERVAL,
-        };
-        if delay.is_zero() {
-            continue;
-        }
-        tokio::select! {
-            biased;
-            result = changed.changed() => if result.is_err() { return },
-            () = tokio::time::sleep(delay) => {}
-        }
-    }
-}
-
 enum RoundOutcome {
     Idle,
     Blocked,
     Progressed,
 }
 
-/// Executes the next membership change that is safe now, if there is one.
-async fn reconcile_once(control: &ControlService, target: &ReconciledGroup) -> RoundOutcome {
-    let metrics = target.replica(control).metrics();
-    if metrics.role != Role::Leader {
-        return RoundOutcome::Idle;
+pub(crate) struct Reconciler {
+    peers: Peers,
+    shards: Arc<Shards>,
+    platform: Arc<dyn Platform>,
+}
+
+impl Reconciler {
+    pub(crate) fn new(peers: Peers, shards: Arc<Shards>, platform: Arc<dyn Platform>) -> Self {
+        Self {
+            peers,
+            shards,
+            platform,
+        }
     }
-    let members = target.members(control).await;
-    // The member table could not be read, or has not been written yet.
-    if members.is_empty() {
-        return RoundOutcome::Blocked;
-    }
-    let mut raft = RaftMembership {
-        leader: metrics.node,
-        voters: metrics.voters.clone(),
-        learners: metrics.learners.clone(),
-        caught_up: caught_up_nodes(&metrics),
-        deferred_removals: BTreeSet::new(),
-        deferred_demotions: BTreeSet::new(),
-    };
-    loop {
-        // `next_step` chooses a change. If the change is unsafe now, record that in `raft` so that
-        // the next call chooses a different one.
-        let Some(step) = next_step(members.iter(), &raft) else {
-            if metrics.is_joint {
-                // A previous leader left the group in a joint configuration; complete that change.
-                let voters = raft.voters;
-                return execute_step(control, target, ReconcileStep::Promote { voters }).await;
-            }
-            let has_deferred_step =
-                !raft.deferred_demotions.is_empty() || !raft.deferred_removals.is_empty();
-            return if raft.voters.len() < target_voter_count(&members) || has_deferred_step {
-                RoundOutcome::Blocked
-            } else {
-                RoundOutcome::Idle
+
+    /// Reconciles `target` whenever this core is its leader. `changed` signals membership changes.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        target: ReconciledGroup,
+        mut changed: watch::Receiver<u64>,
+    ) {
+        loop {
+            let delay = match self.reconcile_once(&target).await {
+                RoundOutcome::Progressed => Duration::ZERO,
+                RoundOutcome::Blocked => RETRY_INTERVAL,
+                RoundOutcome::Idle => IDLE_INTERVAL,
             };
+            if delay.is_zero() {
+                continue;
+            }
+            tokio::select! {
+                biased;
+                result = changed.changed() => if result.is_err() { return },
+                () = tokio::time::sleep(delay) => {}
+            }
+        }
+    }
+
+    /// Executes the next membership change that is safe now, if there is one.
+    async fn reconcile_once(&self, target: &ReconciledGroup) -> RoundOutcome {
+        let (peers, core) = (&self.peers, self.peers.core());
+        let metrics = target.replica(core).metrics();
+        if metrics.role != Role::Leader {
+            return RoundOutcome::Idle;
+        }
+        let members = target.members(core).await;
+        // The member table could not be read, or has not been written yet.
+        if members.is_empty() {
+            return RoundOutcome::Blocked;
+        }
+        let mut raft = RaftMembership {
+            leader: metrics.node,
+            voters: metrics.voters.clone(),
+            learners: metrics.learners.clone(),
+            caught_up: caught_up_nodes(&metrics),
+            deferred_removals: BTreeSet::new(),
+            deferred_demotions: BTreeSet::new(),
         };
-        if let ReconcileStep::RemoveMember(node) = step
-            && is_core(&control.core, node)
-            && !shards::is_removed_from_all(control, node).await
-        {
-            // The core still belongs to a message log shard, so it must stay a member for now.
-            raft.deferred_removals.insert(node);
-            continue;
-        }
-        if let ReconcileStep::Demote { voters } = &step
-            && let Some(leaving_voter) = raft.voters.difference(voters).next().copied()
-        {
-            let is_shard = matches!(target, ReconciledGroup::Shard(_));
-            // Defer the demotion if the remaining voters have no reachable majority: they could
-            // commit nothing, not even undo the change. For a shard, also defer it until a joining
-            // core has been promoted, so that the number of replicas does not drop in between.
-            if !is_majority_reachable(control, voters).await
-                || is_shard && has_successor(control, &members, &raft, leaving_voter).await
+        loop {
+            // `next_step` chooses a change. If the change is unsafe now, record that in `raft` so
+            // that the next call chooses a different one.
+            let Some(step) = next_step(members.iter(), &raft) else {
+                if metrics.is_joint {
+                    // A previous leader left the group in a joint configuration; complete that
+                    // change.
+                    let voters = raft.voters;
+                    return self
+                        .execute_step(target, ReconcileStep::Promote { voters })
+                        .await;
+                }
+                let has_deferred_step =
+                    !raft.deferred_demotions.is_empty() || !raft.deferred_removals.is_empty();
+                return if raft.voters.len() < target_voter_count(&members) || has_deferred_step {
+                    RoundOutcome::Blocked
+                } else {
+                    RoundOutcome::Idle
+                };
+            };
+            if let ReconcileStep::RemoveMember(node) = step
+                && is_core(core, node)
+                && !self.shards.is_removed_from_all(peers, node).await
             {
-                raft.deferred_demotions.insert(leaving_voter);
+                // The core still belongs to a message log shard, so it must stay a member for now.
+                raft.deferred_removals.insert(node);
                 continue;
             }
-        }
-        if let ReconcileStep::Promote { voters } = &step {
-            let new_voter = voters.difference(&raft.voters).next().copied();
-            if let Some(new_voter) = new_voter
-                && control.fetch_report(new_voter).await.is_none()
+            if let ReconcileStep::Demote { voters } = &step
+                && let Some(leaving_voter) = raft.voters.difference(voters).next().copied()
             {
-                // The learner did not answer a status request. As a voter it would raise the quorum
-                // size without contributing to it, so treat it as not caught up.
-                raft.caught_up.remove(&new_voter);
-                continue;
+                let is_shard = matches!(target, ReconciledGroup::Shard(_));
+                // Defer the demotion if the remaining voters have no reachable majority: they could
+                // commit nothing, not even undo the change. For a shard, also defer it until a
+                // joining core has been promoted, so that the number of replicas does not drop in
+                // between.
+                if !is_majority_reachable(peers, voters).await
+                    || is_shard && has_successor(peers, &members, &raft, leaving_voter).await
+                {
+                    raft.deferred_demotions.insert(leaving_voter);
+                    continue;
+                }
+            }
+            if let ReconcileStep::Promote { voters } = &step {
+                let new_voter = voters.difference(&raft.voters).next().copied();
+                if let Some(new_voter) = new_voter
+                    && peers.fetch_report(new_voter).await.is_none()
+                {
+                    // The learner did not answer a status request. As a voter it would raise the
+                    // quorum size without contributing to it, so treat it as not caught up.
+                    raft.caught_up.remove(&new_voter);
+                    continue;
+                }
+            }
+            return self.execute_step(target, step).await;
+        }
+    }
+
+    async fn execute_step(&self, target: &ReconciledGroup, step: ReconcileStep) -> RoundOutcome {
+        let core = self.peers.core();
+        let description = describe_step(core, &step);
+        match target {
+            ReconciledGroup::Metadata => {
+                tracing::info!(step = description, "changing cluster membership");
+            }
+            ReconciledGroup::Shard(shard) => {
+                tracing::debug!(
+                    step = description,
+                    shard = shard.number,
+                    "changing message log shard membership"
+                );
             }
         }
-        return execute_step(control, target, step).await;
+        let group = target.replica(core).group();
+        let result = match &step {
+            ReconcileStep::AddLearner(node) => membership::add_learner(group, *node).await,
+            ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
+                membership::change_voters(group, voters).await
+            }
+            ReconcileStep::RemoveLearner(node) => membership::remove(group, *node).await,
+            ReconcileStep::RemoveMember(node) => return remove_member(core, *node).await,
+        };
+        match result {
+            Ok(()) => {
+                self.platform.fault_point(FaultPoint::RaftMembershipChanged);
+                RoundOutcome::Progressed
+            }
+            Err(MembershipError::NotLeader { .. } | MembershipError::Stopped) => RoundOutcome::Idle,
+            Err(error) => {
+                tracing::warn!(step = description, %error, "Raft membership change failed; retrying");
+                RoundOutcome::Blocked
+            }
+        }
     }
 }
 
 /// Whether `leaving_voter` is reachable, and so is another core that is about to become a voter.
 async fn has_successor(
-    control: &ControlService,
+    peers: &Peers,
     members: &[Member],
     raft: &RaftMembership,
     leaving_voter: NodeId,
 ) -> bool {
-    if !is_reachable(control, leaving_voter).await {
+    if !peers.is_reachable(leaving_voter).await {
         return false;
     }
     let awaits_promotion = |member: &&Member| {
         member.is_staying_core() && member.is_up() && !raft.voters.contains(&member.id)
     };
     for new_voter in members.iter().filter(awaits_promotion) {
-        if is_reachable(control, new_voter.id).await {
+        if peers.is_reachable(new_voter.id).await {
             return true;
         }
     }
     false
 }
 
-pub(crate) async fn is_majority_reachable(
-    control: &ControlService,
-    voters: &BTreeSet<NodeId>,
-) -> bool {
+pub(crate) async fn is_majority_reachable(peers: &Peers, voters: &BTreeSet<NodeId>) -> bool {
     let mut reachable = 0;
     for voter in voters {
-        reachable += usize::from(is_reachable(control, *voter).await);
+        reachable += usize::from(peers.is_reachable(*voter).await);
     }
     reachable > voters.len() / 2
-}
-
-/// Whether `node` is this node or answers a request for its status report.
-async fn is_reachable(control: &ControlService, node: NodeId) -> bool {
-    node == control.core.node() || control.fetch_report(node).await.is_some()
 }
 
 fn target_voter_count(members: &[Member]) -> usize {
@@ -240,50 +287,6 @@ fn describe_step(core: &Core, step: &ReconcileStep) -> String {
         }
     });
     description.value
-}
-
-async fn execute_step(
-    control: &ControlService,
-    target: &ReconciledGroup,
-    step: ReconcileStep,
-) -> RoundOutcome {
-    let core = &control.core;
-    let description = describe_step(core, &step);
-    match target {
-        ReconciledGroup::Metadata => {
-            tracing::info!(step = description, "changing cluster membership");
-        }
-        ReconciledGroup::Shard(shard) => {
-            tracing::debug!(
-                step = description,
-                shard = shard.number,
-                "changing message log shard membership"
-            );
-        }
-    }
-    let group = target.replica(control).group();
-    let result = match &step {
-        ReconcileStep::AddLearner(node) => membership::add_learner(group, *node).await,
-        ReconcileStep::Promote { voters } | ReconcileStep::Demote { voters } => {
-            membership::change_voters(group, voters).await
-        }
-        ReconcileStep::RemoveLearner(node) => membership::remove(group, *node).await,
-        ReconcileStep::RemoveMember(node) => return remove_member(core, *node).await,
-    };
-    match result {
-        Ok(()) => {
-            // Tests can crash the node at this step.
-            control
-                .platform
-                .fault_point(FaultPoint::RaftMembershipChanged);
-            RoundOutcome::Progressed
-        }
-        Err(MembershipError::NotLeader { .. } | MembershipError::Stopped) => RoundOutcome::Idle,
-        Err(error) => {
-            tracing::warn!(step = description, %error, "Raft membership change failed; retrying");
-            RoundOutcome::Blocked
-        }
-    }
 }
 
 fn is_core(core: &Core, node: NodeId) -> bool {

@@ -1,4 +1,4 @@
-//! Spreads the leadership of the message log's shards over the cores (the nodes that run Raft).
+//! Spreads the leadership of the message log's shards over the cores.
 //!
 //! The message log stores messages for persistent sessions, and each shard is a Raft group of its
 //! own. Every shard has a preferred core, to which the current leader transfers leadership once the
@@ -6,16 +6,15 @@
 //! restarted core none.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Revision};
 use quorate_transport::{Link as _, Service};
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, REPORT_TIMEOUT};
 use crate::message_log::{Shard, ShardLink};
 use crate::metrics::Role;
+use crate::peers::client::{Peers, REPORT_TIMEOUT};
 use crate::raft::wire::message::PeerRequest;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,20 +23,19 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Transfers leadership once the preferred core and the shard's Raft log have been unchanged for
-/// the `rebalance_quiet` period. `control` gives access to the cluster state and the other nodes.
-/// Runs until this core stops or rejoins the cluster.
-pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
+/// the `rebalance_quiet` period. Runs until this core stops or rejoins the cluster.
+pub(crate) async fn run(peers: Peers, shard: Shard) {
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         // `candidate` includes the last log index, so any write restarts the quiet period.
-        let candidate = transfer_target(&control, &shard);
+        let candidate = transfer_target(&peers, &shard);
         if candidate.is_none() || candidate != previous {
             (quiet_since, previous) = (Instant::now(), candidate);
         } else if let Some((target, _)) = candidate
-            && quiet_since.elapsed() >= control.core.config().timing.rebalance_quiet
+            && quiet_since.elapsed() >= peers.core().config().timing.rebalance_quiet
         {
-            transfer_leadership(&control, &shard, target).await;
+            transfer_leadership(&peers, &shard, target).await;
             // Postpones the next attempt. If the transfer worked, `candidate` becomes `None` and
             // the next check resets `quiet_since`.
             quiet_since = Instant::now() + RETRY_DELAY;
@@ -47,7 +45,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
 
 /// If this core leads the shard and the preferred leader is another core that has replicated the
 /// whole log, returns that core and the last log index.
-fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
+fn transfer_target(peers: &Peers, shard: &Shard) -> Option<(NodeId, Revision)> {
     // `replica` is this core's member of the shard's Raft group. `is_joint` means that a membership
     // change (joint consensus) is in progress.
     let metrics = shard.replica.metrics();
@@ -58,7 +56,7 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
     // determines its election timeout. `read_stale` reads the local cluster state without
     // contacting the leader. An outdated result can at worst delay a transfer or cause a needless
     // one.
-    let cores = control.core.read_stale(|state| {
+    let cores = peers.core().read_stale(|state| {
         let staying = state
             .view()
             .members()
@@ -82,16 +80,12 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
 }
 
 /// Asks `target` to take over, and waits up to `TRANSFER_TIMEOUT` for it to become leader.
-async fn transfer_leadership(control: &ControlService, shard: &Shard, target: NodeId) {
-    // The transport is unset only while the node is starting.
-    let Some(transport) = control.transport.get() else {
-        return;
-    };
+async fn transfer_leadership(peers: &Peers, shard: &Shard, target: NodeId) {
     // Until the guard is dropped, this core does not try to win the leadership back.
     let _yielding = shard.replica.yield_leadership();
     let link = ShardLink {
         number: shard.number,
-        link: transport.link(Service::Shard),
+        link: peers.transport().link(Service::Shard),
     };
     let request = PeerRequest::TransferLeadership.encode();
     // Reuses the short timeout for fetching a status report from another node.

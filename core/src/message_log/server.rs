@@ -1,8 +1,8 @@
 //! Serves requests to the message log, which stores messages for persistent sessions: appends,
 //! reads and fetches for shared subscriptions (*groups*).
 //!
-//! The log is split into *shards*, each a Raft group on the *cores* (the nodes that run Raft).
-//! Other broker nodes reach it by RPC, and a core's own broker through the methods on `CoreNode`.
+//! The log is split into *shards*, each a Raft group on the cores. Other broker nodes reach it by
+//! RPC, and a core's own broker calls the `_local` methods.
 //!
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
 //! older messages of specific sessions. Both select messages by the subscriptions in the cluster
@@ -29,11 +29,10 @@ use quorate_raft_store::StoreError;
 use quorate_transport::KnownPeer;
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
+use crate::message_log::shards::Shards;
 use crate::message_log::shared::fetch;
 use crate::message_log::{EntryRange, FilterSet, Shard};
-use crate::node::active_member::ActiveMember;
-use crate::node::core_node::CoreNode;
+use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
 
@@ -52,13 +51,13 @@ const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 const CACHED_TOPICS: usize = 64;
 
 pub(crate) struct LogServer {
-    /// Gives access to this node's shards and to the cluster state.
-    control: Arc<ControlService>,
+    peers: Peers,
+    shards: Arc<Shards>,
 }
 
 impl LogServer {
-    pub(crate) const fn new(control: Arc<ControlService>) -> Self {
-        Self { control }
+    pub(crate) const fn new(peers: Peers, shards: Arc<Shards>) -> Self {
+        Self { peers, shards }
     }
 
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
@@ -66,7 +65,7 @@ impl LogServer {
             Ok(LogRequest::Propose { shard, request }) => self.propose(from, shard, &request).await,
             Ok(LogRequest::Read(read)) => self.read(from, read).await,
             Ok(LogRequest::FetchGroup(request)) => self.fetch_group(from, request).await,
-            Err(error) => Err(malformed(error)),
+            Err(error) => Err(FeedRefusal::malformed(error)),
         };
         response
             .unwrap_or_else(LogResponse::Refused)
@@ -75,7 +74,7 @@ impl LogServer {
     }
 
     fn shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
-        let shard = self.control.shards.get(number);
+        let shard = self.shards.get(number);
         shard.ok_or_else(|| FeedRefusal::Unavailable {
             detail: format!("message log shard {number} is not open on this core yet"),
         })
@@ -89,7 +88,7 @@ impl LogServer {
         shard: u8,
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
-        let request = wire::decode_request(bytes).map_err(malformed)?;
+        let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
         // An origin is a node ID together with the incarnation (run) of that node.
         if request.origin != from.origin() || !request.commands.iter().all(may_node_propose) {
             let detail = String::from(
@@ -106,22 +105,22 @@ impl LogServer {
     /// that, because a node's certificate can outlive its membership. A node that is marked down
     /// has no routes, so its reads would silently skip messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
-        let is_live = self.control.core.read_stale(|state| {
+        let is_live = self.peers.core().read_stale(|state| {
             let member = state.view().member(from.node);
             member.is_some_and(|member| member.is_up() && member.incarnation == from.incarnation)
         });
         match is_live.value {
             true => Ok(()),
-            false => Err(FeedRefusal::Unavailable {
-                detail: String::from("this incarnation of the node is not up in this core's view"),
-            }),
+            false => Err(FeedRefusal::unavailable(
+                "this incarnation of the node is not up in this core's view",
+            )),
         }
     }
 
     async fn read(&self, from: &KnownPeer, read: LogRead) -> Result<LogResponse, FeedRefusal> {
         self.check_live(from)?;
         let shard = self.shard(read.shard)?;
-        let batch = serve_read(&shard, &self.control.core, from.node, &read).await?;
+        let batch = serve_read(&shard, self.peers.core(), from.node, &read).await?;
         // If the node was marked down during the read, its routes were gone and messages may have
         // been skipped.
         self.check_live(from)?;
@@ -135,7 +134,7 @@ impl LogServer {
         request: GroupFetchRequest,
     ) -> Result<LogResponse, FeedRefusal> {
         let is_forwarded = request.origin != from.origin();
-        let is_allowed = self.control.core.read_stale(|state| {
+        let is_allowed = self.peers.core().read_stale(|state| {
             let member = |node| state.view().member(node);
             let requester = member(request.origin.node);
             let is_core = member(from.node).is_some_and(|member| member.roles.is_core());
@@ -149,7 +148,62 @@ impl LogServer {
             return Err(FeedRefusal::Unavailable { detail });
         }
         let shard = self.shard(request.fetch.shard)?;
-        fetch::serve(&self.control, &shard, request, is_forwarded).await
+        fetch::serve(&self.peers, &shard, request, is_forwarded).await
+    }
+
+    pub(crate) async fn write_local(
+        &self,
+        shard: u8,
+        commands: Vec<Command>,
+    ) -> Result<Replies, ProposeError> {
+        let shard = self.shards.wait_for(shard).await;
+        let shard = shard.ok_or(ProposeError::Stopped)?;
+        shard.replica.propose(commands).await
+    }
+
+    pub(crate) async fn read_local(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
+        let shard = self
+            .shards
+            .wait_for(read.shard)
+            .await
+            .ok_or_else(no_shard)?;
+        let core = self.peers.core();
+        serve_read(&shard, core, core.node(), &read).await
+    }
+
+    pub(crate) async fn fetch_group_local(
+        &self,
+        fetch: GroupFetch,
+    ) -> Result<Assignment, FeedRefusal> {
+        let shard = self
+            .shards
+            .wait_for(fetch.shard)
+            .await
+            .ok_or_else(no_shard)?;
+        let origin = shard.replica.group().origin();
+        let request = GroupFetchRequest { origin, fetch };
+        // `false`: the request was not forwarded by another core.
+        match fetch::serve(&self.peers, &shard, request, false).await? {
+            LogResponse::Assigned(assignment) => Ok(assignment),
+            LogResponse::Refused(refusal) => Err(refusal),
+            LogResponse::Proposed { .. } | LogResponse::Messages(_) => Err(
+                FeedRefusal::unavailable("unexpected response from the shard leader"),
+            ),
+        }
+    }
+
+    pub(crate) async fn read_unfiltered_local(
+        &self,
+        shard: u8,
+        from: Offset,
+    ) -> Result<MessageBatch, FeedRefusal> {
+        let shard = self.shards.wait_for(shard).await.ok_or_else(no_shard)?;
+        // No routes are consulted, so there is no need to stop at messages from later revisions.
+        let max_revision = Revision::new(u64::MAX);
+        let mut select =
+            |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);
+        let deadline = Instant::now() + LONG_POLL_TIMEOUT;
+        tail(&shard, self.peers.core(), from, deadline, &mut select).await
     }
 }
 
@@ -216,7 +270,7 @@ async fn catch_up(
     deadline: Instant,
 ) -> Result<MessageBatch, FeedRefusal> {
     if sessions.len() > LogRead::MAX_SESSIONS || !sessions.is_sorted_by_key(|(_, offset)| offset) {
-        return Err(malformed(
+        return Err(FeedRefusal::malformed(
             "catch-up read has too many sessions or unsorted offsets",
         ));
     }
@@ -260,7 +314,7 @@ async fn catch_up(
         CATCH_UP_BYTES,
         scan_deadline,
     );
-    let mut batch = scan.await.map_err(read_failed)?;
+    let mut batch = scan.await.map_err(FeedRefusal::unavailable)?;
     batch.skipped = skipped;
     if batch.next > from {
         return Ok(batch);
@@ -290,9 +344,11 @@ async fn tail(
     loop {
         shard_applied.borrow_and_update();
         state_applied.borrow_and_update();
-        let entries = shard.read(from, MAX_READ_BYTES).map_err(read_failed)?;
+        let entries = shard
+            .read(from, MAX_READ_BYTES)
+            .map_err(FeedRefusal::unavailable)?;
         let selected = entries.map(|entries| select(&entries)).transpose();
-        if let Some(batch) = selected.map_err(read_failed)? {
+        if let Some(batch) = selected.map_err(FeedRefusal::unavailable)? {
             if !batch.is_empty() || Instant::now() >= deadline {
                 return Ok(batch);
             }
@@ -313,93 +369,12 @@ async fn tail(
     }
 }
 
-/// Message log access for a core that also serves MQTT clients.
-impl CoreNode {
-    /// Commits the commands to a shard, in order and exactly once. Retries without a time limit.
-    pub async fn write_log(
-        &self,
-        shard: u8,
-        commands: Vec<Command>,
-    ) -> Result<Replies, ProposeError> {
-        let active = self.inner.active_member().ok_or(ProposeError::Stopped)?;
-        let shard = active.shards.wait_for(shard).await;
-        let shard = shard.ok_or(ProposeError::Stopped)?;
-        shard.replica.propose(commands).await
-    }
-
-    /// Reads the messages of a shard for this node's clients.
-    pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        let (active, shard) = self.active_shard(read.shard).await?;
-        serve_read(&shard, &active.core, active.node, &read).await
-    }
-
-    /// Fetches messages for this node's members of a shared subscription.
-    pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Assignment, FeedRefusal> {
-        let (active, shard) = self.active_shard(fetch.shard).await?;
-        let origin = shard.replica.group().origin();
-        let request = GroupFetchRequest { origin, fetch };
-        // `false`: the request was not forwarded by another core.
-        match fetch::serve(&active.control, &shard, request, false).await? {
-            LogResponse::Assigned(assignment) => Ok(assignment),
-            LogResponse::Refused(refusal) => Err(refusal),
-            LogResponse::Proposed { .. } | LogResponse::Messages(_) => {
-                let detail = String::from("unexpected response from the shard leader");
-                Err(FeedRefusal::Unavailable { detail })
-            }
-        }
-    }
-
-    /// Reads a shard from offset `from`, regardless of topic.
-    pub async fn read_log_unfiltered(
-        &self,
-        shard: u8,
-        from: Offset,
-    ) -> Result<MessageBatch, FeedRefusal> {
-        let (active, shard) = self.active_shard(shard).await?;
-        // No routes are consulted, so there is no need to stop at messages from later revisions.
-        let max_revision = Revision::new(u64::MAX);
-        let mut select =
-            |entries: &EntryRange| entries.select(max_revision, MAX_READ_BYTES, |_| true);
-        tail(
-            &shard,
-            &active.core,
-            from,
-            Instant::now() + LONG_POLL_TIMEOUT,
-            &mut select,
-        )
-        .await
-    }
-
-    /// Waits for the shard to open. Also returns the state that this node holds while it is a
-    /// cluster member.
-    async fn active_shard(&self, shard: u8) -> Result<(Arc<ActiveMember>, Shard), FeedRefusal> {
-        let unavailable = || FeedRefusal::Unavailable {
-            detail: String::from("this node is not in a cluster, or the shard does not exist"),
-        };
-        let active = self.inner.active_member().ok_or_else(unavailable)?;
-        let shard = active
-            .shards
-            .wait_for(shard)
-            .await
-            .ok_or_else(unavailable)?;
-        Ok((active, shard))
-    }
-}
-
 /// Whether nodes may propose the command to a shard. Other commands are reserved for its leader.
 /// `ReleaseIds` forgets the QoS 2 packet IDs of messages that their publishers will not resend.
 const fn may_node_propose(command: &Command) -> bool {
     matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
 }
 
-fn malformed(error: impl ToString) -> FeedRefusal {
-    FeedRefusal::Malformed {
-        detail: error.to_string(),
-    }
-}
-
-pub(crate) fn read_failed(error: StoreError) -> FeedRefusal {
-    FeedRefusal::Unavailable {
-        detail: error.to_string(),
-    }
+pub(crate) fn no_shard() -> FeedRefusal {
+    FeedRefusal::unavailable("this node is not in a cluster, or the shard does not exist")
 }

@@ -1,5 +1,5 @@
-//! One shard of the message log on this core (a node that runs Raft): its Raft replica, and the
-//! reads and scans over its entries.
+//! One shard of the message log on this core: its Raft replica, and the reads and scans over its
+//! entries.
 //!
 //! The message log stores messages for persistent sessions, and each *shard* of it is a Raft group.
 //! One Raft entry holds many messages, which are numbered by *offset*. Old messages are *trimmed*
@@ -29,6 +29,7 @@ use quorate_raft_store::{Engine, LogReader, StoreError};
 use quorate_transport::Link;
 use tokio::time::Instant;
 
+use crate::clock::WallClock;
 use crate::config::CoreConfig;
 use crate::message_log::filter_set::FilterSet;
 use crate::message_log::machine::{self, ShardMachine};
@@ -36,10 +37,8 @@ use crate::message_log::retention::purge;
 use crate::message_log::{ShardLink, SharedDispatcher};
 use crate::raft::io_mode::IoMode;
 use crate::raft::propose::batch_cache::BatchCache;
-use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
+use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 use crate::raft::types::TypeConfig;
-use crate::state::clock::WallClock;
-use crate::state::core::StartError;
 
 /// A core's election slot staggers its election timeout. Slots below this number are rotated by the
 /// shard number, so that different shards tend to elect different leaders.
@@ -52,6 +51,7 @@ const SCAN_READ_BYTES: usize = 1 << 18;
 const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 
 /// A cloneable handle to one shard on this core.
+#[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
     pub(crate) replica: Replica,
@@ -414,18 +414,6 @@ impl EntryRange {
             }
         }
         Ok(offset)
-    }
-}
-
-impl Clone for Shard {
-    fn clone(&self) -> Self {
-        Self {
-            number: self.number,
-            replica: self.replica.clone(),
-            dispatcher: Arc::clone(&self.dispatcher),
-            machine: Arc::clone(&self.machine),
-            log: Arc::clone(&self.log),
-        }
     }
 }
 

@@ -21,14 +21,14 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp, TokenId};
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, NodeReport};
-
-use crate::metrics::Role;
-use crate::node::identity::{MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin};
 use quorate_transport::ProtocolRange;
 use quorate_transport::admission::{
     AdmissionRefusal, AdmissionRequest, AdmissionResponse, Admitted, JoinApplication, KnownCores,
     PeerHint, Proof, StoredCredentials,
 };
+
+use crate::local::identity::{MemberStage, Membership, MembershipState, NodeIdentity, PendingJoin};
+use crate::metrics::Role;
 
 fn sample_name() -> NodeName {
     NodeName::new("core1@10.0.0.1").unwrap()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_raft_store::StoreMeter;
 use tokio::sync::watch;
 
-use crate::CompactionConfig;
+use crate::config::CompactionConfig;
 use crate::raft::group::Group;
 
 /// Takes a snapshot when the log has outgrown the previous snapshot, then purges the entries that

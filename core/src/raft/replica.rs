@@ -15,10 +15,11 @@ use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::Replies;
-use quorate_raft_store::{Engine, LogReader, Machine, StoreMeter};
+use quorate_raft_store::{Engine, LogReader, Machine, StoreError, StoreMeter};
 use quorate_transport::Link;
 use tokio::sync::{Mutex, mpsc, watch};
 
+use crate::clock::WallClock;
 use crate::config::CoreConfig;
 use crate::metrics;
 use crate::metrics::{CoreMetrics, ProposalMetrics, StoreMetrics};
@@ -32,6 +33,7 @@ use crate::raft::io_mode::{IoHandle, IoMode};
 use crate::raft::membership;
 use crate::raft::network::PeerNetworkFactory;
 use crate::raft::propose::batch_cache::BatchCache;
+use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::entry_writer::{EntryCounters, EntryWriter};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::proposer::{ProposeError, Proposer, ProposerCounters};
@@ -44,9 +46,19 @@ use crate::raft::snapshot::receiver::ValidatorFactory;
 use crate::raft::supervisor::{CoreFailure, Supervisor};
 use crate::raft::types::{Outcomes, Raft, TypeConfig};
 use crate::raft::wire::message::Refusal;
-use crate::state::clock::WallClock;
-use crate::state::core::StartError;
-use crate::state::entry_time::EntryTime;
+
+/// Why a core failed to start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("invalid core configuration: {0}")]
+    Config(String),
+    #[error("failed to start the Raft group: {0}")]
+    Raft(String),
+    #[error("failed to start the store's I/O thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
 
 /// A cloneable handle to a running replica. Stop it with [`Replica::shutdown`].
 pub(crate) struct Replica {

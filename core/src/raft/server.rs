@@ -19,9 +19,10 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
 use tokio::sync::{Mutex, mpsc};
 
+use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::election::campaign::CampaignTrigger;
 use crate::raft::group::Group;
-use crate::raft::propose::leader_queue::{LeaderQueue, MAX_REQUEST_BYTES};
+use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
 use crate::raft::types::{LogId, TypeConfig, Vote};

@@ -1,6 +1,5 @@
 //! Lists persistent sessions for the admin API, counting each session's backlog as far as time
-//! allows. Runs on a core (Raft member), whose replicated cluster state is reached through
-//! `control.core`.
+//! allows.
 //!
 //! Messages for persistent sessions are stored in a sharded log, and a session has one cursor (read
 //! position) per shard. Its *backlog* is the messages after those cursors that match its
@@ -16,9 +15,14 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::state::SessionsSnapshot;
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, MAX_CLIENTS_PER_RESPONSE, unavailable};
+use crate::message_log::shards::Shards;
 use crate::message_log::{FilterSet, Shard};
+use crate::peers::client::unavailable;
+use crate::state::core::Core;
 
+/// Maximum number of clients in one response: the admin API's largest page, plus one to tell
+/// whether another page follows.
+pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
 /// The most topic filters reported for a session.
 const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
@@ -39,18 +43,19 @@ pub(crate) enum SessionOrder {
 }
 
 pub(crate) async fn list(
-    control: &ControlService,
+    core: &Core,
+    shards: &Shards,
     order: SessionOrder,
     limit: u32,
 ) -> Result<SessionReports, ControlRefusal> {
     let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-    let shards = control.shards.all();
+    let shards = shards.all();
     // For each shard, the range of offsets that it still stores.
     let untrimmed_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
     // A linearizable read brings this core's copy of the state up to date for `read_stale`. Its
     // failure is ignored, so that sessions can still be listed without a quorum.
-    let _ = control.core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
-    let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
+    let _ = core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
+    let snapshot = core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
     let is_by_backlog = matches!(order, SessionOrder::ByBacklog);
     // Select the sessions on a blocking thread, as there may be a million of them.
@@ -99,7 +104,7 @@ pub(crate) async fn list(
         listing.sessions.truncate(limit);
     }
     // A session without an expiry time is connected: look up its node.
-    control.core.read_stale(|state| {
+    core.read_stale(|state| {
         for session in listing
             .sessions
             .iter_mut()

@@ -1,22 +1,18 @@
-//! A background task that expires persistent sessions and arranges the publication of due will
-//! messages, such as those of a failed node's clients. It runs on every core (Raft member), but
-//! acts only on the leader. For the wills it commits *offers*, each of which assigns some of them
-//! to one live node for publishing.
+//! The leader's task that expires persistent sessions and arranges the publication of due will
+//! messages, such as those of a failed node's clients. For the wills it commits *offers*, each of
+//! which assigns some of them to one live node for publishing.
 //!
-//! `control.core` is the handle to the replicated cluster state. Its `entry_time` is the timestamp
-//! that a Raft entry would get now; expiry is measured against these timestamps. Its `read_stale`
-//! reads the local state, which may lag. That is safe here, because each command works out what is
-//! due when it is applied.
+//! Stale reads are safe here, because each command works out what is due when it is applied.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::NodeId;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
-use crate::api::control::ControlService;
+use crate::leader_task::leader_task;
 use crate::metrics::Role;
+use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Paces the offers, each of which can send megabytes of wills to a node.
@@ -25,62 +21,52 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Offers due wills to the serving nodes in round-robin order, to spread the work. Wills that a
 /// node does not publish in time are offered again.
-pub(crate) async fn run(control: Arc<ControlService>) {
-    let mut round = 0;
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if has_expired_sessions(&control)
-            && let Err(error) = control
-                .core
-                .propose_with_timeout(Command::ExpireSessions, COMMIT_TIMEOUT)
-                .await
-        {
-            tracing::warn!(%error, "failed to expire sessions; will retry");
-        }
-        while let Some(node) = next_publisher(&control, round) {
-            round += 1;
-            tokio::time::sleep(OFFER_INTERVAL).await;
-            let command = Command::OfferWills { to: node };
-            match control
-                .core
-                .propose_with_timeout(command, COMMIT_TIMEOUT)
-                .await
-            {
-                Ok(committed) => {
-                    // The node has gone down or left since it was chosen. The next check picks
-                    // another.
-                    if let Reply::Rejected(rejection) = committed.reply {
-                        tracing::debug!(%node, %rejection, "will offer rejected");
-                        break;
-                    }
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "failed to assign due will messages to a node; will retry");
+pub(crate) async fn run(core: Core) {
+    leader_task(core.replica(), CHECK_INTERVAL, |round| check(&core, round)).await;
+}
+
+/// `round` counts the offers made so far. Returns the new count.
+async fn check(core: &Core, mut round: usize) -> usize {
+    let now = core.entry_time();
+    if core
+        .read_stale(|state| state.has_expired_sessions(now))
+        .value
+        && let Err(error) = core
+            .propose_with_timeout(Command::ExpireSessions, COMMIT_TIMEOUT)
+            .await
+    {
+        tracing::warn!(%error, "failed to expire sessions; will retry");
+    }
+    while let Some(node) = next_publisher(core, round) {
+        round += 1;
+        tokio::time::sleep(OFFER_INTERVAL).await;
+        let command = Command::OfferWills { to: node };
+        match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+            Ok(committed) => {
+                // The node has gone down or left since it was chosen. The next check picks
+                // another.
+                if let Reply::Rejected(rejection) = committed.reply {
+                    tracing::debug!(%node, %rejection, "will offer rejected");
                     break;
                 }
             }
+            Err(error) => {
+                tracing::warn!(%error, "failed to assign due will messages to a node; will retry");
+                break;
+            }
         }
     }
-}
-
-fn has_expired_sessions(control: &ControlService) -> bool {
-    let now = control.core.entry_time();
-    let is_leader = control.core.metrics().role == Role::Leader;
-    is_leader
-        && control
-            .core
-            .read_stale(|state| state.has_expired_sessions(now))
-            .value
+    round
 }
 
 /// The node to offer wills to. `None` if this core is not the leader, no wills are due, or no node
 /// serves clients.
-fn next_publisher(control: &ControlService, round: usize) -> Option<NodeId> {
-    if control.core.metrics().role != Role::Leader {
+fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
+    if core.metrics().role != Role::Leader {
         return None;
     }
-    let now = control.core.entry_time();
-    let publisher = control.core.read_stale(|state| {
+    let now = core.entry_time();
+    let publisher = core.read_stale(|state| {
         if !state.has_due_wills(now) {
             return None;
         }

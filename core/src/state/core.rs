@@ -10,54 +10,40 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{NodeId, Revision, Timestamp};
 use quorate_model::mutant::ActiveMutant;
 use quorate_model::protocol::feed::FeedRefusal;
 use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Command, Request};
 use quorate_model::state::reply::Reply;
-use quorate_raft_store::{Engine, StoreError};
+use quorate_raft_store::Engine;
 use quorate_transport::{Link, MemoryNetwork};
 use tokio::sync::watch;
 
+use crate::clock::WallClock;
 use crate::config::CoreConfig;
 use crate::metrics::CoreMetrics;
 use crate::raft::compaction::Compactor;
 use crate::raft::election::campaign::YieldGuard;
 use crate::raft::io_mode::IoMode;
-use crate::raft::membership;
-use crate::raft::membership::{FormError, MembershipError};
+use crate::raft::membership::{self, FormError, MembershipError};
 use crate::raft::propose::proposer::{Committed, CommittedMany, ProposeError};
-use crate::raft::read::reader;
-use crate::raft::read::reader::{Read, ReadError, Reader, Stale};
+use crate::raft::read::reader::{self, Read, ReadError, Reader, Stale};
 use crate::raft::read::rounds::ReadRounds;
-use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState};
+use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 use crate::raft::snapshot::receiver::cluster_state_validator;
 use crate::raft::supervisor::CoreFailure;
-use crate::state::clock::WallClock;
-use crate::state::machine;
-use crate::state::machine::ClusterMachine;
+use crate::state::machine::{self, ClusterMachine, SharedMachine};
 use crate::state::observer::ApplyObserver;
 
 /// A cloneable handle to a running core (Raft member). Stop it with [`Core::shutdown`].
+#[derive(Clone)]
 pub struct Core {
     /// This node's instance of the Raft group, with its store and background tasks.
     replica: Replica,
-    /// Serves reads from the state machine.
+    machine: SharedMachine,
+    /// Decides when a read may query `machine`.
     reader: Arc<Reader>,
-}
-
-/// Why a core failed to start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("invalid core configuration: {0}")]
-    Config(String),
-    #[error("failed to start the Raft group: {0}")]
-    Raft(String),
-    #[error("failed to start the store's I/O thread: {0}")]
-    Thread(#[from] std::io::Error),
 }
 
 impl Core {
@@ -91,7 +77,7 @@ impl Core {
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let group = Arc::clone(builder.group());
         // The meter reports the sizes of the log and the snapshot, which decide when to compact.
-        let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied);
+        let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied.clone());
         builder.spawn("compaction", compactor.run());
         // A linearizable read needs a read index from the leader. Reads made on this node queue in
         // `local_reads`, and each round fetches one index for all that are waiting. `leader_reads`
@@ -106,7 +92,8 @@ impl Core {
         );
         Ok(Self {
             replica: builder.run(),
-            reader: Arc::new(Reader::new(group, machine, local_reads)),
+            machine,
+            reader: Arc::new(Reader::new(group, applied, local_reads)),
         })
     }
 
@@ -199,12 +186,18 @@ impl Core {
         timeout: Duration,
         query: impl FnOnce(&ClusterState) -> T,
     ) -> Result<Read<T>, ReadError> {
-        self.reader.read(timeout, query).await
+        self.reader.read(timeout, || self.query(query)).await
     }
 
     /// Runs `query` on the local state, which may miss recent writes.
     pub fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
-        self.reader.read_stale(query)
+        self.reader.read_stale(|| self.query(query))
+    }
+
+    fn query<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> (Revision, T) {
+        let machine = machine::read(&self.machine);
+        let state = machine.state();
+        (state.revision(), query(state))
     }
 
     pub(crate) fn config(&self) -> &CoreConfig {
@@ -273,15 +266,6 @@ impl Core {
     /// operations fail with `Stopped`. A concurrent call waits for the first to finish.
     pub async fn shutdown(&self) {
         self.replica.shutdown().await;
-    }
-}
-
-impl Clone for Core {
-    fn clone(&self) -> Self {
-        Self {
-            replica: self.replica.clone(),
-            reader: Arc::clone(&self.reader),
-        }
     }
 }
 

@@ -14,7 +14,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use quorate_model::ids::{Epoch, Offset, Revision, Timestamp};
@@ -23,11 +22,12 @@ use quorate_model::state::{OfflineSession, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
 use crate::config::BacklogQuota;
+use crate::leader_task::leader_task;
 use crate::message_log::retention::cursor_advance;
+use crate::message_log::shards::Shards;
 use crate::message_log::{BacklogMessage, FilterSet, Shard};
-use crate::metrics::Role;
+use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time spent counting per check. The remaining sessions wait for the next one.
@@ -82,37 +82,39 @@ struct Scanner {
 }
 
 /// Enforces the quota while this node is the cluster leader. Runs until the task is cancelled.
-pub(crate) async fn run(control: Arc<ControlService>) {
-    let quota = control.core.config().backlog_quota;
+pub(crate) async fn run(core: Core, shards: Arc<Shards>) {
     // The default sets no limits.
-    if quota == BacklogQuota::default() {
-        return;
+    if core.config().backlog_quota != BacklogQuota::default() {
+        let step = |enforcer: Enforcer| enforcer.step(&core, &shards);
+        leader_task(core.replica(), CHECK_INTERVAL, step).await;
     }
-    let mut scanner = Scanner::new();
-    let mut last_warning: Option<Instant> = None;
-    loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if control.core.metrics().role != Role::Leader {
-            scanner = Scanner::new();
-            continue;
-        }
-        let shards = control.shards.all();
-        // `read_stale` reads this node's copy of the cluster state, which may miss recent commits.
-        // The state machine ignores a cursor advance for a client that is connected again by then.
-        let snapshot = control.core.read_stale(|state| state.sessions_snapshot());
-        let deadline = Instant::now() + SCAN_TIME_LIMIT;
-        let scan = scanner.scan(
-            &shards,
-            &snapshot.value,
-            quota,
-            (snapshot.revision, deadline),
-        );
+}
+
+#[derive(Default)]
+struct Enforcer {
+    scanner: Scanner,
+    last_warning: Option<Instant>,
+}
+
+impl Enforcer {
+    async fn step(mut self, core: &Core, shards: &Shards) -> Self {
+        let (open_shards, quota) = (shards.all(), core.config().backlog_quota);
+        // A stale read is safe: the state machine ignores a cursor advance for a client that is
+        // connected again by then.
+        let snapshot = core.read_stale(|state| state.sessions_snapshot());
+        let limits = (snapshot.revision, Instant::now() + SCAN_TIME_LIMIT);
+        let scan = self
+            .scanner
+            .scan(&open_shards, &snapshot.value, quota, limits);
         let (dropped, advances) = scan.await;
         if dropped == 0 {
-            continue;
+            return self;
         }
-        if last_warning.is_none_or(|last| last + WARNING_INTERVAL <= Instant::now()) {
-            last_warning = Some(Instant::now());
+        if self
+            .last_warning
+            .is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
+        {
+            self.last_warning = Some(Instant::now());
             let sessions = advances.values().map(Vec::len).max();
             tracing::warn!(
                 dropped,
@@ -121,19 +123,20 @@ pub(crate) async fn run(control: Arc<ControlService>) {
                  sessions.max_backlog_bytes); dropping the oldest messages of offline sessions"
             );
         }
-        match commit_advances(&control, advances).await {
-            true => _ = control.shards.dropped.fetch_add(dropped, Relaxed),
+        match commit_advances(core, advances).await {
+            true => shards.record_dropped(dropped),
             // The cached counts assume that the cursors have advanced, so discard them.
-            false => scanner = Scanner::new(),
+            false => self.scanner = Scanner::default(),
         }
+        self
     }
 }
 
 /// Commits the new cursors to the cluster state. Returns `false` if any proposal failed.
-async fn commit_advances(control: &ControlService, advances: CursorAdvances) -> bool {
+async fn commit_advances(core: &Core, advances: CursorAdvances) -> bool {
     for (shard, sessions) in advances {
         // `true`: the cursors skip messages that the sessions subscribe to.
-        if let Err(error) = cursor_advance::advance_cursors(control, shard, sessions, true).await {
+        if let Err(error) = cursor_advance::advance_cursors(core, shard, sessions, true).await {
             tracing::debug!(shard, %error, "failed to drop excess backlog; will retry");
             return false;
         }
@@ -141,15 +144,17 @@ async fn commit_advances(control: &ControlService, advances: CursorAdvances) -> 
     true
 }
 
-impl Scanner {
-    fn new() -> Self {
+impl Default for Scanner {
+    fn default() -> Self {
         Self {
             backlogs: BTreeMap::new(),
             next_client: ClientId::min_value(),
             pass: 0,
         }
     }
+}
 
+impl Scanner {
     /// Visits sessions until `deadline` or the end of the pass. Returns the number of excess
     /// messages and the cursor advances that drop them.
     ///

@@ -11,19 +11,18 @@ use quorate_model::ids::Offset;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 
-use crate::api::control::ControlService;
 use crate::raft::propose::proposer::ProposeError;
+use crate::state::core::Core;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Commands are limited by size rather than count, because client IDs can be long.
 const MAX_COMMAND_BYTES: usize = 1 << 20;
 
 /// Moves the cursor of each of `sessions` in `shard` to the given offset, in as many commands as
-/// needed. `control` gives access to this node's Raft service. Set `drops_messages` if the sessions
-/// subscribe to some of the skipped messages, and so lose them. On error, some cursors may already
-/// have advanced.
+/// needed. Set `drops_messages` if the sessions subscribe to some of the skipped messages, and so
+/// lose them. On error, some cursors may already have advanced.
 pub(crate) async fn advance_cursors(
-    control: &ControlService,
+    core: &Core,
     shard: u8,
     mut sessions: Vec<(ClientId, Offset)>,
     drops_messages: bool,
@@ -35,10 +34,7 @@ pub(crate) async fn advance_cursors(
             sessions: std::mem::replace(&mut sessions, rest),
             drops_messages,
         };
-        control
-            .core
-            .propose_with_timeout(command, COMMIT_TIMEOUT)
-            .await?;
+        core.propose_with_timeout(command, COMMIT_TIMEOUT).await?;
     }
     Ok(())
 }

@@ -7,10 +7,8 @@
 //! force it further, in which case sessions lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
 use quorate_model::mutant::Mutant;
@@ -20,11 +18,12 @@ use quorate_model::state::{LaggingSession, SessionsSnapshot};
 use quorate_raft_store::StoreError;
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
 use crate::config::millis;
+use crate::leader_task::leader_task;
 use crate::message_log::retention::cursor_advance;
+use crate::message_log::shards::Shards;
 use crate::message_log::{FilterSet, Shard, ShardStats};
-use crate::metrics::Role;
+use crate::state::core::Core;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,23 +41,31 @@ const MAX_BLOCKED_CURSORS: usize = 100_000;
 /// Minimum time between two warnings about lost messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Trims the shard while this node leads it. Runs until the task is cancelled. `control.core` is
-/// this node's replica of the cluster state.
-pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
-    let config = control.core.config();
-    // Without a size limit, trimming is disabled.
-    let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
-        return;
-    };
-    let (mut blocked, mut last_warning) = (BlockedCursors::new(), None::<Instant>);
-    loop {
-        tokio::time::sleep(TRIM_INTERVAL).await;
+/// Trims the shard while this node leads it. Runs until the task is cancelled.
+pub(crate) async fn run(core: Core, shards: Arc<Shards>, shard: Shard) {
+    let step = |trimmer: Trimmer| trimmer.step(&core, &shards, &shard);
+    leader_task(&shard.replica, TRIM_INTERVAL, step).await;
+}
+
+#[derive(Default)]
+struct Trimmer {
+    blocked: BlockedCursors,
+    last_warning: Option<Instant>,
+}
+
+impl Trimmer {
+    async fn step(mut self, core: &Core, shards: &Shards, shard: &Shard) -> Self {
+        let config = core.config();
+        // Without a size limit, trimming is disabled.
+        let (max_age, Some(max_bytes)) = (config.max_message_age, config.max_log_bytes) else {
+            return self;
+        };
         // A mutant is a deliberate bug, which tests enable to prove that they detect it.
-        let never_trims = control.core.mutant().is(Mutant::NeverTrim);
-        if never_trims || shard.replica.metrics().role != Role::Leader {
-            continue;
+        let never_trims = core.mutant().is(Mutant::NeverTrim);
+        if never_trims {
+            return self;
         }
-        let shard_count = control.shards.all().len().max(1) as u64;
+        let shard_count = shards.all().len().max(1) as u64;
         // Without an age limit, use time zero, which no message predates.
         let oldest_allowed = max_age.map_or_else(Timestamp::default, |max_age| {
             let age_ms = millis(max_age);
@@ -71,7 +78,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         // Read the sessions linearizably, and only after taking `stats`, so that the result
         // includes every subscription that may need a message up to `stats.end` (the end of the
         // shard). `revision` is the Raft index of the state that was read.
-        let read = control.core.read_with_timeout(READ_TIMEOUT, |state| {
+        let read = core.read_with_timeout(READ_TIMEOUT, |state| {
             let members = state.view().members().map(|member| member.id);
             (
                 state.sessions_snapshot(),
@@ -80,19 +87,19 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
             )
         });
         let Ok(read) = read.await else {
-            continue;
+            return self;
         };
         let (sessions, members, revision) = read.value;
-        if blocked.len() > MAX_BLOCKED_CURSORS {
-            blocked.clear();
+        if self.blocked.len() > MAX_BLOCKED_CURSORS {
+            self.blocked.clear();
         }
         let snapshot = (sessions, revision);
-        let advance = skip_unmatched_messages(&control, &shard, &snapshot, stats.end, &mut blocked);
+        let advance = skip_unmatched_messages(core, shard, &snapshot, stats.end, &mut self.blocked);
         if let Err(error) = advance.await {
             tracing::warn!(shard = shard.number, %error, "failed to scan the message log for lagging sessions");
         }
         let (sessions, revision) = snapshot;
-        let ignores_cursors = control.core.mutant().is(Mutant::TrimEarly);
+        let ignores_cursors = core.mutant().is(Mutant::TrimEarly);
         // Finding the slowest cursor visits every session, so skip it for an empty shard.
         let needs_cursors = stats.trim_offset < stats.end && !ignores_cursors;
         let slowest_cursor = needs_cursors
@@ -105,13 +112,8 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
         };
         let loss = match requirements.drops_messages(&stats) {
             true => {
-                MessageLoss::count(
-                    &shard,
-                    &sessions,
-                    revision,
-                    requirements.trim_target(&stats),
-                )
-                .await
+                MessageLoss::count(shard, &sessions, revision, requirements.trim_target(&stats))
+                    .await
             }
             false => MessageLoss::default(),
         };
@@ -121,16 +123,19 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
                 .propose_with_timeout(vec![command], COMMIT_TIMEOUT);
             if let Err(error) = result.await {
                 tracing::debug!(shard = shard.number, %error, "failed to trim the shard; will retry");
-                continue;
+                return self;
             }
-            control.shards.dropped.fetch_add(loss.messages, Relaxed);
+            shards.record_dropped(loss.messages);
             if loss.messages > 0
-                && last_warning.is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
+                && self
+                    .last_warning
+                    .is_none_or(|last| last + WARNING_INTERVAL <= Instant::now())
             {
-                last_warning = Some(Instant::now());
+                self.last_warning = Some(Instant::now());
                 loss.warn(shard.number);
             }
         }
+        self
     }
 }
 
@@ -142,7 +147,7 @@ type BlockedCursors = BTreeMap<ClientId, (Epoch, Offset)>;
 /// Advances the cursors of lagging offline sessions to their first matching message, so that they
 /// do not hold back trimming for messages they will never receive.
 async fn skip_unmatched_messages(
-    control: &ControlService,
+    core: &Core,
     shard: &Shard,
     snapshot: &(SessionsSnapshot, Revision),
     end: Offset,
@@ -183,9 +188,7 @@ async fn skip_unmatched_messages(
         }
     }
     // `false`: the sessions lose no message that they subscribe to.
-    if let Err(error) =
-        cursor_advance::advance_cursors(control, shard.number, advances, false).await
-    {
+    if let Err(error) = cursor_advance::advance_cursors(core, shard.number, advances, false).await {
         tracing::debug!(shard = shard.number, %error, "failed to advance the cursors of offline sessions; will retry");
     }
     Ok(())

@@ -1,18 +1,17 @@
 //! Serves fetches for shared subscriptions (*groups*) from the message log, which stores MQTT
 //! messages for persistent sessions. Each *shard* of the log is replicated by its own Raft instance
-//! on the cores (the nodes that run Raft).
+//! on the cores.
 //!
 //! A node with subscribers in a group long-polls with *fetches*, which report its acks and ask for
 //! more messages. The shard's leader assigns messages to these nodes, and other cores forward
 //! fetches to it. The leader also checkpoints each group's *cursor*, the offset before which all
-//! messages are acknowledged, to the cluster state (`control.core`).
+//! messages are acknowledged, to the cluster state.
 //!
 //! Assignments are kept only in memory, in the shard's `dispatcher`. A new leader therefore starts
 //! with a *recovery period*, in which it assigns nothing until the nodes have reported what they
 //! hold, or a deadline passes.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Offset, Origin};
@@ -27,9 +26,11 @@ use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::Service;
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
-use crate::message_log::server::{LONG_POLL_TIMEOUT, SCAN_TIME_LIMIT, read_failed};
+use crate::leader_task::leader_task;
+use crate::message_log::server::{LONG_POLL_TIMEOUT, SCAN_TIME_LIMIT};
 use crate::message_log::{DeliveryStateHandle, GroupDeliveryState, Shard};
+use crate::peers::client::Peers;
+use crate::state::core::Core;
 
 /// Timeout for a fetch forwarded to the leader. Must exceed the leader's long-poll time.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(800);
@@ -52,29 +53,31 @@ const MAX_CHECKPOINT_BYTES: usize = 1 << 20;
 /// Serves a fetch if this core leads the shard, and otherwise forwards it to the leader. A fetch is
 /// forwarded at most once.
 pub(crate) async fn serve(
-    control: &ControlService,
+    peers: &Peers,
     shard: &Shard,
     request: GroupFetchRequest,
     is_forwarded: bool,
 ) -> Result<LogResponse, FeedRefusal> {
     if let Some(term) = shard.replica.leader_term() {
         confirm_leadership(shard).await?;
-        return serve_as_leader(control, shard, term, &request)
+        return serve_as_leader(peers.core(), shard, term, &request)
             .await
             .map(LogResponse::Assigned);
     }
-    let no_leader = || unavailable("the shard has no known leader");
+    let no_leader = || FeedRefusal::unavailable("the shard has no known leader");
     // `replica.group()` is the shard's Raft group, not a shared subscription.
     let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
-    let (leader, transport) = leader.zip(control.transport.get()).ok_or_else(no_leader)?;
+    let leader = leader.ok_or_else(no_leader)?;
     let encoded = LogRequest::FetchGroup(request).encode();
-    let response = transport.call(leader, Service::Log, encoded.into(), FORWARD_TIMEOUT);
+    let response = peers
+        .transport()
+        .call(leader, Service::Log, encoded.into(), FORWARD_TIMEOUT);
     let response = tokio::select! {
         biased;
-        response = response => response.map_err(unavailable)?,
+        response = response => response.map_err(FeedRefusal::unavailable)?,
         () = shard.replica.group().wait_for_other_leader(leader) => return Err(no_leader()),
     };
-    LogResponse::decode(&response).map_err(unavailable)
+    LogResponse::decode(&response).map_err(FeedRefusal::unavailable)
 }
 
 /// Checks with a quorum that this core still leads the shard. Also ensures that a new leader has
@@ -83,7 +86,7 @@ async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
     let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, shard.replica.confirm_leadership());
     match confirmed.await {
         Ok(Ok(())) => Ok(()),
-        _ => Err(unavailable(
+        _ => Err(FeedRefusal::unavailable(
             "this core could not confirm that it leads the shard",
         )),
     }
@@ -92,24 +95,24 @@ async fn confirm_leadership(shard: &Shard) -> Result<(), FeedRefusal> {
 /// Applies the acks and in-flight offsets that the node reports, then long-polls for messages to
 /// assign to it.
 async fn serve_as_leader(
-    control: &ControlService,
+    core: &Core,
     shard: &Shard,
     term: u64,
     request: &GroupFetchRequest,
 ) -> Result<Assignment, FeedRefusal> {
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let (mut shard_applied, mut state_applied) =
-        (shard.replica.watch_applied(), control.core.watch_applied());
+        (shard.replica.watch_applied(), core.watch_applied());
     // A revision is an index in the cluster state's Raft log. `applied` counts entries, so `>`
     // means that the entry at index `min_revision` is applied.
     let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
     let caught_up = tokio::time::timeout_at(deadline, caught_up);
     if !matches!(caught_up.await, Ok(Ok(_))) {
-        return Err(unavailable(
+        return Err(FeedRefusal::unavailable(
             "this core has not yet applied the revision that the fetch requires",
         ));
     }
-    let handle = delivery_state(control, shard, term, &request.fetch.group).await?;
+    let handle = delivery_state(core, shard, term, &request.fetch.group).await?;
     {
         let mut state = handle.lock().await;
         if !state.record_if_latest(request) {
@@ -137,7 +140,7 @@ async fn serve_as_leader(
         // `capacity` is how many more messages the node can accept. If nothing may be assigned, the
         // response is sent at once, so that the node learns the current term and cursor.
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
-        let expected_nodes = || member_nodes(control, &request.fetch.group);
+        let expected_nodes = || member_nodes(core, &request.fetch.group);
         // `start` holds the offset to scan from and whether the scan is for redeliveries. It is
         // `None` if nothing may be assigned to this node, or while dispatch is paused: in the
         // recovery period, or while the group is too far ahead of its oldest unacknowledged
@@ -150,7 +153,7 @@ async fn serve_as_leader(
         // messages.
         let is_redelivery = start.is_some_and(|start| state.may_be_duplicate(start));
         let batch = match start {
-            Some(start) => scan_and_assign(control, shard, &mut state, start, request).await?,
+            Some(start) => scan_and_assign(core, shard, &mut state, start, request).await?,
             None => MessageBatch::default(),
         };
         if !may_assign || !batch.is_empty() || Instant::now() >= deadline {
@@ -186,45 +189,36 @@ async fn serve_as_leader(
 /// Returns this leader's record of which node holds which of the group's messages, creating it from
 /// the checkpointed cursor if needed.
 async fn delivery_state(
-    control: &ControlService,
+    core: &Core,
     shard: &Shard,
     term: u64,
     group: &TopicFilter,
 ) -> Result<DeliveryStateHandle, FeedRefusal> {
-    ensure_term_started(control, shard, term).await?;
-    let cursor = control
-        .core
-        .read_stale(|state| state.group_cursor(group, shard.number));
+    ensure_term_started(core, shard, term).await?;
+    let cursor = core.read_stale(|state| state.group_cursor(group, shard.number));
     let cursor = cursor.value.ok_or_else(|| FeedRefusal::NotAllowed {
         detail: String::from("the message log has no cursor for this shared subscription"),
     })?;
     let state = shard.dispatcher.get_or_create(term, group, &cursor);
-    state.ok_or_else(|| unavailable("this core no longer leads the shard"))
+    state.ok_or_else(|| FeedRefusal::unavailable("this core no longer leads the shard"))
 }
 
 /// Starts the dispatcher's term, and with it the recovery period. The linearizable read makes the
 /// previous leader's checkpoints visible.
-async fn ensure_term_started(
-    control: &ControlService,
-    shard: &Shard,
-    term: u64,
-) -> Result<(), FeedRefusal> {
+async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<(), FeedRefusal> {
     if !shard.dispatcher.has_started_term(term) {
         confirm_leadership(shard).await?;
-        let read = control
-            .core
-            .read_with_timeout(CONFIRM_TIMEOUT, |_| ())
-            .await;
+        let read = core.read_with_timeout(CONFIRM_TIMEOUT, |_| ()).await;
         shard
             .dispatcher
-            .start_term(term, read.map_err(unavailable)?.revision);
+            .start_term(term, read.map_err(FeedRefusal::unavailable)?.revision);
     }
     Ok(())
 }
 
 /// The nodes that have subscribers in the group.
-fn member_nodes(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
-    let members = control.core.read_stale(|state| {
+fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
+    let members = core.read_stale(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
         let nodes = nodes.map(|member| member.id);
@@ -236,7 +230,7 @@ fn member_nodes(control: &ControlService, group: &TopicFilter) -> Vec<NodeId> {
 /// Searches the shard for the group's messages, starting at `from`, and assigns them to the
 /// fetching node.
 async fn scan_and_assign(
-    control: &ControlService,
+    core: &Core,
     shard: &Shard,
     state: &mut GroupDeliveryState,
     (from, is_redelivery): (Offset, bool),
@@ -244,17 +238,17 @@ async fn scan_and_assign(
 ) -> Result<MessageBatch, FeedRefusal> {
     // The search stops at the first message published under a later revision of the cluster state
     // than this core has applied.
-    let revision = control.core.read_stale(|_| ()).revision;
+    let revision = core.read_stale(|_| ()).revision;
     let candidates = shard.search(
         from,
         revision,
         state.filters(),
         Instant::now() + SCAN_TIME_LIMIT,
     );
-    let candidates = candidates.await.map_err(read_failed)?;
+    let candidates = candidates.await.map_err(FeedRefusal::unavailable)?;
     let assigned = state.assign(&candidates, is_redelivery, request);
     // A deliberate bug that tests can enable.
-    if control.core.mutant().is(Mutant::NoRedispatch) {
+    if core.mutant().is(Mutant::NoRedispatch) {
         state.forget_in_flight();
     }
     Ok(assigned)
@@ -262,88 +256,80 @@ async fn scan_and_assign(
 
 /// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints
 /// the group cursors. Runs until the task is cancelled.
-pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
-    loop {
-        tokio::time::sleep(CHECKPOINT_INTERVAL).await;
-        let Some(term) = shard.replica.leader_term() else {
-            continue;
-        };
-        if ensure_term_started(&control, &shard, term).await.is_err() {
-            continue;
-        }
-        let groups = shard.dispatcher.groups();
-        if groups.is_empty() {
-            continue;
-        }
-        // The nodes that are up. An incarnation is one run of a node, so the messages held by an
-        // earlier run are requeued too.
-        let live = control.core.read_stale(|state| {
-            let members = state.view().members().filter(|member| member.is_up());
-            let origins = members.map(|member| Origin {
-                node: member.id,
-                incarnation: member.incarnation,
-            });
-            origins.collect::<BTreeSet<Origin>>()
+pub(crate) async fn run(core: Core, shard: Shard) {
+    leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {
+        checkpoint(&core, &shard)
+    })
+    .await;
+}
+
+async fn checkpoint(core: &Core, shard: &Shard) {
+    let Some(term) = shard.replica.leader_term() else {
+        return;
+    };
+    if ensure_term_started(core, shard, term).await.is_err() {
+        return;
+    }
+    let groups = shard.dispatcher.groups();
+    if groups.is_empty() {
+        return;
+    }
+    // The nodes that are up. An incarnation is one run of a node, so the messages held by an
+    // earlier run are requeued too.
+    let live = core.read_stale(|state| {
+        let members = state.view().members().filter(|member| member.is_up());
+        let origins = members.map(|member| Origin {
+            node: member.id,
+            incarnation: member.incarnation,
         });
-        // The cluster state stores a group's cursor like a session's, under a reserved client ID.
-        let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
-        let (mut checkpointed, mut bytes) = (Vec::new(), 0);
-        for (group, handle) in groups {
-            let exists = control
-                .core
-                .read_stale(|state| state.group_cursor(&group, shard.number).is_some());
-            if !exists.value {
-                shard.dispatcher.remove(&group);
-                continue;
-            }
-            let mut state = handle.lock().await;
-            if state.requeue_from_nodes(|origin| !live.value.contains(&origin)) {
-                shard.dispatcher.redelivery_ready.notify_waiters();
-            }
-            if bytes < MAX_CHECKPOINT_BYTES
-                && let Some(cursor) = state.take_checkpoint()
-            {
-                bytes += group.as_str().len();
-                cursors.push((ClientId::for_group(&group), cursor));
-                drop(state);
-                checkpointed.push((handle, cursor));
-            }
-        }
-        if cursors.is_empty() {
+        origins.collect::<BTreeSet<Origin>>()
+    });
+    // The cluster state stores a group's cursor like a session's, under a reserved client ID.
+    let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
+    let (mut checkpointed, mut bytes) = (Vec::new(), 0);
+    for (group, handle) in groups {
+        let exists = core.read_stale(|state| state.group_cursor(&group, shard.number).is_some());
+        if !exists.value {
+            shard.dispatcher.remove(&group);
             continue;
         }
-        let command = Command::AdvanceCursors {
-            shard: shard.number,
-            sessions: cursors,
-            // The cursors pass only acknowledged messages, so none are lost.
-            drops_messages: false,
-        };
-        match control
-            .core
-            .propose_with_timeout(command, COMMIT_TIMEOUT)
-            .await
+        let mut state = handle.lock().await;
+        if state.requeue_from_nodes(|origin| !live.value.contains(&origin)) {
+            shard.dispatcher.redelivery_ready.notify_waiters();
+        }
+        if bytes < MAX_CHECKPOINT_BYTES
+            && let Some(cursor) = state.take_checkpoint()
         {
-            Ok(_) => {
-                for (handle, cursor) in checkpointed {
-                    handle.lock().await.committed = cursor;
-                }
+            bytes += group.as_str().len();
+            cursors.push((ClientId::for_group(&group), cursor));
+            drop(state);
+            checkpointed.push((handle, cursor));
+        }
+    }
+    if cursors.is_empty() {
+        return;
+    }
+    let command = Command::AdvanceCursors {
+        shard: shard.number,
+        sessions: cursors,
+        // The cursors pass only acknowledged messages, so none are lost.
+        drops_messages: false,
+    };
+    match core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+        Ok(_) => {
+            for (handle, cursor) in checkpointed {
+                handle.lock().await.committed = cursor;
             }
-            Err(error) => {
-                for (handle, _) in checkpointed {
-                    handle.lock().await.retry_checkpoint();
-                }
-                tracing::debug!(shard = shard.number, %error, "failed to checkpoint group cursors; will retry");
+        }
+        Err(error) => {
+            for (handle, _) in checkpointed {
+                handle.lock().await.retry_checkpoint();
             }
+            tracing::debug!(shard = shard.number, %error, "failed to checkpoint group cursors; will retry");
         }
     }
 }
 
 fn superseded() -> FeedRefusal {
-    unavailable("superseded by a newer fetch from the same node")
-}
-
-fn unavailable(detail: impl ToString) -> FeedRefusal {
-    FeedRefusal::Unavailable {
-        detail: detail.to_string(),
-    }
+    FeedRefusal::unavailable("superseded by a newer fetch from the same node")
 }

@@ -1,6 +1,5 @@
-//! Tests of both sides of admission, in which a core (Raft member) verifies a joining node's token
-//! and issues its certificate: which candidates a core admits, and which responses a joining node
-//! accepts.
+//! Tests of both sides of admission, in which a core verifies a joining node's token and issues its
+//! certificate: which candidates a core admits, and which responses a joining node accepts.
 //!
 //! The *candidate* is the joining node, and the *seed* is the core that it contacts. The candidate
 //! proves that it holds the token and its own private key by signing the `binding`, a value unique
@@ -39,7 +38,7 @@ use super::support::{
     TestMachine, create_core_token, free_address, member_names, socket, start_and_join,
     start_single_node, wait_for_outcome, wait_until,
 };
-use crate::state::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, WallClock};
 use crate::{JoinError, JoinOptions, OperationError, Phase};
 
 const CLUSTER: ClusterId = ClusterId::new(77);

@@ -1,9 +1,9 @@
 //! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time (the
 //! timestamps of Raft entries) when a node's clock is wrong.
 //!
-//! All nodes are cores (Raft members), each on a `TestMachine` with its own clock. `member`, the
-//! node on the machine `seed`, forms the cluster, and `node`, on the machine `joiner`, joins it. A
-//! node certificate is valid for 90 days and is renewed after 60.
+//! All nodes are cores, each on a `TestMachine` with its own clock. `member`, the node on the
+//! machine `seed`, forms the cluster, and `node`, on the machine `joiner`, joins it. A node
+//! certificate is valid for 90 days and is renewed after 60.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::support::{
     Node, TestMachine, WAIT_TIMEOUT, admit_then_fail_disk, start_and_join, start_single_node,
     wait_until,
 };
-use crate::state::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, WallClock};
 use crate::{FaultPoint, Phase, QueryError};
 
 #[tokio::test(flavor = "multi_thread")]

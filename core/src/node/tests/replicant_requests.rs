@@ -1,6 +1,6 @@
-//! Tests which requests a core (Raft member) accepts from a replicant (a node that serves MQTT
-//! clients and proposes its changes through a core). A raw transport stands in for the replicant,
-//! so that it can break the rules. The core is `member`, which runs on the machine `seed`.
+//! Tests which requests a core accepts from a replicant (a node that serves MQTT clients and
+//! proposes its changes through a core). A raw transport stands in for the replicant, so that it
+//! can break the rules. The core is `member`, which runs on the machine `seed`.
 //!
 //! `Service::Feed` carries proposals for the cluster state. `Service::Log` gives access to the
 //! message log, which stores messages for persistent sessions in shards that are Raft groups of
@@ -38,7 +38,7 @@ use quorate_transport::{
 };
 
 use super::support::{Node, TestMachine, free_address, member_names, socket, start_single_node};
-use crate::state::clock::{SystemClock, WallClock};
+use crate::clock::{SystemClock, WallClock};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);

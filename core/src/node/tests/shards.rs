@@ -1,5 +1,4 @@
-//! Tests of the message log as cores (the nodes that run Raft) join, leave, restart and run out of
-//! disk space.
+//! Tests of the message log as cores join, leave, restart and run out of disk space.
 //!
 //! The message log stores MQTT messages for persistent sessions. It is split into shards, each a
 //! Raft group with a replica on every core, and a message is addressed by its offset in its shard.
@@ -11,7 +10,6 @@
 //! their messages, given the reader's revision (Raft index of the cluster state), another byte
 //! limit and a topic predicate.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_model::ids::{Epoch, NodeId, Offset, Revision, SessionId};
@@ -31,9 +29,7 @@ const SHARD_COUNT: usize = 2;
 
 /// The node's replicas of the shards. Empty unless it is an active member of a cluster.
 fn shards(node: &Node) -> Vec<Shard> {
-    node.inner
-        .active_member()
-        .map_or_else(Vec::new, |active| active.shards.all())
+    node.open_shards()
 }
 
 /// Waits until every node is a voter in every shard, and every shard has a leader.
@@ -352,18 +348,18 @@ async fn majority_check_excludes_stopped_cores() {
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let ids = [&node1, &node2, &node3].map(|node| node.core().unwrap().node());
     // The handle through which node 1 contacts the other cores.
-    let control = Arc::clone(&node1.inner.active_member().unwrap().control);
+    let peers = node1.active().unwrap().peers.clone();
     let has_majority = |indices: &[usize]| {
         let voters = indices.iter().map(|index| ids[*index]).collect();
-        let control = &control;
-        async move { reconciler::is_majority_reachable(control, &voters).await }
+        let peers = &peers;
+        async move { reconciler::is_majority_reachable(peers, &voters).await }
     };
     assert!(has_majority(&[1, 2]).await);
     node2.shutdown().await;
     assert!(!has_majority(&[1, 2]).await);
     assert!(!has_majority(&[0, 1]).await);
     assert!(has_majority(&[0, 1, 2]).await && has_majority(&[0]).await);
-    drop(control);
+    drop(peers);
     node1.shutdown().await;
     node3.shutdown().await;
 }

@@ -1,9 +1,9 @@
 //! Fixtures for the node lifecycle tests: `TestMachine`, whose disk, address and clock survive node
 //! restarts, and helpers that form and join clusters.
 //!
-//! The nodes are cores (Raft members) unless a test chooses other roles. A node's identity is its
-//! persisted name, cluster membership and credentials. A node joins a cluster by contacting a seed,
-//! an existing member, which admits it.
+//! The nodes are cores unless a test chooses other roles. A node's identity is its persisted name,
+//! cluster membership and credentials. A node joins a cluster by contacting a seed, an existing
+//! member, which admits it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,9 +27,9 @@ use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
+use crate::clock::{SystemClock, WallClock};
 use crate::config::CoreConfig;
 use crate::raft::io_mode::IoMode;
-use crate::state::clock::{SystemClock, WallClock};
 use crate::state::observer::NoObserver;
 use crate::{
     BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,

@@ -25,10 +25,10 @@ use tokio::sync::watch;
 
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
+use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
 use crate::raft::types::{Outcomes, ServerMetrics, current_leader};
 use crate::raft::wire::message::Refusal;
-use crate::state::entry_time::EntryTime;
 
 pub(crate) struct EntryWriter {
     /// This node's handle to the Raft group.

@@ -5,23 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_model::ids::{Origin, Sequence};
-use quorate_model::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
+use quorate_model::limits::MAX_REQUESTS;
 use quorate_model::state::command::Request;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::RequestOutcome;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::config::CoreLimits;
+use crate::config::{CoreLimits, MAX_REQUEST_BYTES};
 use crate::raft::batching::wait_for_batch;
 use crate::raft::types::{ServerMetrics, current_leader};
 use crate::raft::wire::message::Refusal;
 
-/// A generous allowance for a batch's framing around its requests.
-const BATCH_OVERHEAD_BYTES: usize = 64 * 1024;
 /// Allowance for a request's framing around its commands.
 const REQUEST_OVERHEAD_BYTES: usize = 128;
-/// The largest request that fits into an entry of its own.
-pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYTES;
 /// How many times in a row to yield to other tasks, with no new request arriving, before writing a
 /// batch. A proposing node yields in the same way while it collects commands into a request. This
 /// limit must be higher than that node's, or the batch would be written before the request arrives.

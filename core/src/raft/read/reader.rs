@@ -12,15 +12,12 @@ use std::time::Duration;
 use openraft::error::{CheckIsLeaderError, RaftError};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::mutant::Mutant;
-use quorate_model::state::ClusterState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::read::rounds::{ReadIndex, ReadRounds};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
-use crate::state::machine;
-use crate::state::machine::SharedMachine;
 
 /// The result of a linearizable read. `revision`, a Raft log index, covers every write committed
 /// before the read began.
@@ -57,21 +54,21 @@ pub enum ReadError {
 pub(crate) struct Reader {
     /// This node's handle to the Raft group.
     group: Arc<Group>,
-    /// The Raft state machine, which holds the cluster state.
-    machine: SharedMachine,
-    /// The number of entries that `machine` has applied.
+    /// The number of entries that the state machine has applied.
     applied: watch::Receiver<u64>,
     /// Batches the read-index requests of this node's readers.
     local_reads: ReadRounds,
 }
 
 impl Reader {
-    pub(crate) fn new(group: Arc<Group>, machine: SharedMachine, local_reads: ReadRounds) -> Self {
-        let applied = machine::read(&machine).watch_applied();
+    pub(crate) fn new(
+        group: Arc<Group>,
+        applied: watch::Receiver<u64>,
+        local_reads: ReadRounds,
+    ) -> Self {
         Self {
             applied,
             group,
-            machine,
             local_reads,
         }
     }
@@ -79,16 +76,16 @@ impl Reader {
     pub(crate) async fn read<T>(
         &self,
         timeout: Duration,
-        query: impl FnOnce(&ClusterState) -> T,
+        query: impl FnOnce() -> (Revision, T),
     ) -> Result<Read<T>, ReadError> {
         let caught_up = tokio::time::timeout_at(Instant::now() + timeout, self.catch_up());
         caught_up.await.map_err(|_| ReadError::Timeout)??;
-        let (revision, value) = self.query(query);
+        let (revision, value) = query();
         Ok(Read { revision, value })
     }
 
-    pub(crate) fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
-        let (revision, value) = self.query(query);
+    pub(crate) fn read_stale<T>(&self, query: impl FnOnce() -> (Revision, T)) -> Stale<T> {
+        let (revision, value) = query();
         let leader = self.group.leader();
         let since_quorum_ms = self.group.raft.metrics().borrow().millis_since_quorum_ack;
         // openraft's leader lease: for this long after hearing from the leader, followers do not
@@ -103,12 +100,6 @@ impl Reader {
                 || (leader == Some(self.group.node())
                     && since_quorum_ms.is_some_and(exceeds_lease)),
         }
-    }
-
-    fn query<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> (Revision, T) {
-        let machine = machine::read(&self.machine);
-        let state = machine.state();
-        (state.revision(), query(state))
     }
 
     /// Waits until this node has applied everything that was committed before the call.

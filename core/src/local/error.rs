@@ -1,5 +1,4 @@
-//! Fatal errors of a core node (a Raft member). The messages are shown to operators, mostly at
-//! startup.
+//! Fatal errors of a core node. The messages are shown to operators, mostly at startup.
 
 use std::io;
 
@@ -10,8 +9,8 @@ use quorate_model::ids::NodeId;
 use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
 use quorate_transport::{CaError, CredentialsError, TransportError};
 
-use crate::node::platform::DiskError;
-use crate::state::core::StartError;
+use crate::local::platform::DiskError;
+use crate::raft::replica::StartError;
 
 /// Why a node failed to start or cannot continue.
 #[derive(Debug, thiserror::Error)]

@@ -1,6 +1,5 @@
-//! The modes of *bootstrap*: how a core (a node that runs Raft) forms or joins its first cluster.
-//! Bootstrap may use *discovery*, which looks up the addresses of other cores in a backend such as
-//! DNS or etcd.
+//! The modes of *bootstrap*: how a core forms or joins its first cluster. Bootstrap may use
+//! *discovery*, which looks up the addresses of other cores in a backend such as DNS or etcd.
 
 use std::sync::Arc;
 

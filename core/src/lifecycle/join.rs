@@ -1,4 +1,4 @@
-//! Joins this core (a Raft node) to an existing cluster.
+//! Joins this core to an existing cluster.
 //!
 //! ```text
 //! intent persisted -> admitted -> new identity persisted -> learner -> voter
@@ -12,10 +12,6 @@
 //! The new identity is written atomically. Until then the node keeps its old identity and data;
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
-//!
-//! `CoreNode` is the public handle and `NodeInner` the state behind it. `NodeInner::operation`
-//! publishes progress to the operator, and `report_fatal_error` stops the node. Each `fault_point`
-//! marks a step at which tests can crash the node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,14 +25,15 @@ use quorate_transport::admission::{
     AdmissionClient, AdmissionError, AdmissionGrant, Applicant, join_targets,
 };
 use quorate_transport::{JoinConnectionError, JoinToken, NodeKey};
+use tokio::sync::Notify;
 
-use crate::bootstrap::startup::new_node_id;
+use crate::lifecycle::driver::Lifecycle;
+use crate::local::context::{NodeContext, NodeSettings};
+use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::FaultPoint;
 use crate::membership::join_error::{JoinError, RetryDecision};
-use crate::membership::operation::{MembershipOperation, OperationStep};
-use crate::node::core_node::{CoreNode, NodeInner, NodeSettings};
-use crate::node::error::NodeError;
-use crate::node::identity::{MemberStage, Membership, MembershipState, PendingJoin};
-use crate::node::platform::FaultPoint;
+use crate::membership::operation::{OperationStatus, OperationStep};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Limits the core addresses given by the operator (the newest are kept) and, separately, those
@@ -54,47 +51,71 @@ pub struct JoinOptions {
     pub may_wipe: bool,
 }
 
-impl CoreNode {
-    /// Starts joining a cluster after local checks; [`CoreNode::watch_operation`] reports progress.
-    ///
-    /// If a join is already pending, `options` is merged into it: another core to try, a new token,
-    /// or permission to wipe.
-    pub async fn join(&self, options: JoinOptions) -> Result<(), JoinError> {
-        self.join_if(options, |_| true).await
+pub(crate) struct Joiner {
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    operation: OperationStatus,
+    lifecycle: Arc<Lifecycle>,
+    /// Wakes the join task when its options have changed or it was cancelled.
+    join_updated: Notify,
+}
+
+impl Joiner {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        operation: OperationStatus,
+        lifecycle: Arc<Lifecycle>,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            operation,
+            lifecycle,
+            join_updated: Notify::new(),
+        }
     }
 
-    /// Like `join`, but fails with `Cancelled` unless `precondition` holds once the membership lock
-    /// is taken.
+    /// Starts a join, or merges `options` into the pending one. Fails with `Cancelled` unless
+    /// `precondition` holds once the membership lock is taken.
     pub(crate) async fn join_if(
-        &self,
+        self: &Arc<Self>,
         options: JoinOptions,
         precondition: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
-        // `run_to_completion` uses a separate task, so that a cancelled caller cannot leave the
-        // join persisted but not started. It returns `None` if the node stops first.
-        let node = self.clone();
-        let result = self
-            .inner
-            .run_to_completion(async move { node.start_join(options, precondition).await });
-        result.await.unwrap_or(Err(JoinError::Stopping))
+        let joiner = Arc::clone(self);
+        let start = async move { joiner.start_join(options, precondition).await };
+        let result = self.lifecycle.run_to_completion(start).await;
+        result.unwrap_or(Err(JoinError::Stopping))
+    }
+
+    /// Starts the task that drives the pending join, which is for the new ID `node`.
+    pub(crate) fn spawn(self: &Arc<Self>, node: NodeId) {
+        self.lifecycle
+            .tasks()
+            .spawn_graceful(Arc::clone(self).run(node));
+    }
+
+    /// Why the most recent join or leave failed, if it did.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        Some(self.operation.get()?.outcome?.err()?.to_string())
     }
 
     async fn start_join(
-        &self,
+        self: &Arc<Self>,
         options: JoinOptions,
         precondition: fn(&MembershipState) -> bool,
     ) -> Result<(), JoinError> {
-        let inner = &self.inner;
-        if !inner.context.settings.roles.is_core() {
+        if !self.context.settings.roles.is_core() {
             return Err(JoinError::NotACore);
         }
-        let _membership_guard = inner.membership_lock.lock().await;
-        let identity = inner.identity();
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let identity = self.identity.get();
         if !precondition(&identity.state) {
             return Err(JoinError::Cancelled);
         }
         if identity.pending_join.is_some() {
-            return inner.update_pending_join(options).await;
+            return self.update_pending_join(options).await;
         }
         // An earlier join has been admitted, but this node is not a voter yet.
         let awaits_promotion = identity
@@ -103,13 +124,13 @@ impl CoreNode {
         if awaits_promotion {
             return Err(JoinError::Busy);
         }
-        if options.token.is_none() && inner.context.settings.cookie.is_none() {
+        if options.token.is_none() && self.context.settings.cookie.is_none() {
             // Without a token or a cookie, this node cannot prove that it may join.
             return Err(AdmissionError::NoProof.into());
         }
-        inner.check_can_abandon_cluster(options.may_wipe)?;
-        let key = NodeKey::generate().map_err(|error| JoinError::Node(error.to_string()))?;
-        let node = new_node_id(&inner.context);
+        self.check_can_abandon_cluster(options.may_wipe)?;
+        let key = NodeKey::generate().map_err(JoinError::node)?;
+        let node = self.context.new_node_id();
         let pending = PendingJoin {
             seed_addresses: vec![options.core],
             // `cluster` and `cores` are learnt from the first core that responds.
@@ -120,35 +141,29 @@ impl CoreNode {
             key: SecretKey::new(key.bytes().to_vec()),
             may_wipe: options.may_wipe,
         };
-        let update = inner.update_identity(|identity| identity.pending_join = Some(pending));
-        update
-            .await
-            .map_err(|error| JoinError::Node(error.to_string()))?;
-        inner
-            .context
-            .platform
-            .fault_point(FaultPoint::JoinIntentPersisted);
-        inner.operation.send_replace(Some(MembershipOperation::new(
-            OperationStep::RequestingAdmission,
-        )));
-        inner.spawn(run(Arc::clone(inner), node));
+        let update = self
+            .identity
+            .update(|identity| identity.pending_join = Some(pending));
+        update.await.map_err(JoinError::node)?;
+        self.context.fault_point(FaultPoint::JoinIntentPersisted);
+        self.operation.begin(OperationStep::RequestingAdmission);
+        self.spawn(node);
         Ok(())
     }
 
     /// Cancels a pending join. Called when the operator tells a joining node to leave.
     pub(crate) async fn cancel_join(&self) -> Result<(), JoinError> {
-        let inner = &self.inner;
-        let _membership_guard = inner.membership_lock.lock().await;
+        let _membership_guard = self.lifecycle.lock_membership().await;
         let mut cancelled = None;
-        let update = inner.update_identity(|identity| cancelled = identity.pending_join.take());
-        update
-            .await
-            .map_err(|error| JoinError::Node(error.to_string()))?;
+        let update = self
+            .identity
+            .update(|identity| cancelled = identity.pending_join.take());
+        update.await.map_err(JoinError::node)?;
         // The caller saw a pending join, so it has ended since then. It may have succeeded, in
         // which case the node is still busy becoming a voter.
         let pending = cancelled.ok_or(JoinError::Busy)?;
-        inner.join_updated.notify_one();
-        let name = &inner.context.settings.name;
+        self.join_updated.notify_one();
+        let name = &self.context.settings.name;
         // `may_have_been_admitted` means that an admission request may already have been sent, and
         // so may have succeeded.
         let message = if pending.may_have_been_admitted() {
@@ -159,105 +174,76 @@ impl CoreNode {
         } else {
             String::from("join cancelled; the cluster has not admitted this node")
         };
-        inner.operation.send_replace(Some(MembershipOperation {
-            outcome: Some(Ok(message)),
-            ..MembershipOperation::new(OperationStep::CancellingJoin)
-        }));
+        self.operation.cancel_join(message);
         Ok(())
     }
-}
 
-fn token_to_secret(token: &JoinToken) -> SecretKey {
-    SecretKey::new(token.reveal().into_bytes())
-}
-
-fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
-    let token = pending.token.as_ref().map(|token| {
-        let text = String::from_utf8_lossy(token.as_bytes());
-        text.parse::<JoinToken>()
-    });
-    Ok(token.transpose()?)
-}
-
-fn build_candidate(
-    settings: &NodeSettings,
-    pending: &PendingJoin,
-) -> Result<Candidate, AdmissionError> {
-    let key = NodeKey::restore(pending.key.as_bytes())?;
-    Ok(Candidate {
-        id: pending.node,
-        name: settings.name.clone(),
-        roles: settings.roles,
-        key: *key.public().bytes(),
-        addresses: settings.advertise.clone(),
-        version: settings.version.clone(),
-    })
-}
-
-/// Drives the pending join under the new ID `node`, trying each known core in turn until the join
-/// succeeds, fails permanently or is cancelled.
-pub(crate) async fn run(inner: Arc<NodeInner>, node: NodeId) {
-    let mut attempt = 0;
-    // Set once a core has responded that it is temporarily unavailable. That core may admit this
-    // node later, so from then on an unreachable core is no reason to give up.
-    let mut saw_transient_error = false;
-    loop {
-        let Some(attempted) = inner.begin_attempt(node).await else {
-            return;
-        };
-        let error = match inner.try_join(&attempted, attempt).await {
-            Ok(()) | Err(JoinError::Stopping | JoinError::Cancelled) => return,
-            Err(error) => error,
-        };
-        let Some(pending) = inner.pending_join(node) else {
-            return;
-        };
-        if !pending.has_same_options(&attempted) {
-            // The operator changed the options during the attempt, so its error is obsolete.
-            attempt = 0;
-            continue;
-        }
-        saw_transient_error |= error.is_transient();
-        // If the cluster may already have admitted this node, only a definite refusal ends the
-        // join. Giving up earlier could leave the cluster with a member that never starts.
-        let delay = match error
-            .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
-        {
-            RetryDecision::GiveUp => match inner.fail_join(&pending, error).await {
-                true => return,
-                false => continue,
-            },
-            RetryDecision::Retry => {
-                inner.report_retryable_error(&error);
-                RETRY_DELAY
+    /// Drives the pending join under the new ID `node`, trying each known core in turn until the
+    /// join succeeds, fails permanently or is cancelled.
+    async fn run(self: Arc<Self>, node: NodeId) {
+        let mut attempt = 0;
+        // Set once a core has responded that it is temporarily unavailable. That core may admit
+        // this node later, so from then on an unreachable core is no reason to give up.
+        let mut saw_transient_error = false;
+        loop {
+            let Some(attempted) = self.begin_attempt(node).await else {
+                return;
+            };
+            let error = match self.try_join(&attempted, attempt).await {
+                Ok(()) | Err(JoinError::Stopping | JoinError::Cancelled) => return,
+                Err(error) => error,
+            };
+            let Some(pending) = self.pending_join(node) else {
+                return;
+            };
+            if !pending.has_same_options(&attempted) {
+                // The operator changed the options during the attempt, so its error is obsolete.
+                attempt = 0;
+                continue;
             }
-            RetryDecision::WaitForOperator => {
-                tracing::warn!(%error, "join blocked; waiting for an operator to retry or cancel it");
-                inner.report_failure(error);
-                Duration::MAX
+            saw_transient_error |= error.is_transient();
+            // If the cluster may already have admitted this node, only a definite refusal ends the
+            // join. Giving up earlier could leave the cluster with a member that never starts.
+            let delay = match error
+                .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
+            {
+                RetryDecision::GiveUp => match self.fail_join(&pending, error).await {
+                    true => return,
+                    false => continue,
+                },
+                RetryDecision::Retry => {
+                    if self.operation.record_retry(&error) {
+                        tracing::warn!(%error, "join attempt failed; retrying");
+                    }
+                    RETRY_DELAY
+                }
+                RetryDecision::WaitForOperator => {
+                    tracing::warn!(%error, "join blocked; waiting for an operator to retry or cancel it");
+                    self.operation.finish(Err(error.into()));
+                    Duration::MAX
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.lifecycle.tasks().stopping() => return,
+                // Start again with the address that the operator gave last.
+                () = self.join_updated.notified() => attempt = 0,
+                () = tokio::time::sleep(delay) => attempt += 1,
             }
-        };
-        tokio::select! {
-            biased;
-            () = inner.stopping() => return,
-            // Start again with the address that the operator gave last.
-            () = inner.join_updated.notified() => attempt = 0,
-            () = tokio::time::sleep(delay) => attempt += 1,
         }
     }
-}
 
-impl NodeInner {
     /// Returns the pending join if it is still the one for the new ID `node`.
     fn pending_join(&self, node: NodeId) -> Option<PendingJoin> {
-        self.identity()
+        self.identity
+            .get()
             .pending_join
             .filter(|pending| pending.node == node)
     }
 
     /// Merges `options` into the pending join and wakes the join task.
-    async fn update_pending_join(self: &Arc<Self>, options: JoinOptions) -> Result<(), JoinError> {
-        let update = self.update_identity(|identity| {
+    async fn update_pending_join(&self, options: JoinOptions) -> Result<(), JoinError> {
+        let update = self.identity.update(|identity| {
             let Some(pending) = &mut identity.pending_join else {
                 return;
             };
@@ -271,12 +257,8 @@ impl NodeInner {
             }
             pending.may_wipe |= options.may_wipe;
         });
-        update
-            .await
-            .map_err(|error| JoinError::Node(error.to_string()))?;
-        self.operation.send_replace(Some(MembershipOperation::new(
-            OperationStep::RequestingAdmission,
-        )));
+        update.await.map_err(JoinError::node)?;
+        self.operation.begin(OperationStep::RequestingAdmission);
         self.join_updated.notify_one();
         Ok(())
     }
@@ -285,46 +267,34 @@ impl NodeInner {
     /// has been cancelled.
     async fn begin_attempt(&self, node: NodeId) -> Option<PendingJoin> {
         // The lock prevents publishing progress for a join that is being cancelled.
-        let _membership_guard = self.membership_lock.lock().await;
+        let _membership_guard = self.lifecycle.lock_membership().await;
         let pending = self.pending_join(node)?;
-        self.operation.send_modify(|operation| {
-            let last_error = operation.take().and_then(|operation| operation.last_error);
-            *operation = Some(MembershipOperation {
-                last_error,
-                ..MembershipOperation::new(OperationStep::RequestingAdmission)
-            });
-        });
+        self.operation.begin_attempt();
         Some(pending)
     }
 
     /// Makes one attempt: requests admission and, if it is granted, switches to the new cluster.
-    async fn try_join(
-        self: &Arc<Self>,
-        pending: &PendingJoin,
-        attempt: usize,
-    ) -> Result<(), JoinError> {
+    async fn try_join(&self, pending: &PendingJoin, attempt: usize) -> Result<(), JoinError> {
         let node = pending.node;
         let membership = tokio::select! {
             biased;
-            () = self.stopping() => return Err(JoinError::Stopping),
+            () = self.lifecycle.tasks().stopping() => return Err(JoinError::Stopping),
             membership = self.request_admission(pending, attempt) => membership?,
         };
-        self.context.platform.fault_point(FaultPoint::JoinAdmitted);
-        let _membership_guard = self.membership_lock.lock().await;
+        self.context.fault_point(FaultPoint::JoinAdmitted);
+        let _membership_guard = self.lifecycle.lock_membership().await;
         let pending = self.pending_join(node).ok_or(JoinError::Cancelled)?;
         // This node may have gained data or members while the request was in flight.
         self.check_can_abandon_cluster(pending.may_wipe)?;
-        self.operation.send_replace(Some(MembershipOperation::new(
-            OperationStep::SwitchingCluster,
-        )));
-        // Stop the current incarnation: this run of the node as a member of the old cluster.
-        self.stop_incarnation().await;
-        if *self.is_stopping.borrow() {
+        self.operation.begin(OperationStep::SwitchingCluster);
+        self.lifecycle.stop_incarnation().await;
+        if self.lifecycle.tasks().is_stopping() {
             return Err(JoinError::Stopping);
         }
-        if let Err(error) = self.switch_identity(membership).await {
+        if let Err(error) = self.lifecycle.switch_identity(membership).await {
             // A partial switch is not rolled back: the node resumes it after a restart.
-            self.report_fatal_error(format!("failed to switch to the new cluster: {error}"));
+            self.context
+                .fail(format!("failed to switch to the new cluster: {error}"));
             return Err(JoinError::Stopping);
         }
         Ok(())
@@ -333,7 +303,7 @@ impl NodeInner {
     /// Requests admission from one core, chosen round-robin by `attempt`. The list of the target
     /// cluster's cores is persisted first, so that the join can continue through any of them.
     async fn request_admission(
-        self: &Arc<Self>,
+        &self,
         pending: &PendingJoin,
         attempt: usize,
     ) -> Result<Membership, JoinError> {
@@ -366,10 +336,7 @@ impl NodeInner {
             candidate: &candidate,
             key: &pending.key,
             // Detects an address that leads back to this node.
-            own_id: self
-                .identity()
-                .membership()
-                .map(|membership| membership.node),
+            own_id: self.identity.membership().map(|membership| membership.node),
             expected_cluster: pending.cluster,
             now: self.context.clock.now(),
         };
@@ -387,7 +354,7 @@ impl NodeInner {
             self.check_can_abandon_cluster(pending.may_wipe)?;
         }
         let node = pending.node;
-        let update = self.update_identity(|identity| {
+        let update = self.identity.update(|identity| {
             let pending = identity
                 .pending_join
                 .as_mut()
@@ -398,9 +365,7 @@ impl NodeInner {
                 pending.cores = known_cores.cores;
             }
         });
-        update
-            .await
-            .map_err(|error| JoinError::Node(error.to_string()))?;
+        update.await.map_err(JoinError::node)?;
         if self.pending_join(node).is_none() {
             return Err(JoinError::Cancelled);
         }
@@ -435,83 +400,36 @@ impl NodeInner {
         })
     }
 
-    /// Takes on the new identity and restarts as a member. The single identity write is the commit
-    /// point of the join.
-    async fn switch_identity(self: &Arc<Self>, membership: Membership) -> Result<(), NodeError> {
-        self.context.create_store(membership.node).await?;
-        // At this point the new, empty Raft store exists, but the old identity is still in force.
-        self.context
-            .platform
-            .fault_point(FaultPoint::JoinStoreCreated);
-        self.update_identity(|identity| {
-            identity.pending_join = None;
-            identity.state = MembershipState::InCluster(membership);
-        })
-        .await?;
-        self.context.platform.fault_point(FaultPoint::JoinSwitched);
-        self.context.discard_stores(&self.identity()).await?;
-        // Start running as a member of the new cluster.
-        self.start_incarnation().await?;
-        Ok(())
-    }
-
     /// Ends the join with `error`; the node keeps its old identity. Returns `false`, and leaves the
     /// join pending, if the operator has changed the options since `attempted` was read.
-    async fn fail_join(self: &Arc<Self>, attempted: &PendingJoin, error: JoinError) -> bool {
-        let _membership_guard = self.membership_lock.lock().await;
+    async fn fail_join(&self, attempted: &PendingJoin, error: JoinError) -> bool {
+        let _membership_guard = self.lifecycle.lock_membership().await;
         let pending = self.pending_join(attempted.node);
         if pending.is_some_and(|pending| !pending.has_same_options(attempted)) {
             return false;
         }
-        if let Err(disk_error) = self.clear_pending_join().await {
-            self.report_fatal_error(disk_error.to_string());
+        let update = self
+            .identity
+            .update(|identity| identity.pending_join = None);
+        if let Err(disk_error) = update.await {
+            self.context.fail(disk_error);
         }
         tracing::warn!(%error, "failed to join cluster; giving up");
-        self.report_failure(error);
+        self.operation.finish(Err(error.into()));
         true
-    }
-
-    /// Publishes `error` as the operation's last error. Logs it only if it differs from the
-    /// previous one.
-    fn report_retryable_error(&self, error: &JoinError) {
-        let last_error = Some(error.to_string());
-        let is_changed = self.operation.send_if_modified(|operation| {
-            let operation = operation
-                .get_or_insert(MembershipOperation::new(OperationStep::RequestingAdmission));
-            let is_changed = operation.last_error != last_error;
-            operation.last_error = last_error;
-            is_changed
-        });
-        if is_changed {
-            tracing::warn!(%error, "join attempt failed; retrying");
-        }
-    }
-
-    fn report_failure(&self, error: JoinError) {
-        self.operation.send_modify(|operation| {
-            let operation = operation
-                .get_or_insert(MembershipOperation::new(OperationStep::RequestingAdmission));
-            operation.outcome = Some(Err(error.into()));
-        });
-    }
-
-    async fn clear_pending_join(self: &Arc<Self>) -> Result<(), JoinError> {
-        let update = self.update_identity(|identity| identity.pending_join = None);
-        let update = update.await;
-        update.map_err(|error| JoinError::Node(error.to_string()))
     }
 
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
         // A node that is in no cluster has nothing to abandon.
-        let Some(active) = self.active_member() else {
+        let Some(active) = self.lifecycle.active_member() else {
             return Ok(());
         };
         // `read_stale` reads the local copy of the cluster state. That is enough, because the check
         // passes only for a sole member, and then no other node has a newer copy.
         active
-            .core
+            .core()
             .read_stale(|state| {
                 let other_members = state.view().members().count().saturating_sub(1);
                 if other_members > 0 {
@@ -530,6 +448,33 @@ impl NodeInner {
             })
             .value
     }
+}
+
+fn token_to_secret(token: &JoinToken) -> SecretKey {
+    SecretKey::new(token.reveal().into_bytes())
+}
+
+fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
+    let token = pending.token.as_ref().map(|token| {
+        let text = String::from_utf8_lossy(token.as_bytes());
+        text.parse::<JoinToken>()
+    });
+    Ok(token.transpose()?)
+}
+
+fn build_candidate(
+    settings: &NodeSettings,
+    pending: &PendingJoin,
+) -> Result<Candidate, AdmissionError> {
+    let key = NodeKey::restore(pending.key.as_bytes())?;
+    Ok(Candidate {
+        id: pending.node,
+        name: settings.name.clone(),
+        roles: settings.roles,
+        key: *key.public().bytes(),
+        addresses: settings.advertise.clone(),
+        version: settings.version.clone(),
+    })
 }
 
 /// Summarises the user data that a join would discard, or returns `None` if there is none.

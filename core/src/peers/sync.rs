@@ -2,18 +2,20 @@
 //! table in the replicated state. Records member addresses, and blocks and disconnects removed
 //! nodes.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, OnceLock};
 
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
 use quorate_model::state::reply::Applied;
-use quorate_transport::{PeerDirectory, Transport};
+use quorate_transport::PeerDirectory;
+use quorate_transport::admission::PeerHint;
 use tokio::sync::watch;
 
+use crate::peers::client::DeferredTransport;
 use crate::state::observer::ApplyObserver;
 
 /// Observes each applied Raft entry and restored snapshot, updates the peer directory, and then
@@ -22,7 +24,8 @@ pub(crate) struct PeerSync {
     /// This node's own ID.
     node: NodeId,
     directory: Arc<PeerDirectory>,
-    transport: OnceLock<Transport>,
+    /// Has no connections to close until it is set.
+    transport: DeferredTransport,
     /// Incremented on each membership change and snapshot restore, to wake subscribers.
     change_counter: watch::Sender<u64>,
     snapshot_count: AtomicU64,
@@ -33,23 +36,17 @@ impl PeerSync {
     pub(crate) fn new(
         node: NodeId,
         directory: Arc<PeerDirectory>,
+        transport: DeferredTransport,
         next: Arc<dyn ApplyObserver>,
     ) -> Self {
         Self {
             node,
             directory,
-            transport: OnceLock::new(),
+            transport,
             change_counter: watch::Sender::new(0),
             snapshot_count: AtomicU64::new(0),
             next,
         }
-    }
-
-    /// Supplies the transport, which is started later than this observer. Until then there are no
-    /// connections to close.
-    pub(crate) fn set_transport(&self, transport: Transport) {
-        // A second call could only pass the same node's transport, so it is ignored.
-        let _ = self.transport.set(transport);
     }
 
     /// Returns a receiver that is notified of membership changes.
@@ -63,13 +60,9 @@ impl PeerSync {
         self.snapshot_count.load(Relaxed)
     }
 
-    /// Records another member's name, addresses and incarnation (a counter that increases whenever
-    /// it restarts or rejoins).
     fn update_peer(&self, member: &Member) {
         if member.id != self.node {
-            let (name, addresses) = (member.name.clone(), member.addresses.clone());
-            self.directory
-                .set_member(member.id, name, addresses, member.incarnation);
+            PeerHint::from(member).add_to(&self.directory);
         }
     }
 

@@ -1,14 +1,14 @@
-//! The `Platform` trait: how a core node (Raft member) accesses disk, sockets and randomness. Tests
-//! and the simulator substitute their own implementations, and inject crashes at `FaultPoint`s.
+//! The `Platform` trait: how a core node accesses disk, sockets and randomness. Tests and the
+//! simulator substitute their own implementations, and inject crashes at `FaultPoint`s.
 
-use std::io;
 use std::sync::Arc;
+use std::{io, panic};
 
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
-use crate::node::identity::NodeIdentity;
+use crate::local::identity::NodeIdentity;
 use crate::raft::io_mode::IoMode;
 
 /// The machine on which a core runs. A *store* holds the log, vote and snapshot of one Raft group.
@@ -55,6 +55,32 @@ pub trait Platform: Send + Sync + 'static {
 
     /// Called at each fault point, where a test may crash or pause the node.
     fn fault_point(&self, _: FaultPoint) {}
+}
+
+/// Runs blocking disk I/O on the blocking thread pool, or inline in the simulator.
+pub(crate) async fn run_blocking<T: Send + 'static, E: From<DiskError> + Send + 'static>(
+    platform: &Arc<dyn Platform>,
+    operation: impl FnOnce(&dyn Platform) -> Result<T, E> + Send + 'static,
+) -> Result<T, E> {
+    let platform = Arc::clone(platform);
+    match platform.io_mode() {
+        // The simulator has no threads. Awaiting `pace` lets it decide when the operation runs.
+        IoMode::Paced(mut pace) => {
+            pace().await;
+            operation(&*platform)
+        }
+        IoMode::Thread => {
+            let result = tokio::task::spawn_blocking(move || operation(&*platform)).await;
+            result.unwrap_or_else(|error| match error.try_into_panic() {
+                Ok(panic) => panic::resume_unwind(panic),
+                Err(cancelled) => Err(E::from(DiskError {
+                    operation: "write",
+                    target: String::from("the data directory"),
+                    cause: cancelled.to_string(),
+                })),
+            })
+        }
+    }
 }
 
 /// A failed disk operation, with the affected file and the cause.

@@ -1,7 +1,8 @@
-//! Resolves node IDs to member names for logs and error messages.
+//! Lookups in the member table.
 
 use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
+use quorate_transport::admission::PeerHint;
 
 /// Returns the name of `node`, or `None` if it is not a member.
 pub(crate) fn member_name(state: &ClusterState, node: NodeId) -> Option<String> {
@@ -12,4 +13,11 @@ pub(crate) fn member_name(state: &ClusterState, node: NodeId) -> Option<String> 
 /// Returns the name of `node`, falling back to its ID if it is not a member.
 pub(crate) fn name_or_id(state: &ClusterState, node: NodeId) -> String {
     member_name(state, node).unwrap_or_else(|| node.to_string())
+}
+
+/// The addresses of all cores other than `except`.
+pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> {
+    let members = state.view().members();
+    let cores = members.filter(|member| member.roles.is_core() && member.id != except);
+    cores.map(PeerHint::from).collect()
 }

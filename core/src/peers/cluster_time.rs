@@ -14,9 +14,9 @@ use quorate_transport::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::api::control::{ControlService, REPORT_TIMEOUT, call};
+use crate::clock::WallClock;
 use crate::config::millis;
-use crate::state::clock::WallClock;
+use crate::peers::client::{Peers, REPORT_TIMEOUT};
 
 /// Clock drift over this interval is negligible.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,21 +39,19 @@ impl ClusterTime {
     }
 
     /// Polls the other voters' clocks periodically and updates the agreed time. Never returns.
-    /// `control` provides this node's Raft metrics, its own clock and the transport to the other
-    /// nodes.
-    pub(crate) async fn run(self: Arc<Self>, control: Arc<ControlService>) {
+    pub(crate) async fn run(self: Arc<Self>, peers: Peers, clock: Arc<dyn WallClock>) {
         let mut backoff = Backoff::default();
         loop {
-            let voters = control.core.metrics().voters;
-            let other_voters = voters.iter().filter(|voter| **voter != control.core.node());
-            let samples = join_all(other_voters.map(|voter| fetch_time(&control, *voter))).await;
+            let voters = peers.core().metrics().voters;
+            let other_voters = voters.iter().filter(|voter| **voter != peers.core().node());
+            let samples = join_all(other_voters.map(|voter| fetch_time(&peers, *voter))).await;
             let now = Instant::now();
             let times = samples
                 .into_iter()
                 .flatten()
                 .map(|sample| extrapolate(now, sample));
             let mut times: Vec<Timestamp> = times.collect();
-            times.push(control.clock.now());
+            times.push(clock.now());
             let Some(time) = majority_time(times, voters.len()) else {
                 backoff.wait().await;
                 continue;
@@ -90,10 +88,12 @@ fn extrapolate(now: Instant, (sampled_at, time): ClockSample) -> Timestamp {
     time.plus_millis(millis(now.saturating_duration_since(sampled_at)))
 }
 
-async fn fetch_time(control: &ControlService, node: NodeId) -> Option<ClockSample> {
-    let transport = control.transport.get()?;
+async fn fetch_time(peers: &Peers, node: NodeId) -> Option<ClockSample> {
     // Reuses the short timeout for fetching a status report from another node.
-    match call(transport, node, &ControlRequest::Time, REPORT_TIMEOUT).await {
+    match peers
+        .call(node, &ControlRequest::Time, REPORT_TIMEOUT)
+        .await
+    {
         Ok(ControlResponse::Time(time)) => Some((Instant::now(), time)),
         _ => None,
     }

@@ -1,14 +1,13 @@
 //! Logs each change of the cluster's Raft leader, and warns once if there is no leader for longer
 //! than a normal election takes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::NodeId;
 use tokio::time::Instant;
 
-use crate::membership::names::name_or_id;
-use crate::node::active_member::ActiveMember;
+use crate::state::core::Core;
+use crate::state::members::name_or_id;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than a normal election, so that a routine failover causes no warning.
@@ -47,18 +46,16 @@ impl LeaderTracker {
     }
 }
 
-/// Polls the Raft metrics until the task is cancelled. `active` holds the services that run while
-/// this node is a cluster member.
-pub(crate) async fn run(active: Arc<ActiveMember>) {
+pub(crate) async fn run(core: Core) {
     let mut tracker = LeaderTracker::default();
     loop {
-        let metrics = active.core.metrics();
+        let metrics = core.metrics();
         // A leader that is cut off from its majority keeps its role but cannot commit.
         let leader = metrics.leader.filter(|_| !metrics.has_lost_quorum());
         match tracker.observe(leader, Instant::now()) {
             Some(LeaderEvent::Established(leader)) => {
                 // Looks the name up in the local cluster state, without contacting the leader.
-                let leader_name = active.core.read_stale(|state| name_or_id(state, leader));
+                let leader_name = core.read_stale(|state| name_or_id(state, leader));
                 let (leader, term) = (leader_name.value, metrics.term);
                 tracing::info!(leader, term, "cluster leader established");
             }

@@ -1,11 +1,4 @@
-//! Registers the current incarnation of a core (Raft member) with the cluster and detects when the
-//! cluster ends it.
-//!
-//! An incarnation is one run of a node, from a start or rejoin until it stops, is removed, or fails
-//! to renew its *lease* (its time-limited permission to serve clients) with the leader. The cluster
-//! rejects requests from older incarnations. `ActiveMember` holds the Raft member, transport and
-//! tasks of the current incarnation. `ActiveMember::core` is the handle to the replicated cluster
-//! state, and `read_stale` reads the local copy, which may miss recent writes.
+//! Registers the current incarnation with the cluster and detects when the cluster ends it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +6,14 @@ use std::time::Duration;
 use quorate_model::ids::Incarnation;
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::{Rejection, RequestRejection};
-use quorate_transport::{Backoff, Refusal};
+use quorate_transport::{Backoff, Refusal, Transport};
 use tokio::sync::watch;
 
-use crate::membership::admission;
-use crate::node::active_member::{ActiveMember, SHUTDOWN_TIMEOUT};
-use crate::node::core_node::NodeContext;
+use crate::local::context::NodeContext;
+use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
+use crate::state::core::Core;
+use crate::state::members::core_peers;
 
 /// How often a non-voter contacts the other cores to find out whether it was removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -41,48 +35,29 @@ pub(crate) enum IncarnationStatus {
     },
 }
 
-impl ActiveMember {
-    /// Marks this node down on shutdown if it serves clients, so that other nodes need not wait for
-    /// its lease to expire.
-    pub(crate) async fn report_down(&self) {
-        let serves_clients = self.core.read_stale(|state| {
-            let member = state.view().member(self.node);
-            // Replicant is the role of serving MQTT clients, which a core may also have.
-            member.is_some_and(|member| member.roles.is_replicant())
-        });
-        if serves_clients.value && *self.status.borrow() == IncarnationStatus::Up {
-            let command = Command::MemberDown {
-                node: self.node,
-                incarnation: self.transport.incarnation(),
-            };
-            // Best effort: without a quorum, the lease simply expires.
-            let _ = self
-                .core
-                .propose_with_timeout(command, SHUTDOWN_TIMEOUT)
-                .await;
-        }
-    }
-}
-
 /// Registers this incarnation, retrying until the cluster accepts it, then monitors it. Publishes
 /// each change through `status`, and returns when the incarnation has ended.
 pub(crate) async fn register_and_monitor(
     context: Arc<NodeContext>,
-    active: Arc<ActiveMember>,
-    incarnation: Incarnation,
+    peers: Peers,
+    transport: Transport,
+    members_changed: watch::Receiver<u64>,
     status: watch::Sender<IncarnationStatus>,
 ) {
+    let incarnation = transport.incarnation();
+    let watch_state =
+        register_and_watch_state(&context, &peers, incarnation, members_changed, &status);
     let final_status = tokio::select! {
         biased;
-        final_status = wait_for_peer_refusal(&active) => final_status,
-        final_status = register_and_watch_state(&context, &active, incarnation, &status) => final_status,
+        final_status = wait_for_peer_refusal(&transport) => final_status,
+        final_status = watch_state => final_status,
     };
     status.send_replace(final_status);
 }
 
 /// Waits until a core refuses this node's connection because it was removed or superseded.
-async fn wait_for_peer_refusal(active: &ActiveMember) -> IncarnationStatus {
-    let mut refusal_rx = active.transport.watch_eviction();
+async fn wait_for_peer_refusal(transport: &Transport) -> IncarnationStatus {
+    let mut refusal_rx = transport.watch_eviction();
     let refusal = refusal_rx.wait_for(Option::is_some).await;
     let refusal = refusal.ok().and_then(|current| current.clone());
     match refusal {
@@ -97,15 +72,15 @@ async fn wait_for_peer_refusal(active: &ActiveMember) -> IncarnationStatus {
 /// Registers this incarnation, then waits until the cluster state shows it as down or removed.
 async fn register_and_watch_state(
     context: &NodeContext,
-    active: &ActiveMember,
+    peers: &Peers,
     incarnation: Incarnation,
+    mut members_changed: watch::Receiver<u64>,
     status: &watch::Sender<IncarnationStatus>,
 ) -> IncarnationStatus {
-    // Notified whenever an applied entry or a snapshot changes the cluster's members.
-    let mut members_changed = active.peer_sync.subscribe();
+    let core = peers.core();
     let mut backoff = Backoff::default();
     loop {
-        match propose_up(context, active, incarnation).await {
+        match propose_up(context, core, incarnation).await {
             Ok(()) => break,
             Err(Some(final_status)) => return final_status,
             Err(None) => backoff.wait().await,
@@ -113,11 +88,10 @@ async fn register_and_watch_state(
     }
     status.send_replace(IncarnationStatus::Up);
     loop {
-        let node = active.node;
+        let node = core.node();
         // A stale read only delays detection: a removed node leaves a tombstone in the cluster
         // state, and a down record counts only if it is for this incarnation.
-        let (is_removed, is_down) = active
-            .core
+        let (is_removed, is_down) = core
             .read_stale(|state| {
                 let member = state.view().member(node);
                 let is_down = member
@@ -137,7 +111,7 @@ async fn register_and_watch_state(
                 // No more entries will be applied: the incarnation is stopping.
                 std::future::pending::<()>().await;
             },
-            () = tokio::time::sleep(REMOVAL_CHECK_INTERVAL) => probe_for_removal(active).await,
+            () = tokio::time::sleep(REMOVAL_CHECK_INTERVAL) => probe_for_removal(peers).await,
         }
     }
 }
@@ -147,17 +121,15 @@ async fn register_and_watch_state(
 /// A non-voter makes no calls of its own and may never receive the entry that removes it. Every
 /// core refuses connections from a removed node, and [`wait_for_peer_refusal`] detects that
 /// refusal.
-async fn probe_for_removal(active: &ActiveMember) {
-    let node = active.node;
-    if active.core.metrics().voters.contains(&node) {
+async fn probe_for_removal(peers: &Peers) {
+    let (core, node) = (peers.core(), peers.core().node());
+    if core.metrics().voters.contains(&node) {
         return;
     }
-    let peers = active
-        .core
-        .read_stale(|state| admission::core_peers(state, node));
+    let cores = core.read_stale(|state| core_peers(state, node));
     // Only the connection attempt matters, not the peer's status report.
-    for peer in peers.value {
-        active.control.fetch_report(peer.node).await;
+    for peer in cores.value {
+        peers.fetch_report(peer.node).await;
     }
 }
 
@@ -165,7 +137,7 @@ async fn probe_for_removal(active: &ActiveMember) {
 /// ended.
 async fn propose_up(
     context: &NodeContext,
-    active: &ActiveMember,
+    core: &Core,
     incarnation: Incarnation,
 ) -> Result<(), Option<IncarnationStatus>> {
     let command = Command::MemberUp {
@@ -173,7 +145,7 @@ async fn propose_up(
         addresses: context.settings.advertise.clone(),
         version: context.settings.version.clone(),
     };
-    match active.core.propose(command).await {
+    match core.propose(command).await {
         Ok(committed) => match committed.reply.into_result() {
             Err(Rejection::IncarnationMismatch { current, .. }) => Err(Some(superseded(format!(
                 "the latest incarnation is {current}"

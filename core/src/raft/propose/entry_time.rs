@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_model::ids::Timestamp;
 use tokio::time::Instant;
 
+use crate::clock::WallClock;
 use crate::config::millis;
-use crate::state::clock::WallClock;
 
 pub(crate) struct EntryTime {
     clock: Arc<dyn WallClock>,

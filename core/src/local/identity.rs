@@ -1,11 +1,5 @@
-//! The persistent identity of a core (a Raft member): its name, incarnation, cluster membership,
-//! credentials and any pending join. These types define an on-disk format. The module also loads
-//! the cluster's certificate authorities from the replicated state.
-//!
-//! A core enters a cluster either by joining an existing one or through *bootstrap*, in which new
-//! cores agree on a *founder* to create the cluster. Each core gives one durable *promise* to a
-//! founder, so that two clusters cannot form. Every cluster has a certificate authority (CA), which
-//! signs its nodes' certificates.
+//! The persistent identity of a core: its name, incarnation, cluster membership, credentials and
+//! any pending join. These types define an on-disk format.
 
 use std::fmt;
 
@@ -16,9 +10,7 @@ use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::probe::BootstrapPromise;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::protocol::frame::{self, Format, FrameError};
-use quorate_model::state::ClusterState;
 use quorate_transport::admission::{PeerHint, StoredCredentials};
-use quorate_transport::{CaError, CertificateAuthority};
 use rkyv::{Archive, Deserialize, Serialize};
 
 const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
@@ -167,38 +159,6 @@ impl PendingJoin {
         (&self.seed_addresses, &self.token, self.may_wipe)
             == (&other.seed_addresses, &other.token, other.may_wipe)
     }
-}
-
-/// Loads the oldest CA, which every member trusts even during a rotation.
-pub(crate) fn oldest_authority(
-    cluster: ClusterId,
-    state: &ClusterState,
-) -> Option<Result<CertificateAuthority, CaError>> {
-    let first = state.authorities().next()?;
-    Some(restore_authority(cluster, first))
-}
-
-/// Loads the CA with the given serial from the cluster state.
-pub(crate) fn load_authority(
-    cluster: ClusterId,
-    state: &ClusterState,
-    serial: u32,
-) -> Option<Result<CertificateAuthority, CaError>> {
-    let entry = state
-        .authorities()
-        .find(|(ca_serial, _)| *ca_serial == serial)?;
-    Some(restore_authority(cluster, entry))
-}
-
-fn restore_authority(
-    cluster: ClusterId,
-    (serial, authority): (
-        u32,
-        &quorate_model::cluster::authority::CertificateAuthority,
-    ),
-) -> Result<CertificateAuthority, CaError> {
-    let certificate = authority.certificate.clone();
-    CertificateAuthority::restore(cluster, serial, certificate, authority.key.as_bytes())
 }
 
 impl fmt::Debug for Membership {

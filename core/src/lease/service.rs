@@ -1,0 +1,175 @@
+//! The leader's side of leases: renews them, marks a node down once its lease has expired, and
+//! serves the visibility watermark.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::ids::Origin;
+use quorate_model::protocol::control::{ControlRefusal, ControlRequest, ControlResponse};
+use quorate_model::state::command::Command;
+use tokio::time::Instant;
+
+use crate::lease::table::LeaseTable;
+use crate::metrics::Role;
+use crate::peers::client::{not_allowed, unavailable};
+use crate::state::core::Core;
+use crate::state::members::member_name;
+
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the leader may take to confirm its leadership with a majority.
+const LEADERSHIP_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a watermark request is held open while the watermark does not advance.
+const WATERMARK_POLL_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct LeaseService {
+    core: Core,
+    leases: LeaseTable,
+}
+
+impl LeaseService {
+    pub(crate) fn new(core: Core) -> Self {
+        let leases = LeaseTable::new(core.config().timing.lease_expiry);
+        Self { core, leases }
+    }
+
+    /// Serves a lease agent's request. Fails unless this core is the leader.
+    pub(crate) async fn serve(
+        &self,
+        request: ControlRequest,
+    ) -> Result<ControlResponse, ControlRefusal> {
+        match request {
+            ControlRequest::RenewLeases { incarnations } => self.renew_leases(&incarnations).await,
+            ControlRequest::Progress {
+                applied: applied_revisions,
+            } => {
+                let term = self.leader_term()?;
+                // Record how far the reported nodes have got, which may raise the watermark.
+                let leases = &self.leases;
+                self.core
+                    .read_stale(|state| leases.record_progress(term, &applied_revisions, state));
+                Ok(ControlResponse::Watermark(*leases.watermark().borrow()))
+            }
+            ControlRequest::Watermark {
+                known: known_watermark,
+            } => {
+                self.leader_term()?;
+                let mut watermark = self.leases.watermark();
+                let advanced = watermark.wait_for(|watermark| *watermark > known_watermark);
+                // Respond on timeout too: it tells the caller that there is still a leader.
+                let _ = tokio::time::timeout(WATERMARK_POLL_TIMEOUT, advanced).await;
+                Ok(ControlResponse::Watermark(*watermark.borrow()))
+            }
+            _ => Err(not_allowed("the request is not about leases")),
+        }
+    }
+
+    /// Renews the leases of those `incarnations` that are still up. The response also names the
+    /// committed revision, which a node must apply before it relies on its renewed lease.
+    ///
+    /// Leadership is confirmed with a majority first, so that a deposed leader cannot let a node go
+    /// on serving clients.
+    async fn renew_leases(
+        &self,
+        incarnations: &[Origin],
+    ) -> Result<ControlResponse, ControlRefusal> {
+        let term = self.leader_term()?;
+        let quorum_read = self
+            .core
+            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |state| {
+                let incarnations = incarnations.iter().filter(|origin| {
+                    let member = state.view().member(origin.node);
+                    member.is_some_and(|member| {
+                        member.is_up() && member.incarnation == origin.incarnation
+                    })
+                });
+                (incarnations.copied().collect(), state.revision())
+            });
+        let (up_incarnations, committed_revision) = quorum_read.await.map_err(unavailable)?.value;
+        if self.leader_term()? != term {
+            return Err(unavailable(
+                "the leader changed while the request was being served",
+            ));
+        }
+        let incarnations = self.leases.renew(term, up_incarnations, Instant::now());
+        Ok(ControlResponse::LeasesRenewed {
+            incarnations,
+            committed: committed_revision,
+        })
+    }
+
+    /// While this core is the leader, marks nodes down whose leases have expired.
+    pub(crate) async fn expire_leases(self: Arc<Self>) {
+        let core = &self.core;
+        loop {
+            let last_check = Instant::now();
+            tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+            let metrics = core.metrics();
+            if metrics.role != Role::Leader {
+                continue;
+            }
+            let leases = &self.leases;
+            let is_leader = self.confirm_leadership(metrics.term).await;
+            if !is_leader
+                || metrics.has_lost_quorum()
+                || last_check.elapsed() > 4 * EXPIRY_CHECK_INTERVAL
+            {
+                // This leader was cut off or stalled and may have missed renewals, so restart all
+                // lease timers.
+                leases.reset_deadlines(metrics.term);
+                continue;
+            }
+            // The timestamp that a Raft entry would get now. `ExpireLease` is rejected if its entry
+            // is much later than this, because another leader may have renewed the lease by then.
+            let decided_at = core.entry_time();
+            // `read_stale` reads the local copy of the cluster state, which may miss recent
+            // commits. That is safe: `ExpireLease` is rejected if the node has since moved on to a
+            // new incarnation.
+            let expired = core.read_stale(|state| leases.expired(metrics.term, state));
+            // Confirm leadership again, now that the deadlines have been read: a leader that was
+            // deposed in the meantime has missed renewals.
+            if expired.value.is_empty() || !self.confirm_leadership(metrics.term).await {
+                continue;
+            }
+            for Origin { node, incarnation } in expired.value {
+                let name = core.read_stale(|state| member_name(state, node));
+                let name = name.value.unwrap_or_default();
+                let timeout_s = core.config().timing.lease_expiry.as_secs_f32();
+                tracing::warn!(
+                    name, %incarnation, timeout_s, "lease expired; marking the node down"
+                );
+                let command = Command::ExpireLease {
+                    node,
+                    incarnation,
+                    decided_at,
+                };
+                if let Err(error) = core.propose_with_timeout(command, COMMIT_TIMEOUT).await {
+                    tracing::warn!(name, %error, "failed to mark the node down; will retry");
+                }
+            }
+        }
+    }
+
+    /// Whether a majority confirms right now that this core is the leader in `term`.
+    async fn confirm_leadership(&self, term: u64) -> bool {
+        let quorum_read = self
+            .core
+            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |_| ())
+            .await;
+        quorum_read.is_ok()
+            && self
+                .leader_term()
+                .is_ok_and(|current_term| current_term == term)
+    }
+
+    /// Returns the current term if this core is the leader, and `NotLeader` otherwise.
+    fn leader_term(&self) -> Result<u64, ControlRefusal> {
+        let metrics = self.core.metrics();
+        match metrics.role {
+            Role::Leader => Ok(metrics.term),
+            _ => Err(ControlRefusal::NotLeader {
+                leader: metrics.leader,
+            }),
+        }
+    }
+}

@@ -1,0 +1,525 @@
+//! Wires the parts of one incarnation: its Raft groups, transport, RPC services and background
+//! tasks. An `ActiveMember` lasts until the node shuts down, is removed, or loses its lease.
+
+use crate::lifecycle::leader_logging;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, select_all};
+use quinn::AsyncUdpSocket;
+use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
+use quorate_model::message_log::LogLayout;
+use quorate_model::state::command::Command;
+use quorate_transport::{
+    Backoff, Caller, ForwardHandler, KnownPeer, OneWayReceiver, PeerDirectory, Serve, Service,
+    TaskGroup, Transport, dispatch_forwarded,
+};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::api::control::ControlService;
+use crate::api::queries::Queries;
+use crate::config::CoreConfig;
+use crate::feed::{FeedLog, FeedServer, FeedSubscribers};
+use crate::lease::agent::LeaseAgent;
+use crate::lease::service::LeaseService;
+use crate::lifecycle::registration::{IncarnationStatus, register_and_monitor};
+use crate::local::context::NodeContext;
+use crate::local::error::NodeError;
+use crate::local::identity::{MemberStage, Membership};
+use crate::local::identity_store::IdentityStore;
+use crate::local::stores::Stores;
+use crate::membership::admission::AdmissionService;
+use crate::membership::certificates::Certificates;
+use crate::membership::operation::OperationStatus;
+use crate::membership::reconciler::{ReconciledGroup, Reconciler};
+use crate::membership::removal::RemovalService;
+use crate::membership::{autoclean, founding, promotion};
+use crate::message_log::leader_balance;
+use crate::message_log::retention::{backlog_quota, disk_space, trim};
+use crate::message_log::server::LogServer;
+use crate::message_log::shards::Shards;
+use crate::message_log::shared::fetch;
+use crate::peers::client::{DeferredTransport, Peers};
+use crate::peers::cluster_time::ClusterTime;
+use crate::peers::sync::PeerSync;
+use crate::raft::membership::{FormError, form};
+use crate::runtime::new_task_group;
+use crate::sessions::wills;
+use crate::state::core::Core;
+use crate::state::members::core_peers;
+
+/// How long a stopping node waits for each attempt to notify its peers.
+pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Handles to the components of a running incarnation.
+pub(crate) struct ActiveMember {
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) log_server: Arc<LogServer>,
+    pub(crate) control: Arc<ControlService>,
+    pub(crate) queries: Queries,
+    /// The addresses of the other nodes.
+    pub(crate) directory: Arc<PeerDirectory>,
+    transport: Transport,
+    peer_sync: Arc<PeerSync>,
+    watermark: watch::Receiver<Revision>,
+    lease_deadline: watch::Receiver<Option<Instant>>,
+    status: watch::Receiver<IncarnationStatus>,
+    tasks: TaskGroup,
+}
+
+/// Identifies the period for which a broker's registration of its clients with the cluster is
+/// valid. It changes with each incarnation and with each installed snapshot, because a snapshot
+/// skips changes that the broker would have had to act on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SyncGeneration {
+    incarnation: Incarnation,
+    snapshot_count: u64,
+}
+
+impl ActiveMember {
+    /// Opens the Raft store, then starts the transport and the background tasks.
+    pub(crate) async fn start(
+        context: &Arc<NodeContext>,
+        identity: &Arc<IdentityStore>,
+        stores: &Stores,
+        operation: &OperationStatus,
+        membership: &Membership,
+        incarnation: Incarnation,
+        socket: Arc<dyn AsyncUdpSocket>,
+    ) -> Result<Arc<Self>, NodeError> {
+        let node = membership.node;
+        // Refuse to start without the store: a node that has lost its Raft vote could vote twice.
+        // The exception is a node that is still founding the cluster (`Forming`), because it may
+        // not have created its store yet.
+        let may_have_voted = !matches!(membership.stage, MemberStage::Forming(_));
+        if may_have_voted && !context.platform.has_store(node) {
+            return Err(NodeError::StoreMissing { node });
+        }
+        let directory = Arc::<PeerDirectory>::default();
+        for peer in &membership.peers {
+            peer.clone().add_to(&directory);
+        }
+        let deferred = DeferredTransport::default();
+        // Each applied entry passes through `peer_sync`, then `feed_log`, which records it for
+        // replicants, and then the node's own observer.
+        let feed_log = Arc::new(FeedLog::new(Arc::clone(&context.observer)));
+        let peer_sync = PeerSync::new(
+            node,
+            Arc::clone(&directory),
+            deferred.clone(),
+            Arc::clone(&feed_log) as _,
+        );
+        let peer_sync = Arc::new(peer_sync);
+        let config = CoreConfig {
+            serves_clients: membership.roles.is_replicant(),
+            timing: context.settings.timing,
+            mutant: context.settings.mutant,
+            // The election slot, unique to each core, staggers the election timeouts.
+            ..CoreConfig::new(node, incarnation, membership.election_slot)
+        };
+        // The node that is founding the cluster starts from its own clock. Other nodes learn the
+        // time from the voters.
+        let time = (!may_have_voted).then(|| context.clock.now());
+        let time = Arc::new(ClusterTime::new(time));
+        let core = Core::start(
+            (context.settings.adjust_config)(config),
+            stores.open_store(node)?,
+            context.platform.io_mode(),
+            deferred.link(Service::Raft),
+            Arc::clone(&time) as _,
+            Arc::clone(&peer_sync) as _,
+        )
+        .await?;
+
+        let peers = Peers::new(core.clone(), deferred.clone());
+        let shards = Arc::<Shards>::default();
+        let platform = &context.platform;
+        let leases = Arc::new(LeaseService::new(core.clone()));
+        let removals = Arc::new(RemovalService::new(
+            peers.clone(),
+            Arc::clone(&shards),
+            Arc::clone(platform),
+        ));
+        let certificates = Arc::new(Certificates::new(
+            Arc::clone(context),
+            Arc::clone(identity),
+            peers.clone(),
+            &membership.credentials,
+        ));
+        let control = Arc::new(ControlService::new(
+            Arc::clone(context),
+            peers.clone(),
+            Arc::clone(&shards),
+            Arc::clone(&leases),
+            Arc::clone(&removals),
+            Arc::clone(&certificates),
+        ));
+        let subscribers = Arc::<FeedSubscribers>::default();
+        let origin = Origin { node, incarnation };
+        let lease_agent = LeaseAgent::new(
+            peers.clone(),
+            Arc::clone(&leases),
+            Arc::clone(&subscribers),
+            membership.roles.is_replicant().then_some(origin),
+            Arc::clone(&context.observer),
+        );
+        let feed = FeedServer::new(
+            core.clone(),
+            feed_log,
+            subscribers,
+            lease_agent.watch_watermark(),
+            Arc::clone(&context.refusals),
+        );
+        let admission = AdmissionService::new(
+            Arc::clone(context),
+            Arc::clone(identity),
+            core.clone(),
+            membership.cluster,
+        );
+        let log_server = Arc::new(LogServer::new(peers.clone(), Arc::clone(&shards)));
+        let services = Arc::new(Services {
+            peers: peers.clone(),
+            shards: Arc::clone(&shards),
+            log_server: Arc::clone(&log_server),
+            admission: Arc::new(admission),
+            control: Arc::clone(&control),
+            feed: Arc::new(feed),
+            forward_handler: Arc::clone(&context.settings.forward_handler),
+        });
+        let started = context.start_transport(
+            membership,
+            incarnation,
+            socket,
+            Arc::clone(&directory),
+            services,
+        );
+        let transport = match started {
+            Ok(transport) => transport,
+            Err(error) => {
+                core.shutdown().await;
+                return Err(error);
+            }
+        };
+        deferred.set(&transport);
+        context.settings.forward_handler.set_transport(&transport);
+
+        let tasks = new_task_group();
+        let reconciler = Arc::new(Reconciler::new(
+            peers.clone(),
+            Arc::clone(&shards),
+            Arc::clone(platform),
+        ));
+        tasks.spawn(Arc::clone(&reconciler).run(ReconciledGroup::Metadata, peer_sync.subscribe()));
+        tasks.spawn(Arc::clone(&time).run(peers.clone(), Arc::clone(&context.clock)));
+        for peer in &membership.peers {
+            tasks.spawn(introduce(peers.clone(), Arc::clone(&directory), peer.node));
+        }
+        let (watermark, lease_deadline) = (
+            lease_agent.watch_watermark(),
+            lease_agent.watch_lease_deadline(),
+        );
+        lease_agent.spawn(&tasks);
+        tasks.spawn(leases.expire_leases());
+        tasks.spawn(wills::run(core.clone()));
+        tasks.spawn(disk_space::clear_stale_flags(peers.clone()));
+        tasks.spawn(disk_space::monitor(core.clone(), Arc::clone(platform)));
+        tasks.spawn(backlog_quota::run(core.clone(), Arc::clone(&shards)));
+        tasks.spawn(autoclean::run(
+            peers.clone(),
+            removals,
+            Arc::clone(&time) as _,
+        ));
+        let (status_tx, status) = watch::channel(IncarnationStatus::Unregistered);
+        tasks.spawn(register_and_monitor(
+            Arc::clone(context),
+            peers.clone(),
+            transport.clone(),
+            peer_sync.subscribe(),
+            status_tx,
+        ));
+        match &membership.stage {
+            MemberStage::Forming(ca_key) => tasks.spawn(founding::run(
+                Arc::clone(context),
+                Arc::clone(identity),
+                core.clone(),
+                membership.clone(),
+                ca_key.clone(),
+            )),
+            MemberStage::Joining => tasks.spawn(promotion::run(
+                Arc::clone(context),
+                Arc::clone(identity),
+                operation.clone(),
+                peers.clone(),
+                Arc::clone(&shards),
+            )),
+            MemberStage::Member => {}
+        }
+        tasks.spawn(run_shards(
+            Arc::clone(context),
+            peers.clone(),
+            Arc::clone(&shards),
+            time,
+            reconciler,
+            Arc::clone(&peer_sync),
+            tasks.clone(),
+        ));
+        tasks.spawn(leader_logging::run(core.clone()));
+        tasks.spawn(certificates.run(transport.clone()));
+        tasks.spawn(persist_peer_hints(
+            Arc::clone(context),
+            Arc::clone(identity),
+            core,
+            peer_sync.subscribe(),
+        ));
+
+        let queries = Queries::new(
+            Arc::clone(context),
+            Arc::clone(identity),
+            peers.clone(),
+            Arc::clone(&control),
+        );
+        Ok(Arc::new(Self {
+            peers,
+            shards,
+            log_server,
+            control,
+            queries,
+            directory,
+            transport,
+            peer_sync,
+            watermark,
+            lease_deadline,
+            status,
+            tasks,
+        }))
+    }
+
+    pub(crate) const fn core(&self) -> &Core {
+        self.peers.core()
+    }
+
+    pub(crate) fn node(&self) -> NodeId {
+        self.core().node()
+    }
+
+    /// Whether the cluster has registered this incarnation and still accepts it.
+    pub(crate) fn status(&self) -> IncarnationStatus {
+        self.status.borrow().clone()
+    }
+
+    pub(crate) fn watch_status(&self) -> watch::Receiver<IncarnationStatus> {
+        self.status.clone()
+    }
+
+    pub(crate) fn lease_deadline(&self) -> Option<Instant> {
+        *self.lease_deadline.borrow()
+    }
+
+    /// Waits until the visibility watermark reaches `revision`, or this incarnation stops.
+    pub(crate) async fn wait_until_visible(&self, revision: Revision) {
+        let mut watermark = self.watermark.clone();
+        let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
+    }
+
+    /// Marks this node down on shutdown if it serves clients, so that other nodes need not wait for
+    /// its lease to expire.
+    pub(crate) async fn report_down(&self) {
+        let serves_clients = self.core().read_stale(|state| {
+            let member = state.view().member(self.node());
+            // Replicant is the role of serving MQTT clients, which a core may also have.
+            member.is_some_and(|member| member.roles.is_replicant())
+        });
+        if serves_clients.value && self.status() == IncarnationStatus::Up {
+            let command = Command::MemberDown {
+                node: self.node(),
+                incarnation: self.transport.incarnation(),
+            };
+            // Best effort: without a quorum, the lease simply expires.
+            let _ = self
+                .core()
+                .propose_with_timeout(command, SHUTDOWN_TIMEOUT)
+                .await;
+        }
+    }
+
+    pub(crate) fn sync_generation(&self) -> SyncGeneration {
+        SyncGeneration {
+            incarnation: self.transport.incarnation(),
+            snapshot_count: self.peer_sync.snapshot_count(),
+        }
+    }
+
+    /// Stops all tasks, Raft groups and the transport, and waits for them to finish.
+    pub(crate) async fn shutdown(&self) {
+        self.tasks.stop().await;
+        self.shards.shutdown().await;
+        self.core().shutdown().await;
+        self.transport.shutdown(SHUTDOWN_TIMEOUT).await;
+    }
+}
+
+/// Opens the shards and starts their background tasks. The failure of a shard is fatal to the whole
+/// node.
+async fn run_shards(
+    context: Arc<NodeContext>,
+    peers: Peers,
+    shards: Arc<Shards>,
+    time: Arc<ClusterTime>,
+    reconciler: Arc<Reconciler>,
+    peer_sync: Arc<PeerSync>,
+    tasks: TaskGroup,
+) {
+    let core = peers.core();
+    // The layout never changes, so a stale read is safe.
+    let mut applied = core.watch_applied();
+    let layout = loop {
+        applied.borrow_and_update();
+        let layout = core.read_stale(|state| LogLayout::from_view(state.view()));
+        if let Some(layout) = layout.value {
+            break layout;
+        }
+        if applied.changed().await.is_err() {
+            return;
+        }
+    };
+    // Spawned so that it cannot be cancelled halfway.
+    let platform = Arc::clone(&context.platform);
+    let open = Arc::clone(&shards).open(layout.shards, peers.clone(), platform, time);
+    match crate::spawn(open).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return context.fail(error),
+        Err(error) => return context.fail(format!("failed to open the message log: {error}")),
+    }
+    let open_shards = shards.all();
+    for shard in &open_shards {
+        // The node that founded the cluster initialises each Raft group, as its only voter.
+        if layout.founder == core.node() {
+            let voters = BTreeSet::from([core.node()]);
+            match form(shard.replica.group(), &voters).await {
+                Ok(()) | Err(FormError::AlreadyFormed) => {}
+                Err(FormError::Stopped) => return,
+                Err(error @ FormError::NotAMember { .. }) => return context.fail(error),
+            }
+        }
+        let group = ReconciledGroup::Shard(shard.clone());
+        tasks.spawn(Arc::clone(&reconciler).run(group, peer_sync.subscribe()));
+        tasks.spawn(trim::run(core.clone(), Arc::clone(&shards), shard.clone()));
+        tasks.spawn(fetch::run(core.clone(), shard.clone()));
+        tasks.spawn(leader_balance::run(peers.clone(), shard.clone()));
+    }
+    if !open_shards.is_empty() {
+        let failures = open_shards
+            .iter()
+            .map(|shard| Box::pin(shard.replica.failed()));
+        let (failure, ..) = select_all(failures).await;
+        context.fail(failure);
+    }
+}
+
+/// Persists the other cores' addresses on each membership change, for use at the next start. A
+/// failed write is fatal to the node.
+async fn persist_peer_hints(
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    core: Core,
+    mut members_changed: watch::Receiver<u64>,
+) {
+    let node = core.node();
+    loop {
+        // Skip states that do not contain this node: they are old ones, seen during log replay.
+        let other_cores = core.read_stale(|state| {
+            let is_member = state.view().member(node).is_some();
+            is_member.then(|| core_peers(state, node))
+        });
+        if let Some(other_cores) = other_cores.value {
+            let update = identity.update_membership(|membership| {
+                if membership.node == node {
+                    membership.peers = other_cores;
+                }
+            });
+            if let Err(error) = update.await {
+                return context.fail(error);
+            }
+        }
+        if members_changed.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Connects to the core `to`, with retries, so that `to` learns this node's address. Otherwise `to`
+/// might keep dialling an outdated address, with growing backoff. Gives up if `to` is no longer in
+/// the directory.
+async fn introduce(peers: Peers, directory: Arc<PeerDirectory>, to: NodeId) {
+    let mut backoff = Backoff::default();
+    // Asking for the core's status report serves only to make the connection.
+    while peers.fetch_report(to).await.is_none() && directory.entry(to).is_some() {
+        backoff.wait().await;
+    }
+}
+
+/// Routes incoming RPCs and streams to the service that handles them.
+struct Services {
+    peers: Peers,
+    shards: Arc<Shards>,
+    log_server: Arc<LogServer>,
+    admission: Arc<AdmissionService>,
+    control: Arc<ControlService>,
+
+    feed: Arc<FeedServer>,
+    /// Receives the MQTT messages that other nodes forward to this one.
+    forward_handler: Arc<dyn ForwardHandler>,
+}
+
+impl Serve for Services {
+    fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
+        match (caller, service) {
+            (Caller::Node(peer), Service::Raft) => {
+                let core = self.peers.core().clone();
+                async move { core.handle(peer.node, request).await }.boxed()
+            }
+            // `Shard` is the Raft traffic of the message log; `Log` is its appends and reads.
+            (Caller::Node(peer), Service::Shard) => {
+                let shards = Arc::clone(&self.shards);
+                async move { shards.handle(peer.node, request).await }.boxed()
+            }
+            (Caller::Node(peer), Service::Log) => {
+                let log_server = Arc::clone(&self.log_server);
+                async move { log_server.handle(&peer, &request).await }.boxed()
+            }
+            (Caller::Node(peer), Service::Feed) => {
+                let feed = Arc::clone(&self.feed);
+                async move { feed.handle(&peer, &request).await }.boxed()
+            }
+            (Caller::Node(peer), _) => {
+                let control = Arc::clone(&self.control);
+                async move { control.handle(&peer, &request).await }.boxed()
+            }
+            // A node that is not a member yet, such as one that asks to join.
+            (Caller::Unauthenticated(session), _) => {
+                let admission = Arc::clone(&self.admission);
+                async move { admission.handle(&session, &request).await }.boxed()
+            }
+        }
+    }
+
+    fn receive(
+        &self,
+        peer: KnownPeer,
+        service: Service,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        match (service, self.peers.transport().get()) {
+            // Pass the stream on between two nodes that cannot reach each other.
+            (Service::Relay, Some(transport)) => transport.clone().relay(peer, stream).boxed(),
+            _ => {
+                dispatch_forwarded(Arc::clone(&self.forward_handler), peer, service, stream).boxed()
+            }
+        }
+    }
+}

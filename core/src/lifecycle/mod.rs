@@ -1,0 +1,19 @@
+//! Starts and stops a core's incarnations, and moves it into and out of clusters.
+//!
+//! ```text
+//! Fresh ── form ──> InCluster (Forming -> Member) ── join ──> InCluster (Joining -> Member)
+//!                    └── leave or removal ──> Removed ── join or init ──> InCluster ...
+//! ```
+//!
+//! - `active_member`: wires the Raft groups, transport, services and tasks of one incarnation.
+//! - `registration`: registers an incarnation with the cluster and detects its end.
+//! - `leader_logging`: logs leader changes and loss of the leader.
+//! - `driver`: `Lifecycle`, which owns the current incarnation and reacts to its end.
+//! - `join`, `leave`: this core's side of a join or leave.
+
+pub(crate) mod active_member;
+pub(crate) mod driver;
+pub(crate) mod join;
+mod leader_logging;
+pub(crate) mod leave;
+pub(crate) mod registration;

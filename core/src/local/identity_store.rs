@@ -1,0 +1,169 @@
+//! Owns the node's identity, on disk and in memory.
+//!
+//! A write runs to completion even if its caller is cancelled. Otherwise two writes could overlap
+//! and leave the older identity on disk.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_model::ids::Incarnation;
+use quorate_transport::Subject;
+
+use crate::local::context::{NodeContext, NodeSettings};
+use crate::local::error::NodeError;
+use crate::local::identity::{Membership, MembershipState, NodeIdentity};
+use crate::local::platform::{DiskError, Platform, run_blocking};
+
+pub(crate) struct IdentityStore {
+    platform: Arc<dyn Platform>,
+    /// A copy of what is on disk.
+    current: Mutex<NodeIdentity>,
+    write_lock: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl IdentityStore {
+    pub(crate) fn open(context: &NodeContext) -> Result<Self, NodeError> {
+        Ok(Self {
+            platform: Arc::clone(&context.platform),
+            current: Mutex::new(prepare_identity(context)?),
+            write_lock: Arc::default(),
+        })
+    }
+
+    pub(crate) fn get(&self) -> NodeIdentity {
+        self.lock().clone()
+    }
+
+    pub(crate) fn membership(&self) -> Option<Membership> {
+        self.lock().membership().cloned()
+    }
+
+    /// Whether a join is pending, so that the node is about to abandon its own cluster.
+    pub(crate) fn is_joining(&self) -> bool {
+        self.lock().pending_join.is_some()
+    }
+
+    /// Applies `modify` to the identity and persists it. The in-memory copy changes only after the
+    /// write has succeeded.
+    pub(crate) async fn update(
+        self: &Arc<Self>,
+        modify: impl FnOnce(&mut NodeIdentity) + Send,
+    ) -> Result<(), DiskError> {
+        let write_guard = Arc::clone(&self.write_lock).lock_owned().await;
+        let current = self.get();
+        let mut next = current.clone();
+        modify(&mut next);
+        if next == current {
+            return Ok(());
+        }
+        let store = Arc::clone(self);
+        // The task owns the lock guard, so the lock is held until the write ends, even if this
+        // future is dropped.
+        let write_task = crate::spawn(async move {
+            let to_save = next.clone();
+            let save = move |platform: &dyn Platform| platform.save_identity(&to_save);
+            let result = run_blocking(&store.platform, save).await;
+            if result.is_ok() {
+                *store.lock() = next;
+            }
+            drop(write_guard);
+            result
+        });
+        write_task.await.unwrap_or_else(|error| {
+            Err(DiskError {
+                operation: "write",
+                target: String::from("the identity"),
+                cause: error.to_string(),
+            })
+        })
+    }
+
+    /// Like [`Self::update`], but does nothing unless the node is in a cluster.
+    pub(crate) async fn update_membership(
+        self: &Arc<Self>,
+        modify: impl FnOnce(&mut Membership) + Send,
+    ) -> Result<(), DiskError> {
+        let update = self.update(|identity| {
+            if let MembershipState::InCluster(membership) = &mut identity.state {
+                modify(membership);
+            }
+        });
+        update.await
+    }
+
+    /// Waits for any write that is in progress.
+    pub(crate) async fn flush(&self) {
+        drop(self.write_lock.lock().await);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, NodeIdentity> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Loads or creates the identity, checks it against the configuration, and persists it with the
+/// next incarnation.
+fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
+    let settings = &context.settings;
+    let stored = context.platform.load_identity()?;
+    let mut identity = stored.unwrap_or_else(|| NodeIdentity {
+        name: settings.name.clone(),
+        incarnation: Incarnation::new(0),
+        state: MembershipState::Fresh,
+        pending_join: None,
+        is_superseded: false,
+    });
+    // The cluster has seen a later incarnation of this node, so this data is a stale copy.
+    if identity.is_superseded {
+        return Err(NodeError::Superseded);
+    }
+    if identity.name != settings.name {
+        return Err(NodeError::NameMismatch {
+            stored: identity.name,
+            configured: settings.name.clone(),
+        });
+    }
+    if let Some(membership) = identity.membership()
+        && membership.roles != settings.roles
+    {
+        return Err(NodeError::RolesMismatch {
+            stored: membership.roles,
+            configured: settings.roles,
+        });
+    }
+    // `cluster_name` is the cluster's actual name, and `configured_cluster_name` is the name that
+    // was in this node's configuration when it joined. They can differ, because a node may keep the
+    // configuration of a cluster that it had formed earlier. Either name is accepted.
+    if let Some(membership) = identity.membership()
+        && ![
+            &membership.cluster_name,
+            &membership.configured_cluster_name,
+        ]
+        .contains(&&settings.cluster_name)
+    {
+        return Err(NodeError::ClusterNameMismatch {
+            stored: membership.cluster_name.clone(),
+            configured: settings.cluster_name.clone(),
+        });
+    }
+    check_external_certificate(settings)?;
+    identity.incarnation = identity.incarnation.next();
+    context.platform.save_identity(&identity)?;
+    Ok(identity)
+}
+
+/// Checks that a certificate from an external CA matches this node's name and roles.
+fn check_external_certificate(settings: &NodeSettings) -> Result<(), NodeError> {
+    let Some(pki) = &settings.pki else {
+        return Ok(());
+    };
+    let identity = pki.identity();
+    if identity.subject == Subject::Name(settings.name.clone()) && identity.roles == settings.roles
+    {
+        return Ok(());
+    }
+    Err(NodeError::CertificateMismatch {
+        certificate: identity.to_string(),
+        name: settings.name.clone(),
+        roles: settings.roles,
+    })
+}

@@ -1,0 +1,59 @@
+//! Creates, opens and deletes the Raft stores of a core.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_model::ids::NodeId;
+use quorate_raft_store::{Engine, StoreError};
+
+use crate::local::error::NodeError;
+use crate::local::identity::NodeIdentity;
+use crate::local::platform::{DiskError, Platform, run_blocking};
+
+pub(crate) struct Stores {
+    platform: Arc<dyn Platform>,
+    /// The store created for a new node ID during a join, held open until that ID is in use.
+    prepared: Mutex<Option<(NodeId, Arc<dyn Engine>)>>,
+}
+
+impl Stores {
+    pub(crate) fn new(platform: Arc<dyn Platform>) -> Self {
+        Self {
+            platform,
+            prepared: Mutex::default(),
+        }
+    }
+
+    /// Creates an empty store for a new node ID before the node switches to that ID, so that a
+    /// missing store later always means data loss. The store stays open for `open_store`.
+    pub(crate) async fn create_store(self: &Arc<Self>, node: NodeId) -> Result<(), NodeError> {
+        let stores = Arc::clone(self);
+        run_blocking(&self.platform, move |platform| {
+            let store = platform.open_store(node)?;
+            store.sync()?;
+            *stores.lock_prepared() = Some((node, store));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Opens the store of `node`, reusing the handle from `create_store` if there is one.
+    pub(crate) fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
+        match self.lock_prepared().take() {
+            Some((prepared_for, store)) if prepared_for == node => Ok(store),
+            _ => self.platform.open_store(node),
+        }
+    }
+
+    fn lock_prepared(&self) -> MutexGuard<'_, Option<(NodeId, Arc<dyn Engine>)>> {
+        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the stores of all node IDs except the one in `identity`.
+    pub(crate) async fn discard_stores(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
+        let current_node = identity.membership().map(|membership| membership.node);
+        run_blocking(&self.platform, move |platform| {
+            platform.discard_stores_except(current_node)
+        })
+        .await
+    }
+}

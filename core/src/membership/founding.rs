@@ -1,0 +1,189 @@
+//! Creates a new cluster with this core, its *founder*, as the only member.
+//!
+//! The founder's membership is persisted first. Every later step is idempotent, so formation
+//! resumes safely after a crash.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::member::{Liveness, Member};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId};
+use quorate_model::message_log::LogLayout;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_transport::admission::StoredCredentials;
+use quorate_transport::{CaError, CertificateAuthority, NodeKey, PeerIdentity};
+
+use crate::local::context::{NodeContext, NodeSettings};
+use crate::local::error::NodeError;
+use crate::local::identity::{Candidacy, MemberStage, Membership, MembershipState};
+use crate::local::identity_store::IdentityStore;
+use crate::raft::membership::FormError;
+use crate::state::core::Core;
+
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Creates the membership for a new single-node cluster. Reuses the cluster ID that an earlier,
+/// unfinished attempt to form a cluster has persisted, if any.
+pub(crate) fn single_node_membership(
+    context: &NodeContext,
+    state: &MembershipState,
+) -> Result<Membership, NodeError> {
+    let (node, cluster) = match state {
+        // An unfinished bootstrap, in which new cores agree on a founder, left a `promise`: this
+        // node's durable choice of a founder and a cluster ID. Callers have checked that the chosen
+        // founder is this node.
+        MembershipState::Bootstrapping(Candidacy {
+            promise: Some(promise),
+            ..
+        }) => (promise.founder, promise.cluster),
+        // The node has left a cluster, and an unfinished `quorate node init` chose this ID.
+        MembershipState::Removed {
+            claimed_cluster: Some(cluster),
+            ..
+        } => (context.new_node_id(), *cluster),
+        _ => (context.new_node_id(), context.new_cluster_id()),
+    };
+    founding_membership(context, node, cluster)
+}
+
+/// Creates the membership of a cluster's founder, with a new CA and a node certificate signed by
+/// it.
+pub(crate) fn founding_membership(
+    context: &NodeContext,
+    node: NodeId,
+    cluster: ClusterId,
+) -> Result<Membership, NodeError> {
+    let now = context.clock.now();
+    // A cluster's first CA has serial 1.
+    let authority = CertificateAuthority::generate(cluster, 1, now)?;
+    let key = NodeKey::generate()?;
+    let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);
+    let certificate = authority.issue(&identity, &key.public(), now)?;
+    Ok(Membership {
+        cluster,
+        cluster_name: context.settings.cluster_name.clone(),
+        configured_cluster_name: context.settings.cluster_name.clone(),
+        node,
+        roles: context.settings.roles,
+        // Slots stagger the cores' election timeouts; the founder takes the first.
+        election_slot: 0,
+        // Keep the CA's key until it is committed to the cluster state.
+        stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
+        credentials: StoredCredentials {
+            key: SecretKey::new(key.bytes().to_vec()),
+            certificate: certificate.to_vec(),
+            authorities: vec![(1, authority.certificate().to_vec())],
+            issued_at: now,
+        },
+        peers: Vec::new(),
+    })
+}
+
+/// Initialises the Raft group and commits the cluster's first entry, retrying failed proposals.
+/// Other errors are fatal to the node.
+pub(crate) async fn run(
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    core: Core,
+    membership: Membership,
+    ca_key: SecretKey,
+) {
+    match core.form(BTreeSet::from([membership.node])).await {
+        Ok(()) | Err(FormError::AlreadyFormed) => {}
+        Err(FormError::Stopped) => return,
+        Err(error @ FormError::NotAMember { .. }) => {
+            return context.fail(error);
+        }
+    }
+    let commands = match initial_commands(
+        &context.settings,
+        identity.get().incarnation,
+        &membership,
+        &ca_key,
+    ) {
+        Ok(commands) => commands,
+        Err(error) => {
+            return context.fail(format!("failed to form the cluster: {error}"));
+        }
+    };
+    loop {
+        match core.propose_many(commands.clone()).await {
+            Ok(committed) => match committed.replies.first() {
+                Some(Reply::Rejected(Rejection::AlreadyFormed)) | Some(Reply::Done) => break,
+                other => {
+                    return context.fail(format!(
+                        "failed to form the cluster: unexpected reply {other:?}"
+                    ));
+                }
+            },
+            // An earlier attempt was committed after all.
+            Err(_) if is_formed(&core) => break,
+            Err(error) => {
+                tracing::debug!(%error, "failed to commit the initial cluster state; retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+    // Leave the `Forming` stage, so that the next start does not run this function again.
+    let update = identity.update_membership(|membership| membership.stage = MemberStage::Member);
+    match update.await {
+        Ok(()) => tracing::info!(
+            cluster = %membership.cluster_name, cluster_id = %membership.cluster,
+            "formed a cluster with this node as its only member"
+        ),
+        Err(error) => context.fail(error),
+    }
+}
+
+/// The commands that create the cluster. They are proposed in one request, so that a cluster never
+/// exists without a CA.
+fn initial_commands(
+    settings: &NodeSettings,
+    incarnation: Incarnation,
+    membership: &Membership,
+    ca_key: &SecretKey,
+) -> Result<Vec<Command>, CaError> {
+    let node_key = NodeKey::restore(membership.credentials.key.as_bytes())?;
+    let founder = Member {
+        id: membership.node,
+        name: settings.name.clone(),
+        roles: membership.roles,
+        key: *node_key.public().bytes(),
+        addresses: settings.advertise.clone(),
+        version: settings.version.clone(),
+        // The slot staggers the election timeouts of the cores.
+        election_slot: Some(membership.election_slot),
+        retiring: false,
+        incarnation,
+        liveness: Liveness::Up,
+    };
+    let mut commands = vec![Command::Form {
+        id: membership.cluster,
+        name: membership.cluster_name.clone(),
+        founders: vec![founder],
+    }];
+    // The message log, which stores messages for persistent sessions, is split into shards. Each is
+    // a Raft group that this node will initialise.
+    let layout = LogLayout {
+        shards: settings.shards,
+        founder: membership.node,
+    };
+    commands.push(layout.to_command());
+    for (serial, certificate) in &membership.credentials.authorities {
+        commands.push(Command::AddAuthority {
+            serial: *serial,
+            certificate: certificate.clone(),
+            key: ca_key.clone(),
+        });
+    }
+    Ok(commands)
+}
+
+/// Whether this core has applied the cluster's first entry, which includes its first CA.
+pub(crate) fn is_formed(core: &Core) -> bool {
+    core.read_stale(|state| state.authorities().next().is_some())
+        .value
+}

@@ -1,0 +1,9 @@
+//! A core's view of the other nodes.
+//!
+//! - `client`: `Peers`, the handle with which background tasks read the state and call other nodes.
+//! - `sync`: keeps the transport's directory in step with the member table.
+//! - `cluster_time`: a wall clock that follows the majority of the voters' clocks.
+
+pub(crate) mod client;
+pub(crate) mod cluster_time;
+pub(crate) mod sync;
