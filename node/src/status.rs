@@ -119,6 +119,7 @@ pub(crate) const fn describe_readiness(readiness: Readiness) -> &'static str {
         Readiness::CatchingUp => "catching up",
         Readiness::Ready => "ready",
         Readiness::Fenced => "fenced: its lease was not renewed in time",
+        Readiness::Stopping => "stopping",
     }
 }
 

@@ -1,18 +1,12 @@
-//! Joins a replicant (a node outside Raft) to the cluster: asks each known core (Raft member) in
-//! turn for *admission*, in which the core verifies the node's token, shared secret or certificate
-//! and adds it as a member.
-//!
-//! `Inner` is the state shared by the replicant's tasks: its settings, its stored identity, and its
-//! access to the network and clock (`platform`).
+//! Joins a replicant to the cluster: asks each known core in turn for admission.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_model::cluster::ClusterName;
-use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
-use quorate_model::ids::NodeId;
 use quorate_transport::admission::{
     AdmissionClient, AdmissionError, AdmissionRefusal, Applicant, ProbeError, ProbeRefusal, Prober,
     join_targets,
@@ -21,7 +15,10 @@ use quorate_transport::{Backoff, JoinConnectionError, NodeKey};
 use tokio::time::Instant;
 
 use crate::identity::{Membership, ReplicantIdentity};
-use crate::inner::{Inner, lock};
+use crate::identity_store::IdentityStore;
+use crate::lock::lock;
+use crate::platform::Platform;
+use crate::settings::ReplicantSettings;
 
 /// Maximum number of distinct errors that are logged during one join.
 const MAX_LOGGED_ERRORS: usize = 100;
@@ -54,164 +51,184 @@ impl JoinError {
     }
 }
 
-/// Retries until a core admits this node.
-pub(crate) async fn join(inner: &Inner) -> Membership {
-    let (started_at, mut has_warned) = (Instant::now(), false);
-    let mut attempt_number = 0;
-    let mut logged_errors = BTreeSet::new();
-    let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
-    loop {
-        let error = match try_join(inner, attempt_number).await {
-            Ok(membership) => return membership,
-            Err(error) => error,
+pub(crate) struct Joiner {
+    settings: Arc<ReplicantSettings>,
+    platform: Arc<dyn Platform>,
+    identity: Arc<IdentityStore>,
+    last_error: Mutex<Option<JoinError>>,
+}
+
+impl Joiner {
+    pub(crate) fn new(
+        settings: Arc<ReplicantSettings>,
+        platform: Arc<dyn Platform>,
+        identity: Arc<IdentityStore>,
+    ) -> Self {
+        Self {
+            settings,
+            platform,
+            identity,
+            last_error: Mutex::default(),
+        }
+    }
+
+    /// Why the latest attempt failed, if it did.
+    pub(crate) fn last_error(&self) -> Option<JoinError> {
+        lock(&self.last_error).clone()
+    }
+
+    /// Retries until a core admits this node.
+    pub(crate) async fn join(&self) -> Membership {
+        let (started_at, mut has_warned) = (Instant::now(), false);
+        let mut attempt_number = 0;
+        let mut logged_errors = BTreeSet::new();
+        let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+        loop {
+            let error = match self.try_join(attempt_number).await {
+                Ok(membership) => return membership,
+                Err(error) => error,
+            };
+            // Log each distinct error once, not on every attempt.
+            if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
+                match error.is_transient() {
+                    true => tracing::info!(reason = %error, "waiting to join the cluster"),
+                    false => tracing::warn!(%error, "failed to join the cluster; retrying"),
+                }
+            }
+            if !has_warned && started_at.elapsed() >= SLOW_JOIN_THRESHOLD {
+                has_warned = true;
+                let elapsed_s = SLOW_JOIN_THRESHOLD.as_secs();
+                tracing::warn!(elapsed_s, %error, "still not admitted by any core; retrying");
+            }
+            attempt_number += 1;
+            backoff.wait().await;
+        }
+    }
+
+    /// Requests admission from one core, selected round-robin by `attempt_number`.
+    pub(crate) async fn try_join(&self, attempt_number: usize) -> Result<Membership, JoinError> {
+        let result = self.request_admission(attempt_number).await;
+        *lock(&self.last_error) = result.as_ref().err().cloned();
+        result
+    }
+
+    async fn request_admission(&self, attempt_number: usize) -> Result<Membership, JoinError> {
+        let settings = &self.settings;
+        let identity = self.identity.get();
+        // A node that was admitted before also tries the cores that it knew then, and expects the
+        // same cluster.
+        let stored = identity.membership.as_ref();
+        let cores = stored.map_or(&[][..], |membership| &membership.cores);
+        let discovered = settings
+            .discovered_cores
+            .borrow()
+            .clone()
+            .unwrap_or_default();
+        // `dial_overrides` replaces the addresses that the named cores advertise.
+        let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
+        if targets.is_empty() {
+            return Err(JoinError::NoCore);
+        }
+        let target = targets.swap_remove(attempt_number % targets.len());
+        let core = target.name.clone();
+        let socket = self.platform.bind_for_join();
+        let socket = socket.map_err(|error| AdmissionError::Connection {
+            core: core.clone(),
+            error: JoinConnectionError::Endpoint(error.to_string()),
+        })?;
+        let candidate = self.candidate(&identity)?;
+        let applicant = Applicant {
+            environment: &settings.environment,
+            transport: &settings.transport,
+            // The cookie is the secret that all nodes of the cluster share.
+            cookie: settings.cookie.as_ref(),
+            // A certificate from the operator's own CA, if configured.
+            external_credentials: settings.pki.as_ref(),
+            token: settings.token.as_ref(),
+            candidate: &candidate,
+            key: &identity.key,
+            // Used to detect an address that leads back to this node.
+            own_id: Some(identity.node),
+            expected_cluster: stored.map(|membership| membership.cluster),
+            now: self.platform.now(),
         };
-        // Log each distinct error once, not on every attempt.
-        if logged_errors.len() < MAX_LOGGED_ERRORS && logged_errors.insert(error.to_string()) {
-            match error.is_transient() {
-                true => tracing::info!(reason = %error, "waiting to join the cluster"),
-                false => tracing::warn!(%error, "failed to join the cluster; retrying"),
-            }
-        }
-        if !has_warned && started_at.elapsed() >= SLOW_JOIN_THRESHOLD {
-            has_warned = true;
-            let elapsed_s = SLOW_JOIN_THRESHOLD.as_secs();
-            tracing::warn!(elapsed_s, %error, "still not admitted by any core; retrying");
-        }
-        *lock(&inner.last_join_error) = Some(error);
-        attempt_number += 1;
-        backoff.wait().await;
-    }
-}
-
-/// Requests admission from one core, selected round-robin by `attempt_number`.
-pub(crate) async fn try_join(
-    inner: &Inner,
-    attempt_number: usize,
-) -> Result<Membership, JoinError> {
-    let settings = &inner.settings;
-    let identity = inner.identity();
-    // A node that was admitted before also tries the cores that it knew then, and expects the same
-    // cluster.
-    let stored = identity.membership.as_ref();
-    let cores = stored.map_or(&[][..], |membership| &membership.cores);
-    let discovered = settings
-        .discovered_cores
-        .borrow()
-        .clone()
-        .unwrap_or_default();
-    // `dial_overrides` replaces the addresses that the named cores advertise.
-    let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
-    if targets.is_empty() {
-        return Err(JoinError::NoCore);
-    }
-    let target = targets.swap_remove(attempt_number % targets.len());
-    let core = target.name.clone();
-    let socket = inner.platform.bind_for_join();
-    let socket = socket.map_err(|error| AdmissionError::Connection {
-        core: core.clone(),
-        error: JoinConnectionError::Endpoint(error.to_string()),
-    })?;
-    let candidate = candidate(inner, &identity)?;
-    let applicant = Applicant {
-        environment: &settings.environment,
-        transport: &settings.transport,
-        // The cookie is the secret that all nodes of the cluster share.
-        cookie: settings.cookie.as_ref(),
-        // A certificate from the operator's own CA, if configured.
-        external_credentials: settings.pki.as_ref(),
-        token: settings.token.as_ref(),
-        candidate: &candidate,
-        key: &identity.key,
-        // Used to detect an address that leads back to this node.
-        own_id: Some(identity.node),
-        expected_cluster: stored.map(|membership| membership.cluster),
-        now: inner.platform.now(),
-    };
-    let addresses = target.addresses.clone();
-    let client = AdmissionClient::connect(applicant, target, socket).await?;
-    let cluster_name = match client.list_cores().await {
-        Ok(listing) => listing.cluster_name,
-        Err(error) => return Err(diagnose(inner, error, &addresses).await),
-    };
-    // Check the name before admission, so that the wrong cluster does not gain a member.
-    if cluster_name != settings.cluster_name {
-        return Err(JoinError::ClusterMismatch {
-            core,
-            found: cluster_name,
-            configured: settings.cluster_name.clone(),
-        });
-    }
-    let admission = client.request_admission().await?;
-    Ok(Membership {
-        cluster: admission.cluster,
-        cluster_name: admission.cluster_name,
-        credentials: admission.credentials,
-        cores: admission.peers,
-    })
-}
-
-/// Refines an admission error. A refusal of the cookie (the cluster's shared secret) can also mean
-/// that the core belongs to a cluster with another name, so this probes the core for that mismatch,
-/// which is the more helpful error. Otherwise returns `error` unchanged.
-async fn diagnose(inner: &Inner, error: AdmissionError, addresses: &[String]) -> JoinError {
-    let settings = &inner.settings;
-    let is_wrong_cookie = matches!(
-        &error,
-        AdmissionError::Refused {
-            refusal: AdmissionRefusal::WrongCookie,
-            ..
-        }
-    );
-    let (true, Some(cookie), Some(address)) =
-        (is_wrong_cookie, &settings.cookie, addresses.first())
-    else {
-        return error.into();
-    };
-    let prober = Prober {
-        environment: &settings.environment,
-        transport: &settings.transport,
-        cookie,
-        external_credentials: settings.pki.as_ref(),
-        cluster_name: &settings.cluster_name,
-        // Only cores that are forming a cluster expect a number of cores.
-        expected_cores: None,
-        now: inner.platform.now(),
-    };
-    let Ok(socket) = inner.platform.bind_for_join() else {
-        return error.into();
-    };
-    // `None`: the probe only queries the core, without asking it to help form a new cluster.
-    match prober.probe(address, socket, None).await {
-        Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
-            JoinError::ClusterMismatch {
-                core: address.clone(),
-                found: name,
+        let addresses = target.addresses.clone();
+        let client = AdmissionClient::connect(applicant, target, socket).await?;
+        let cluster_name = match client.list_cores().await {
+            Ok(listing) => listing.cluster_name,
+            Err(error) => return Err(self.diagnose(error, &addresses).await),
+        };
+        // Check the name before admission, so that the wrong cluster does not gain a member.
+        if cluster_name != settings.cluster_name {
+            return Err(JoinError::ClusterMismatch {
+                core,
+                found: cluster_name,
                 configured: settings.cluster_name.clone(),
-            }
+            });
         }
-        _ => error.into(),
+        let admission = client.request_admission().await?;
+        Ok(Membership {
+            cluster: admission.cluster,
+            cluster_name: admission.cluster_name,
+            credentials: admission.credentials,
+            cores: admission.peers,
+        })
     }
-}
 
-/// Describes this node to the core that is asked to admit it.
-fn candidate(inner: &Inner, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
-    let settings = &inner.settings;
-    let key = NodeKey::restore(identity.key.as_bytes())?;
-    Ok(Candidate {
-        id: identity.node,
-        name: identity.name.clone(),
-        roles: Roles::Replicant,
-        key: *key.public().bytes(),
-        addresses: settings.advertise.clone(),
-        version: settings.version.clone(),
-    })
-}
+    /// Refines an admission error. A refusal of the cookie (the cluster's shared secret) can also
+    /// mean that the core belongs to a cluster with another name, so this probes the core for that
+    /// mismatch, which is the more helpful error. Otherwise returns `error` unchanged.
+    async fn diagnose(&self, error: AdmissionError, addresses: &[String]) -> JoinError {
+        let settings = &self.settings;
+        let is_wrong_cookie = matches!(
+            &error,
+            AdmissionError::Refused {
+                refusal: AdmissionRefusal::WrongCookie,
+                ..
+            }
+        );
+        let (true, Some(cookie), Some(address)) =
+            (is_wrong_cookie, &settings.cookie, addresses.first())
+        else {
+            return error.into();
+        };
+        let prober = Prober {
+            environment: &settings.environment,
+            transport: &settings.transport,
+            cookie,
+            external_credentials: settings.pki.as_ref(),
+            cluster_name: &settings.cluster_name,
+            // Only cores that are forming a cluster expect a number of cores.
+            expected_cores: None,
+            now: self.platform.now(),
+        };
+        let Ok(socket) = self.platform.bind_for_join() else {
+            return error.into();
+        };
+        // `None`: the probe only queries the core, without asking it to help form a new cluster.
+        match prober.probe(address, socket, None).await {
+            Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
+                JoinError::ClusterMismatch {
+                    core: address.clone(),
+                    found: name,
+                    configured: settings.cluster_name.clone(),
+                }
+            }
+            _ => error.into(),
+        }
+    }
 
-/// Generates a new node ID and private key.
-pub(crate) fn generate_id_and_key(random: u128) -> Result<(NodeId, SecretKey), AdmissionError> {
-    let key = NodeKey::generate()?;
-    Ok((
-        NodeId::from_random(random as u64),
-        SecretKey::new(key.bytes().to_vec()),
-    ))
+    /// Describes this node to the core that is asked to admit it.
+    fn candidate(&self, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
+        let settings = &self.settings;
+        let key = NodeKey::restore(identity.key.as_bytes())?;
+        Ok(Candidate {
+            id: identity.node,
+            name: identity.name.clone(),
+            roles: Roles::Replicant,
+            key: *key.public().bytes(),
+            addresses: settings.advertise.clone(),
+            version: settings.version.clone(),
+        })
+    }
 }

@@ -1,7 +1,7 @@
 //! The replicant role: a node that serves MQTT clients without being a Raft member. It replicates
 //! the *cluster view* (the part of the cluster state that it needs, such as members and routes)
-//! from one *core* (a Raft member), its *upstream*, and proposes changes through that core. It may
-//! serve clients only while it holds a *lease*, a time-limited permission from the Raft leader.
+//! from one core, its *upstream*, and proposes changes through that core. It may serve clients only
+//! while it holds a *lease*, a time-limited permission from the Raft leader.
 //!
 //! ```text
 //! seed addresses ──> join ──> Membership on disk ──> Transport
@@ -12,24 +12,26 @@
 //! proposer ── commands ──> upstream ──> leader
 //! ```
 //!
-//! Start with [`Replicant::start`]. The modules:
+//! Start with [`Replicant::start`]. The modules, from the lowest layer up; a module imports only
+//! from those listed before it:
 //!
-//! - `node`, `inner`: the public handle and the state behind it.
-//! - `lifecycle`, `join`, `registration`, `certificate`: becoming and staying a member.
-//! - `replication`, `core_selector`, `view_replica`: replicating the view.
-//! - `lease`, `readiness`: whether the node may serve clients.
-//! - `proposer`: proposing changes to the cluster state.
-//! - `log`: requests to the message log, in which the cores store messages for persistent sessions.
-//! - `identity`: what is stored on disk.
-//! - `observer`, `platform`: traits that the embedding process implements.
+//! - `core_selector`, `lease`, `readiness`, `view_replica`: decisions, without I/O.
+//! - `identity`, `observer`, `platform`, `settings`, `lock`: what is stored on disk, and what the
+//!   embedding process supplies.
+//! - `identity_store`, `view`, `upstream`, `status`: the owners of the node's state.
+//! - `proposer`, `log`, `services`: requests to the cluster state and to the message log, and
+//!   requests from other nodes.
+//! - `join`, `registration`, `certificate`, `replication`: becoming and staying a member.
+//! - `lifecycle`, `node`: the main task and the public handle.
 
 mod certificate;
 mod core_selector;
 mod identity;
-mod inner;
+mod identity_store;
 mod join;
 mod lease;
 mod lifecycle;
+mod lock;
 mod log;
 mod node;
 mod observer;
@@ -38,12 +40,19 @@ mod proposer;
 mod readiness;
 mod registration;
 mod replication;
+mod services;
+mod settings;
+mod status;
+mod upstream;
+mod view;
 mod view_replica;
 
 pub use identity::{Membership, ReplicantIdentity};
 pub use join::JoinError;
-pub use node::{Replicant, ReplicantError, ReplicantSettings};
+pub use node::Replicant;
 pub use observer::ViewObserver;
 pub use platform::{DiskError, Platform};
-pub use proposer::{Committed, ProposeError};
+pub use proposer::Committed;
 pub use readiness::Readiness;
+pub use settings::{ReplicantError, ReplicantSettings};
+pub use upstream::ProposeError;

@@ -1,0 +1,122 @@
+//! Serves the RPCs and streams that other nodes send to a replicant.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_model::protocol::control::{
+    ControlRefusal, ControlRequest, ControlResponse, NodeReport, Role,
+};
+use quorate_transport::{Caller, KnownPeer, OneWayReceiver, Serve, Service, dispatch_forwarded};
+
+use crate::identity_store::IdentityStore;
+use crate::readiness::Readiness;
+use crate::settings::ReplicantSettings;
+use crate::status::Status;
+use crate::view::View;
+
+#[derive(Clone)]
+pub(crate) struct Services {
+    settings: Arc<ReplicantSettings>,
+    identity: Arc<IdentityStore>,
+    view: Arc<View>,
+    status: Arc<Status>,
+}
+
+impl Services {
+    pub(crate) const fn new(
+        settings: Arc<ReplicantSettings>,
+        identity: Arc<IdentityStore>,
+        view: Arc<View>,
+        status: Arc<Status>,
+    ) -> Self {
+        Self {
+            settings,
+            identity,
+            view,
+            status,
+        }
+    }
+
+    /// This node's status report. A replicant has no Raft term, leader or log, so it reports its
+    /// upstream's revision as `last_log`. `authority` and `trusted` are the serials of the CA that
+    /// signed its certificate and of the newest CA that it trusts.
+    pub(crate) fn report(&self) -> NodeReport {
+        let identity = self.identity.get();
+        let credentials = identity.membership.map(|membership| membership.credentials);
+        NodeReport {
+            node: identity.node,
+            name: identity.name,
+            role: match self.status.readiness() {
+                Readiness::NotJoined | Readiness::Stopping | Readiness::CatchingUp => {
+                    Role::CatchingUp
+                }
+                Readiness::Ready => Role::Ready,
+                Readiness::Fenced => Role::Fenced,
+            },
+            term: 0,
+            leader: None,
+            applied: self.view.applied().get(),
+            last_log: self.view.upstream_revision(),
+            version: self.settings.version.clone(),
+            authority: credentials
+                .as_ref()
+                .map_or(0, |credentials| credentials.issuer_serial()),
+            trusted: credentials
+                .as_ref()
+                .map_or(0, |credentials| credentials.newest_ca_serial()),
+            clients: (self.settings.client_count)(),
+        }
+    }
+
+    /// Serves the management requests that a replicant supports: its status report and the details
+    /// of its clients.
+    pub(crate) async fn handle_control(&self, request: ControlRequest) -> ControlResponse {
+        match request {
+            ControlRequest::Report => ControlResponse::Report(self.report()),
+            ControlRequest::DescribeClients { clients } => ControlResponse::ClientDetails(
+                self.settings
+                    .forward_handler
+                    .describe_clients(clients)
+                    .await,
+            ),
+            _ => cores_only(),
+        }
+    }
+}
+
+fn cores_only() -> ControlResponse {
+    ControlResponse::Refused(ControlRefusal::NotAllowed {
+        detail: String::from("only cores serve this request"),
+    })
+}
+
+impl Serve for Services {
+    fn serve(&self, _: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let services = self.clone();
+        async move {
+            let response = match (service, ControlRequest::decode(&request)) {
+                (Service::Control, Ok(request)) => services.handle_control(request).await,
+                (Service::Control, Err(error)) => {
+                    ControlResponse::Refused(ControlRefusal::Malformed {
+                        detail: error.to_string(),
+                    })
+                }
+                _ => cores_only(),
+            };
+            Bytes::from(response.encode())
+        }
+        .boxed()
+    }
+
+    fn receive(
+        &self,
+        peer: KnownPeer,
+        service: Service,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        let handler = Arc::clone(&self.settings.forward_handler);
+        dispatch_forwarded(handler, peer, service, stream).boxed()
+    }
+}

@@ -1,0 +1,71 @@
+//! What a replicant is started with, and why it may fail to start.
+
+use std::sync::Arc;
+
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::timing::Timing;
+use quorate_transport::{
+    CookieKey, Credentials, Environment, ForwardHandler, JoinToken, TransportConfig,
+};
+use tokio::sync::watch;
+
+use crate::observer::ViewObserver;
+use crate::platform::DiskError;
+
+/// The configuration and callbacks that a replicant starts with.
+pub struct ReplicantSettings {
+    pub name: NodeName,
+    pub cluster_name: ClusterName,
+    /// The `host:port` addresses at which cores may be found. `None` until discovery has a result.
+    pub discovered_cores: watch::Receiver<Option<Vec<String>>>,
+    /// The addresses at which other nodes reach this one.
+    pub advertise: Vec<String>,
+    pub version: String,
+    /// The cluster's shared secret, which admits a node without a join token.
+    pub cookie: Option<CookieKey>,
+    pub token: Option<JoinToken>,
+    /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
+    pub pki: Option<Credentials>,
+    /// The timeouts and intervals of the cluster protocols, such as the lease duration.
+    pub timing: Timing,
+    pub transport: TransportConfig,
+    /// The runtime, clock and DNS resolver, which the simulator replaces.
+    pub environment: Environment,
+    /// Seeds the hash tables of the view.
+    pub hash_seed: u64,
+    /// Notified of changes to the view.
+    pub observer: Arc<dyn ViewObserver>,
+    /// Receives the messages that other brokers forward to this node.
+    pub forward_handler: Arc<dyn ForwardHandler>,
+    /// Returns the number of connected MQTT clients, or `None` if the broker has not started.
+    pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
+}
+
+/// Why a replicant failed to start.
+#[derive(Debug, thiserror::Error)]
+pub enum ReplicantError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(
+        "node.name is {configured}, but the data directory belongs to node {stored}; \
+         a node cannot be renamed"
+    )]
+    NameMismatch {
+        stored: NodeName,
+        configured: NodeName,
+    },
+    #[error(
+        "cluster.name is {configured}, but this node is a member of cluster {stored}; \
+         a cluster cannot be renamed"
+    )]
+    ClusterMismatch {
+        stored: ClusterName,
+        configured: ClusterName,
+    },
+    #[error("failed to generate the node key: {0}")]
+    Key(String),
+    /// The message starts with the configuration key to set, `node.token`.
+    #[error("node.token: a replicant needs a join token or the cluster's cookie to join")]
+    MissingCredentials,
+}

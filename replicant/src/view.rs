@@ -1,0 +1,245 @@
+//! The replicant's current view of the cluster state, shared between the task that replicates it
+//! and its readers.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use quorate_model::ids::{NodeId, Revision};
+use quorate_model::protocol::feed::{FeedPoll, FeedUpdate, VIEW_LOG_TARGET};
+use quorate_model::state::RestoredView;
+use quorate_model::state::view::ClusterView;
+use quorate_transport::PeerDirectory;
+use quorate_transport::admission::PeerHint;
+use tokio::sync::watch;
+
+use crate::identity_store::IdentityStore;
+use crate::lock::lock;
+use crate::observer::ViewObserver;
+use crate::view_replica::{Divergence, ViewReplica};
+
+/// Why the view must be replaced by a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InvalidView {
+    /// The view cannot be updated incrementally. The snapshot must be at least as recent as the
+    /// view.
+    Unusable,
+    /// The cluster was restored to an older state, so an older snapshot is acceptable.
+    HistoryMismatch,
+}
+
+pub(crate) struct View {
+    observer: Arc<dyn ViewObserver>,
+    /// Receives the addresses of the members in the view.
+    directory: Arc<PeerDirectory>,
+    /// `None` until the first snapshot is installed.
+    replica: RwLock<Option<ViewReplica>>,
+    /// Set while a snapshot is needed. The old view stays readable until it is replaced.
+    invalid_view: Mutex<Option<InvalidView>>,
+    /// The revision of the view.
+    applied: watch::Sender<Revision>,
+    /// The highest revision whose changes and notices this node has acted on; it may trail
+    /// `applied`.
+    processed: AtomicU64,
+    /// The latest revision that the upstream core has reported.
+    upstream_revision: AtomicU64,
+    watermark: watch::Sender<Revision>,
+    snapshots: AtomicU64,
+    divergences: AtomicU64,
+}
+
+impl View {
+    pub(crate) fn new(observer: Arc<dyn ViewObserver>, directory: Arc<PeerDirectory>) -> Self {
+        Self {
+            observer,
+            directory,
+            replica: RwLock::default(),
+            invalid_view: Mutex::default(),
+            applied: watch::Sender::default(),
+            processed: AtomicU64::new(0),
+            upstream_revision: AtomicU64::new(0),
+            watermark: watch::Sender::default(),
+            snapshots: AtomicU64::new(0),
+            divergences: AtomicU64::new(0),
+        }
+    }
+
+    /// Calls `read` with the view locked. Returns `None` if there is no view yet.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> Option<T> {
+        self.replica().as_ref().map(|replica| read(replica.view()))
+    }
+
+    fn replica(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
+        // Poisoning can be ignored: a half-updated view fails the next comparison of its digest
+        // (hash) with the core's, and is replaced.
+        self.replica.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn replica_mut(&self) -> RwLockWriteGuard<'_, Option<ViewReplica>> {
+        self.replica.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the view with one restored from a snapshot. Refuses a snapshot that is older than
+    /// the current view and returns `false`, because clients may have seen the effects of the newer
+    /// revisions. An older snapshot is accepted only after a `HistoryMismatch`.
+    pub(crate) fn install(&self, restored: RestoredView, local_node: NodeId) -> bool {
+        let replica = ViewReplica::restored(restored, local_node);
+        let revision = replica.revision();
+        let is_history_mismatch = *lock(&self.invalid_view) == Some(InvalidView::HistoryMismatch);
+        {
+            let mut current = self.replica_mut();
+            let current_revision = current.as_ref().map(ViewReplica::revision);
+            if !is_history_mismatch
+                && current_revision.is_some_and(|current_revision| revision < current_revision)
+            {
+                return false;
+            }
+            self.update_members(replica.view(), local_node);
+            // Any of the snapshot's bans may be new. `observer.banned` disconnects the clients that
+            // match them.
+            let banned = replica.view().banned();
+            self.observer.banned(banned.cloned().collect());
+            *current = Some(replica);
+        }
+        *lock(&self.invalid_view) = None;
+        // Count first, so that a task that `applied` wakes sees the new count.
+        self.snapshots.fetch_add(1, Relaxed);
+        self.applied.send_replace(revision);
+        true
+    }
+
+    /// Marks the view as needing replacement by a snapshot.
+    pub(crate) fn invalidate(&self, reason: InvalidView) {
+        *lock(&self.invalid_view) = Some(reason);
+    }
+
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        lock(&self.invalid_view).is_some() || self.replica().is_none()
+    }
+
+    pub(crate) fn clear(&self) {
+        *self.replica_mut() = None;
+        *lock(&self.invalid_view) = None;
+    }
+
+    /// Applies changes received from the upstream core. Fails if the view no longer matches the
+    /// core's.
+    pub(crate) fn apply(&self, update: &FeedUpdate, local_node: NodeId) -> Result<(), Divergence> {
+        {
+            let mut replica = self.replica_mut();
+            let Some(replica) = &mut *replica else {
+                return Ok(());
+            };
+            let effects = replica.apply(update)?;
+            tracing::trace!(
+                target: VIEW_LOG_TARGET,
+                revision = %update.revision,
+                digest = %replica.view().digest(),
+                "applied"
+            );
+            if effects.members_changed {
+                self.update_members(replica.view(), local_node);
+            }
+            for node in effects.removed {
+                self.directory.mark_removed(node);
+            }
+            self.observer.banned(effects.banned);
+        }
+        self.applied.send_replace(update.revision);
+        Ok(())
+    }
+
+    /// Passes the members in `view` on to the peer directory and to the observer.
+    fn update_members(&self, view: &ClusterView, local_node: NodeId) {
+        for member in view.members().filter(|member| member.id != local_node) {
+            PeerHint::from(member).add_to(&self.directory);
+        }
+        self.observer.members_changed(view);
+    }
+
+    /// Records the progress in an update that has been applied and whose notices have been carried
+    /// out.
+    pub(crate) fn record_processed(&self, update: &FeedUpdate) {
+        self.processed.store(update.revision.get(), Relaxed);
+        self.upstream_revision
+            .store(update.core_revision.get(), Relaxed);
+        self.watermark.send_if_modified(|current| {
+            let advanced = update.watermark > *current;
+            *current = update.watermark.max(*current);
+            advanced
+        });
+    }
+
+    /// Builds the poll that continues from the view. `offset` is how many bytes of the next entry
+    /// have already arrived. Returns `None` without a view.
+    pub(crate) fn next_poll(&self, offset: u64, poll_seq: u64) -> Option<FeedPoll> {
+        let replica = self.replica();
+        let replica = replica.as_ref()?;
+        Some(FeedPoll {
+            after: replica.revision(),
+            chain_hash: replica.chain_hash(),
+            offset,
+            processed: Revision::new(self.processed.load(Relaxed)),
+            watermark: *self.watermark.borrow(),
+            poll_seq,
+        })
+    }
+
+    /// The candidates for the upstream: the cores in the view that are not leaving, plus those
+    /// stored on disk if the view is missing or invalid.
+    pub(crate) fn cores(&self, identity: &IdentityStore) -> Vec<NodeId> {
+        let mut cores = BTreeSet::new();
+        if self.needs_snapshot()
+            && let Some(membership) = identity.get().membership
+        {
+            cores.extend(membership.cores.iter().map(|core| core.node));
+        }
+        self.read(|view| {
+            let staying = view.members().filter(|member| member.is_staying_core());
+            cores.extend(staying.map(|member| member.id));
+        });
+        cores.into_iter().collect()
+    }
+
+    pub(crate) fn applied(&self) -> Revision {
+        *self.applied.borrow()
+    }
+
+    pub(crate) fn upstream_revision(&self) -> u64 {
+        self.upstream_revision.load(Relaxed)
+    }
+
+    /// The number of entries by which the view trails the upstream core.
+    pub(crate) fn lag(&self) -> u64 {
+        self.upstream_revision()
+            .saturating_sub(self.applied().get())
+    }
+
+    /// Waits until `condition` holds, checking it whenever the view advances or is replaced.
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
+        let mut applied = self.applied.subscribe();
+        // `self` holds the sender, so the channel cannot close.
+        while !condition() && applied.changed().await.is_ok() {}
+    }
+
+    /// Waits until the visibility watermark reaches `revision`.
+    pub(crate) async fn wait_until_visible(&self, revision: Revision) {
+        let mut watermark = self.watermark.subscribe();
+        let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
+    }
+
+    /// The number of times the view was restored from a snapshot.
+    pub(crate) fn snapshots(&self) -> u64 {
+        self.snapshots.load(Relaxed)
+    }
+
+    /// The number of times the view diverged from the upstream core's.
+    pub(crate) fn divergences(&self) -> u64 {
+        self.divergences.load(Relaxed)
+    }
+
+    pub(crate) fn count_divergence(&self) {
+        self.divergences.fetch_add(1, Relaxed);
+    }
+}
