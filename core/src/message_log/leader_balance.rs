@@ -1,4 +1,4 @@
-//! Spreads the leadership of the message log's shards over the cores (the nodes that run Raft).
+//! Spreads the leadership of the message log's shards over the cores.
 //!
 //! The message log stores messages for persistent sessions, and each shard is a Raft group of its
 //! own. Every shard has a preferred core, to which the current leader transfers leadership once the
@@ -6,33 +6,31 @@
 //! restarted core none.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::{NodeId, Revision};
 use tokio::time::Instant;
 
-use crate::api::control::ControlService;
 use crate::message_log::Shard;
 use crate::metrics::Role;
+use crate::state::core::Core;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before another attempt if a transfer had no effect.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// Transfers leadership once the preferred core and the shard's Raft log have been unchanged for
-/// the `rebalance_quiet` period. `control` gives access to the cluster state and the other nodes.
-/// Runs until this core stops or rejoins the cluster.
-pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
+/// the `rebalance_quiet` period. Runs until this core stops or rejoins the cluster.
+pub(crate) async fn run(core: Core, shard: Shard) {
     let (mut quiet_since, mut previous) = (Instant::now(), None);
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         // `candidate` includes the last log index, so any write restarts the quiet period.
-        let candidate = transfer_target(&control, &shard);
+        let candidate = transfer_target(&core, &shard);
         if candidate.is_none() || candidate != previous {
             (quiet_since, previous) = (Instant::now(), candidate);
         } else if let Some((target, _)) = candidate
-            && quiet_since.elapsed() >= control.core.config().timing.rebalance_quiet
+            && quiet_since.elapsed() >= core.config().timing.rebalance_quiet
         {
             shard.replica.group().transfer_leadership_to(target).await;
             // Postpones the next attempt. If the transfer worked, `candidate` becomes `None` and
@@ -44,7 +42,7 @@ pub(crate) async fn run(control: Arc<ControlService>, shard: Shard) {
 
 /// If this core leads the shard and the preferred leader is another core that has replicated the
 /// whole log, returns that core and the last log index.
-fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, Revision)> {
+fn transfer_target(core: &Core, shard: &Shard) -> Option<(NodeId, Revision)> {
     // `replica` is this core's member of the shard's Raft group. `is_joint` means that a membership
     // change (joint consensus) is in progress.
     let metrics = shard.replica.metrics();
@@ -52,12 +50,12 @@ fn transfer_target(control: &ControlService, shard: &Shard) -> Option<(NodeId, R
         return None;
     }
     // An outdated member list can at worst delay a transfer or cause a needless one.
-    let cores = control.core.read_stale(|state| {
+    let cores = core.read_stale(|state| {
         let staying = state
             .view()
             .members()
             .filter(|member| member.is_staying_core());
-        staying.map(|core| core.id).collect::<BTreeSet<_>>()
+        staying.map(|member| member.id).collect::<BTreeSet<_>>()
     });
     let staying_cores: Vec<NodeId> = cores.value.into_iter().collect();
     // Wait while a core that joined or left has yet to be added to or removed from the shard.

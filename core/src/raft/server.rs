@@ -22,8 +22,9 @@ use quorate_model::ids::NodeId;
 use quorate_model::protocol::wire;
 use tokio::sync::Mutex;
 
+use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::group::Group;
-use crate::raft::propose::leader_queue::{LeaderQueue, MAX_REQUEST_BYTES};
+use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
 use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};

@@ -1,0 +1,499 @@
+//! Joins this core to an existing cluster.
+//!
+//! ```text
+//! intent persisted -> admitted -> new identity persisted -> learner -> voter
+//!    after a crash: retries          after a crash: continues as the new node
+//! ```
+//!
+//! The node's *identity* is its durable record of its node ID, its cluster and any pending join.
+//! *Admission* is the request in which a core of the target cluster verifies a join token or shared
+//! secret and adds this node as a member, under a new node ID.
+//!
+//! The new identity is written atomically. Until then the node keeps its old identity and data;
+//! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
+//! given node ID.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::candidate::Candidate;
+use quorate_model::ids::NodeId;
+use quorate_model::message_log::LogLayout;
+use quorate_model::state::ClusterState;
+use quorate_transport::admission::{
+    AdmissionClient, AdmissionError, AdmissionGrant, Applicant, join_targets,
+};
+use quorate_transport::{JoinConnectionError, JoinToken, NodeKey};
+use tokio::sync::Notify;
+
+use crate::lifecycle::driver::Lifecycle;
+use crate::local::context::{NodeContext, NodeSettings};
+use crate::local::identity::{MemberStage, Membership, MembershipState, PendingJoin};
+use crate::local::identity_store::IdentityStore;
+use crate::local::platform::FaultPoint;
+use crate::membership::join_error::{JoinError, RetryDecision};
+use crate::membership::operation::{OperationStatus, OperationStep};
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Limits the core addresses given by the operator (the newest are kept) and, separately, those
+/// found by discovery.
+const MAX_SEED_ADDRESSES: usize = 16;
+
+/// The arguments of `quorate node join`.
+#[derive(Debug, Clone)]
+pub struct JoinOptions {
+    /// The `host:port` of any core of the target cluster.
+    pub core: String,
+    /// `None` to authenticate with the cookie, the secret shared by all nodes.
+    pub token: Option<JoinToken>,
+    /// Whether this node's existing data may be discarded.
+    pub may_wipe: bool,
+}
+
+pub(crate) struct Joiner {
+    context: Arc<NodeContext>,
+    identity: Arc<IdentityStore>,
+    operation: OperationStatus,
+    lifecycle: Arc<Lifecycle>,
+    /// Wakes the join task when its options have changed or it was cancelled.
+    join_updated: Notify,
+}
+
+impl Joiner {
+    pub(crate) fn new(
+        context: Arc<NodeContext>,
+        identity: Arc<IdentityStore>,
+        operation: OperationStatus,
+        lifecycle: Arc<Lifecycle>,
+    ) -> Self {
+        Self {
+            context,
+            identity,
+            operation,
+            lifecycle,
+            join_updated: Notify::new(),
+        }
+    }
+
+    /// Starts a join, or merges `options` into the pending one. Fails with `Cancelled` unless
+    /// `precondition` holds once the membership lock is taken.
+    pub(crate) async fn join_if(
+        self: &Arc<Self>,
+        options: JoinOptions,
+        precondition: fn(&MembershipState) -> bool,
+    ) -> Result<(), JoinError> {
+        let joiner = Arc::clone(self);
+        let start = async move { joiner.start_join(options, precondition).await };
+        let result = self.lifecycle.run_to_completion(start).await;
+        result.unwrap_or(Err(JoinError::Stopping))
+    }
+
+    /// Starts the task that drives the pending join, which is for the new ID `node`.
+    pub(crate) fn spawn(self: &Arc<Self>, node: NodeId) {
+        self.lifecycle
+            .tasks()
+            .spawn_graceful(Arc::clone(self).run(node));
+    }
+
+    /// Why the most recent join or leave failed, if it did.
+    pub(crate) fn last_error(&self) -> Option<String> {
+        Some(self.operation.get()?.outcome?.err()?.to_string())
+    }
+
+    async fn start_join(
+        self: &Arc<Self>,
+        options: JoinOptions,
+        precondition: fn(&MembershipState) -> bool,
+    ) -> Result<(), JoinError> {
+        if !self.context.settings.roles.is_core() {
+            return Err(JoinError::NotACore);
+        }
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let identity = self.identity.get();
+        if !precondition(&identity.state) {
+            return Err(JoinError::Cancelled);
+        }
+        if identity.pending_join.is_some() {
+            return self.update_pending_join(options).await;
+        }
+        // An earlier join has been admitted, but this node is not a voter yet.
+        let awaits_promotion = identity
+            .membership()
+            .is_some_and(|membership| membership.stage == MemberStage::Joining);
+        if awaits_promotion {
+            return Err(JoinError::Busy);
+        }
+        if options.token.is_none() && self.context.settings.cookie.is_none() {
+            // Without a token or a cookie, this node cannot prove that it may join.
+            return Err(AdmissionError::NoProof.into());
+        }
+        self.check_can_abandon_cluster(options.may_wipe)?;
+        let key = NodeKey::generate().map_err(JoinError::node)?;
+        let node = self.context.new_node_id();
+        let pending = PendingJoin {
+            seed_addresses: vec![options.core],
+            // `cluster` and `cores` are learnt from the first core that responds.
+            cluster: None,
+            cores: Vec::new(),
+            token: options.token.as_ref().map(token_to_secret),
+            node,
+            key: SecretKey::new(key.bytes().to_vec()),
+            may_wipe: options.may_wipe,
+        };
+        let update = self
+            .identity
+            .update(|identity| identity.pending_join = Some(pending));
+        update.await.map_err(JoinError::node)?;
+        self.context.fault_point(FaultPoint::JoinIntentPersisted);
+        self.operation.begin(OperationStep::RequestingAdmission);
+        self.spawn(node);
+        Ok(())
+    }
+
+    /// Cancels a pending join. Called when the operator tells a joining node to leave.
+    pub(crate) async fn cancel_join(&self) -> Result<(), JoinError> {
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let mut cancelled = None;
+        let update = self
+            .identity
+            .update(|identity| cancelled = identity.pending_join.take());
+        update.await.map_err(JoinError::node)?;
+        // The caller saw a pending join, so it has ended since then. It may have succeeded, in
+        // which case the node is still busy becoming a voter.
+        let pending = cancelled.ok_or(JoinError::Busy)?;
+        self.join_updated.notify_one();
+        let name = &self.context.settings.name;
+        // `may_have_been_admitted` means that an admission request may already have been sent, and
+        // so may have succeeded.
+        let message = if pending.may_have_been_admitted() {
+            format!(
+                "join cancelled, but the cluster may already have admitted this node; if so, run on \
+                 one of its cores: quorate cluster force-leave {name}"
+            )
+        } else {
+            String::from("join cancelled; the cluster has not admitted this node")
+        };
+        self.operation.cancel_join(message);
+        Ok(())
+    }
+
+    /// Drives the pending join under the new ID `node`, trying each known core in turn until the
+    /// join succeeds, fails permanently or is cancelled.
+    async fn run(self: Arc<Self>, node: NodeId) {
+        let mut attempt = 0;
+        // Set once a core has responded that it is temporarily unavailable. That core may admit
+        // this node later, so from then on an unreachable core is no reason to give up.
+        let mut saw_transient_error = false;
+        loop {
+            let Some(attempted) = self.begin_attempt(node).await else {
+                return;
+            };
+            let error = match self.try_join(&attempted, attempt).await {
+                Ok(()) | Err(JoinError::Stopping | JoinError::Cancelled) => return,
+                Err(error) => error,
+            };
+            let Some(pending) = self.pending_join(node) else {
+                return;
+            };
+            if !pending.has_same_options(&attempted) {
+                // The operator changed the options during the attempt, so its error is obsolete.
+                attempt = 0;
+                continue;
+            }
+            saw_transient_error |= error.is_transient();
+            // If the cluster may already have admitted this node, only a definite refusal ends the
+            // join. Giving up earlier could leave the cluster with a member that never starts.
+            let delay = match error
+                .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
+            {
+                RetryDecision::GiveUp => match self.fail_join(&pending, error).await {
+                    true => return,
+                    false => continue,
+                },
+                RetryDecision::Retry => {
+                    if self.operation.record_retry(&error) {
+                        tracing::warn!(%error, "join attempt failed; retrying");
+                    }
+                    RETRY_DELAY
+                }
+                RetryDecision::WaitForOperator => {
+                    tracing::warn!(%error, "join blocked; waiting for an operator to retry or cancel it");
+                    self.operation.finish(Err(error.into()));
+                    Duration::MAX
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.lifecycle.tasks().stopping() => return,
+                // Start again with the address that the operator gave last.
+                () = self.join_updated.notified() => attempt = 0,
+                () = tokio::time::sleep(delay) => attempt += 1,
+            }
+        }
+    }
+
+    /// Returns the pending join if it is still the one for the new ID `node`.
+    fn pending_join(&self, node: NodeId) -> Option<PendingJoin> {
+        self.identity
+            .get()
+            .pending_join
+            .filter(|pending| pending.node == node)
+    }
+
+    /// Merges `options` into the pending join and wakes the join task.
+    async fn update_pending_join(&self, options: JoinOptions) -> Result<(), JoinError> {
+        let update = self.identity.update(|identity| {
+            let Some(pending) = &mut identity.pending_join else {
+                return;
+            };
+            pending
+                .seed_addresses
+                .retain(|address| *address != options.core);
+            pending.seed_addresses.insert(0, options.core);
+            pending.seed_addresses.truncate(MAX_SEED_ADDRESSES);
+            if let Some(token) = &options.token {
+                pending.token = Some(token_to_secret(token));
+            }
+            pending.may_wipe |= options.may_wipe;
+        });
+        update.await.map_err(JoinError::node)?;
+        self.operation.begin(OperationStep::RequestingAdmission);
+        self.join_updated.notify_one();
+        Ok(())
+    }
+
+    /// Publishes that a new attempt is starting and returns the pending join, or `None` if the join
+    /// has been cancelled.
+    async fn begin_attempt(&self, node: NodeId) -> Option<PendingJoin> {
+        // The lock prevents publishing progress for a join that is being cancelled.
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let pending = self.pending_join(node)?;
+        self.operation.begin_attempt();
+        Some(pending)
+    }
+
+    /// Makes one attempt: requests admission and, if it is granted, switches to the new cluster.
+    async fn try_join(&self, pending: &PendingJoin, attempt: usize) -> Result<(), JoinError> {
+        let node = pending.node;
+        let membership = tokio::select! {
+            biased;
+            () = self.lifecycle.tasks().stopping() => return Err(JoinError::Stopping),
+            membership = self.request_admission(pending, attempt) => membership?,
+        };
+        self.context.fault_point(FaultPoint::JoinAdmitted);
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let pending = self.pending_join(node).ok_or(JoinError::Cancelled)?;
+        // This node may have gained data or members while the request was in flight.
+        self.check_can_abandon_cluster(pending.may_wipe)?;
+        self.operation.begin(OperationStep::SwitchingCluster);
+        self.lifecycle.stop_incarnation().await;
+        if self.lifecycle.tasks().is_stopping() {
+            return Err(JoinError::Stopping);
+        }
+        if let Err(error) = self.lifecycle.switch_identity(membership).await {
+            // A partial switch is not rolled back: the node resumes it after a restart.
+            self.context
+                .fail(format!("failed to switch to the new cluster: {error}"));
+            return Err(JoinError::Stopping);
+        }
+        Ok(())
+    }
+
+    /// Requests admission from one core, chosen round-robin by `attempt`. The list of the target
+    /// cluster's cores is persisted first, so that the join can continue through any of them.
+    async fn request_admission(
+        &self,
+        pending: &PendingJoin,
+        attempt: usize,
+    ) -> Result<Membership, JoinError> {
+        let settings = &self.context.settings;
+        let mut seed_addresses = pending.seed_addresses.clone();
+        // The given cores may have moved, so also try the addresses found by discovery (DNS, for
+        // example). Skip them when joining with a token: it is valid for one particular cluster,
+        // and discovery may find another.
+        if let Some(discovery) = settings.bootstrap_mode.discovery()
+            && pending.token.is_none()
+        {
+            let discovered = discovery.addresses().borrow().clone();
+            let discovered = discovered.into_iter().flatten().take(MAX_SEED_ADDRESSES);
+            seed_addresses
+                .extend(discovered.filter(|address| !pending.seed_addresses.contains(address)));
+        }
+        let mut targets = join_targets(
+            &seed_addresses,
+            &pending.cores,
+            &settings.transport.dial_overrides,
+        );
+        let target = targets.swap_remove(attempt % targets.len());
+        let (token, candidate) = (parse_token(pending)?, build_candidate(settings, pending)?);
+        let applicant = Applicant {
+            environment: &settings.environment,
+            transport: &settings.transport,
+            cookie: settings.cookie.as_ref(),
+            external_credentials: settings.pki.as_ref(),
+            token: token.as_ref(),
+            candidate: &candidate,
+            key: &pending.key,
+            // Detects an address that leads back to this node.
+            own_id: self.identity.membership().map(|membership| membership.node),
+            expected_cluster: pending.cluster,
+            now: self.context.clock.now(),
+        };
+        let socket = self.context.platform.bind_for_join();
+        let socket = socket.map_err(|error| AdmissionError::Connection {
+            core: target.name.clone(),
+            error: JoinConnectionError::Endpoint(error.to_string()),
+        })?;
+        let client = AdmissionClient::connect(applicant, target, socket).await?;
+        let known_cores = client.list_cores().await?;
+        // This node may have gained data or members since the join started. Unless an earlier
+        // attempt may already have been admitted, check for that now: failing after admission would
+        // leave a member behind in the target cluster.
+        if !pending.may_have_been_admitted() {
+            self.check_can_abandon_cluster(pending.may_wipe)?;
+        }
+        let node = pending.node;
+        let update = self.identity.update(|identity| {
+            let pending = identity
+                .pending_join
+                .as_mut()
+                .filter(|pending| pending.node == node);
+            if let Some(pending) = pending {
+                pending.cluster = Some(known_cores.cluster);
+                // A non-empty list makes `may_have_been_admitted` return true.
+                pending.cores = known_cores.cores;
+            }
+        });
+        update.await.map_err(JoinError::node)?;
+        if self.pending_join(node).is_none() {
+            return Err(JoinError::Cancelled);
+        }
+        self.build_membership(client.request_admission().await?, pending.node)
+    }
+
+    fn build_membership(
+        &self,
+        grant: AdmissionGrant,
+        node: NodeId,
+    ) -> Result<Membership, JoinError> {
+        // The election slot is a number, unique to each core, that staggers the cores' election
+        // timeouts.
+        let Some(election_slot) = grant.election_slot else {
+            return Err(JoinError::Node(String::from(
+                "the cluster assigned no election slot",
+            )));
+        };
+        let settings = &self.context.settings;
+        Ok(Membership {
+            cluster: grant.cluster,
+            // The cluster's actual name may differ from the name in this node's configuration, so
+            // both are recorded.
+            cluster_name: grant.cluster_name,
+            configured_cluster_name: settings.cluster_name.clone(),
+            node,
+            roles: settings.roles,
+            election_slot,
+            stage: MemberStage::Joining,
+            credentials: grant.credentials,
+            peers: grant.peers,
+        })
+    }
+
+    /// Ends the join with `error`; the node keeps its old identity. Returns `false`, and leaves the
+    /// join pending, if the operator has changed the options since `attempted` was read.
+    async fn fail_join(&self, attempted: &PendingJoin, error: JoinError) -> bool {
+        let _membership_guard = self.lifecycle.lock_membership().await;
+        let pending = self.pending_join(attempted.node);
+        if pending.is_some_and(|pending| !pending.has_same_options(attempted)) {
+            return false;
+        }
+        let update = self
+            .identity
+            .update(|identity| identity.pending_join = None);
+        if let Err(disk_error) = update.await {
+            self.context.fail(disk_error);
+        }
+        tracing::warn!(%error, "failed to join cluster; giving up");
+        self.operation.finish(Err(error.into()));
+        true
+    }
+
+    /// Checks that this node can abandon its current cluster: it must be the only member, and hold
+    /// no user data unless `may_wipe` is set.
+    fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
+        // A node that is in no cluster has nothing to abandon.
+        let Some(active) = self.lifecycle.active_member() else {
+            return Ok(());
+        };
+        // `read_stale` reads the local copy of the cluster state. That is enough, because the check
+        // passes only for a sole member, and then no other node has a newer copy.
+        active
+            .core()
+            .read_stale(|state| {
+                let other_members = state.view().members().count().saturating_sub(1);
+                if other_members > 0 {
+                    let cluster = state.view().cluster();
+                    let cluster =
+                        cluster.map_or_else(String::new, |cluster| cluster.name.to_string());
+                    return Err(JoinError::InCluster {
+                        cluster,
+                        other_members,
+                    });
+                }
+                match describe_user_data(state) {
+                    Some(summary) if !may_wipe => Err(JoinError::HasData { summary }),
+                    _ => Ok(()),
+                }
+            })
+            .value
+    }
+}
+
+fn token_to_secret(token: &JoinToken) -> SecretKey {
+    SecretKey::new(token.reveal().into_bytes())
+}
+
+fn parse_token(pending: &PendingJoin) -> Result<Option<JoinToken>, AdmissionError> {
+    let token = pending.token.as_ref().map(|token| {
+        let text = String::from_utf8_lossy(token.as_bytes());
+        text.parse::<JoinToken>()
+    });
+    Ok(token.transpose()?)
+}
+
+fn build_candidate(
+    settings: &NodeSettings,
+    pending: &PendingJoin,
+) -> Result<Candidate, AdmissionError> {
+    let key = NodeKey::restore(pending.key.as_bytes())?;
+    Ok(Candidate {
+        id: pending.node,
+        name: settings.name.clone(),
+        roles: settings.roles,
+        key: *key.public().bytes(),
+        addresses: settings.advertise.clone(),
+        version: settings.version.clone(),
+    })
+}
+
+/// Summarises the user data that a join would discard, or returns `None` if there is none.
+fn describe_user_data(state: &ClusterState) -> Option<String> {
+    let view = state.view();
+    // The message log's shard layout is stored as a setting, but is not user data.
+    let internal_settings = usize::from(LogLayout::from_view(view).is_some());
+    let counts = [
+        (view.route_count(), "subscriptions"),
+        (view.retained_count(), "retained messages"),
+        (view.ban_count(), "bans"),
+        (view.setting_count() - internal_settings, "settings"),
+        (state.owner_count(), "clients"),
+        (state.tokens().count(), "join tokens"),
+    ];
+    let descriptions: Vec<String> = counts
+        .into_iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, label)| format!("{label}: {count}"))
+        .collect();
+    (!descriptions.is_empty()).then(|| descriptions.join(", "))
+}

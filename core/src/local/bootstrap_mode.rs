@@ -1,0 +1,47 @@
+//! The modes of *bootstrap*: how a core forms or joins its first cluster. Bootstrap may use
+//! *discovery*, which looks up the addresses of other cores in a backend such as DNS or etcd.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use quorate_model::ids::ClusterId;
+use tokio::sync::watch;
+
+/// What a node does when it starts without a cluster.
+pub enum BootstrapMode {
+    /// Forms a cluster of its own.
+    SingleNode,
+    /// Waits for an operator to run `quorate node init` or `quorate node join`.
+    Manual,
+    /// Discovers other cores, then joins their cluster or forms one with them.
+    Discovery(Arc<dyn BootstrapDiscovery>),
+}
+
+impl BootstrapMode {
+    pub(crate) const fn discovery(&self) -> Option<&Arc<dyn BootstrapDiscovery>> {
+        match self {
+            Self::Discovery(discovery) => Some(discovery),
+            Self::SingleNode | Self::Manual => None,
+        }
+    }
+}
+
+/// A discovery backend as bootstrap sees it: it lists the addresses of possible cores, and may
+/// record which cluster was formed.
+pub trait BootstrapDiscovery: Send + Sync + 'static {
+    /// The discovered `host:port` addresses. `None` while discovery is inactive or has no result
+    /// yet.
+    fn addresses(&self) -> watch::Receiver<Option<Vec<String>>>;
+
+    /// How many cores are needed to form a cluster. `None` if this node only joins existing
+    /// clusters.
+    fn expected_cores(&self) -> Option<u16>;
+
+    /// Whether the backend durably records the result of `claim`.
+    fn stores_claims(&self) -> bool;
+
+    /// Claims the right to form `cluster`, so that two sets of cores cannot form separate clusters.
+    /// The first claim wins permanently. If the backend does not store claims, every claim
+    /// succeeds.
+    fn claim(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), String>>;
+}

@@ -1,0 +1,79 @@
+//! Fatal errors of a core node. The messages are shown to operators, mostly at startup.
+
+use std::io;
+
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::ids::NodeId;
+use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
+use quorate_transport::{CaError, CredentialsError, TransportError};
+
+use crate::local::platform::DiskError;
+use crate::raft::replica::StartError;
+
+/// Why a node failed to start or cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    #[error("{0}")]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The Raft group that replicates the cluster state failed to start.
+    #[error(transparent)]
+    Start(#[from] StartError),
+    #[error("failed to bind the cluster transport socket: {0}")]
+    Socket(io::Error),
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    /// An error of the cluster's certificate authority.
+    #[error(transparent)]
+    Authority(#[from] CaError),
+    #[error(
+        "the data directory belongs to node {stored}, but node.name is {configured}; a node \
+         cannot be renamed, so restore node.name or use another data directory"
+    )]
+    NameMismatch {
+        stored: NodeName,
+        configured: NodeName,
+    },
+    #[error(
+        "this node joined as {stored}, but node.roles is {configured}; restore node.roles, or \
+         leave the cluster before changing it"
+    )]
+    RolesMismatch { stored: Roles, configured: Roles },
+    #[error(
+        "this node is in cluster {stored}, but cluster.name is {configured}; a cluster cannot be \
+         renamed, so restore cluster.name"
+    )]
+    ClusterNameMismatch {
+        stored: ClusterName,
+        configured: ClusterName,
+    },
+    #[error("transport.cert is for {certificate}, but this node is {name} with roles {roles}")]
+    CertificateMismatch {
+        certificate: String,
+        name: NodeName,
+        roles: Roles,
+    },
+    /// While new nodes were agreeing on which of them creates the cluster (bootstrap), this node
+    /// durably committed itself to `founder`.
+    #[error(
+        "this node promised during bootstrap to form a cluster with {founder}, but is now \
+         configured to form one on its own"
+    )]
+    AlreadyPromised { founder: NodeName },
+    #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
+    StoreMissing { node: NodeId },
+    /// The incarnation, a counter that increases with each restart, is behind the one that the
+    /// cluster has recorded for this node.
+    #[error(
+        "the cluster knows a later incarnation of this node: its data directory was copied or \
+         restored from an older backup"
+    )]
+    Superseded,
+    #[error("{0}")]
+    Failed(String),
+}

@@ -1,0 +1,181 @@
+//! The persistent identity of a core: its name, incarnation, cluster membership, credentials and
+//! any pending join. These types define an on-disk format.
+
+use std::fmt;
+
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::authority::SecretKey;
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::probe::BootstrapPromise;
+use quorate_model::ids::{ClusterId, Incarnation, NodeId};
+use quorate_model::protocol::frame::{self, Format, FrameError};
+use quorate_transport::admission::{PeerHint, StoredCredentials};
+use rkyv::{Archive, Deserialize, Serialize};
+
+const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
+
+/// Everything a node knows about itself before it reads the replicated state. It is written as a
+/// whole, so every change is atomic.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct NodeIdentity {
+    pub name: NodeName,
+    /// Numbers the runs of this node. Increases on every restart, and when the node rejoins after
+    /// the leader marked it down.
+    pub incarnation: Incarnation,
+    pub state: MembershipState,
+    /// A join that has started and has neither succeeded nor been refused.
+    pub pending_join: Option<PendingJoin>,
+    /// Set when the cluster turned out to know a later incarnation of this node, which means that
+    /// this data is a stale copy. The node then refuses to start; otherwise repeated restarts would
+    /// eventually reach an incarnation that the cluster accepts.
+    pub is_superseded: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum MembershipState {
+    /// Has never been in a cluster.
+    Fresh,
+    /// In a cluster, or in the process of forming or joining one.
+    InCluster(Membership),
+    /// Has left the named cluster or was removed from it. Does not form a new one automatically.
+    Removed {
+        cluster: ClusterName,
+        /// The ID of the new cluster that an unfinished `quorate node init` began to create. A
+        /// retry reuses the ID, because the discovery backend may already have recorded it.
+        claimed_cluster: Option<ClusterId>,
+    },
+    /// Looking for other cores, to join their cluster or form one with them.
+    Bootstrapping(Candidacy),
+}
+
+impl MembershipState {
+    /// The other node with which this one has promised to form a cluster, if any.
+    pub(crate) fn promised_founder(&self) -> Option<&NodeName> {
+        let Self::Bootstrapping(candidacy) = self else {
+            return None;
+        };
+        let promise = candidacy.promise.as_ref();
+        let to_other_node = promise.filter(|promise| promise.founder != candidacy.node)?;
+        Some(&to_other_node.founder_name)
+    }
+}
+
+/// A node's persistent state during bootstrap.
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Candidacy {
+    pub node: NodeId,
+    /// Set if the node has been in a cluster before. It must not help to form another, because
+    /// other nodes may rely on the promise it gave then.
+    pub is_join_only: bool,
+    /// The one cluster that this node has agreed to form.
+    pub promise: Option<BootstrapPromise>,
+    /// Set once the discovery backend (such as etcd), through which cores find each other, may have
+    /// recorded the promised cluster as the only one. The node must then keep its promise, because
+    /// no other cluster could be formed.
+    pub may_have_claimed: bool,
+}
+
+/// A node's ID, roles and credentials in one cluster.
+#[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct Membership {
+    pub cluster: ClusterId,
+    /// The cluster's actual name, which its founder chose.
+    pub cluster_name: ClusterName,
+    /// This node's `cluster.name` setting when it entered the cluster. It may differ from
+    /// `cluster_name`: a node that joined may still be configured with the name of a cluster that
+    /// it had formed on its own. At startup, the setting must match one of the two.
+    pub configured_cluster_name: ClusterName,
+    pub node: NodeId,
+    /// Whether the node is a core only, or also serves MQTT clients.
+    pub roles: Roles,
+    /// Staggers this core's election timeout: a lower slot starts an election sooner.
+    pub election_slot: u32,
+    pub stage: MemberStage,
+    pub credentials: StoredCredentials,
+    /// The last known addresses of the other cores.
+    pub peers: Vec<PeerHint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub enum MemberStage {
+    /// The node is founding the cluster. Holds the CA key until it is committed to the cluster
+    /// state.
+    Forming(SecretKey),
+    /// Admitted, but not yet promoted to voter.
+    Joining,
+    /// Has finished forming or joining the cluster.
+    Member,
+}
+
+/// The state needed to resume a join after a crash.
+#[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct PendingJoin {
+    /// Core addresses given by the operator, newest first.
+    pub seed_addresses: Vec<String>,
+    /// The target cluster, once one of its cores has responded. Prevents another cluster that
+    /// accepts the same credential, such as a shared cookie, from responding in its place.
+    pub cluster: Option<ClusterId>,
+    /// The cores as reported by the target cluster. Persisted before admission is requested, so an
+    /// empty list proves that the node has not been admitted.
+    pub cores: Vec<PeerHint>,
+    /// The join token in text form; `None` means that the cookie (the shared secret) is used.
+    pub token: Option<SecretKey>,
+    /// The ID that the node will have in the target cluster.
+    pub node: NodeId,
+    /// The private key that the node will use in the target cluster.
+    pub key: SecretKey,
+    /// Whether the operator allowed this node's existing data to be discarded.
+    pub may_wipe: bool,
+}
+
+impl NodeIdentity {
+    pub fn encode(&self) -> Vec<u8> {
+        frame::encode(IDENTITY_FORMAT, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, FrameError> {
+        frame::decode(IDENTITY_FORMAT, bytes)
+    }
+
+    pub fn membership(&self) -> Option<&Membership> {
+        match &self.state {
+            MembershipState::InCluster(membership) => Some(membership),
+            MembershipState::Fresh
+            | MembershipState::Removed { .. }
+            | MembershipState::Bootstrapping(_) => None,
+        }
+    }
+}
+
+impl PendingJoin {
+    /// Whether an admission request may already have been sent, and so may have succeeded.
+    pub fn may_have_been_admitted(&self) -> bool {
+        !self.cores.is_empty()
+    }
+
+    /// Whether both joins have the same operator-supplied options.
+    pub(crate) fn has_same_options(&self, other: &Self) -> bool {
+        (&self.seed_addresses, &self.token, self.may_wipe)
+            == (&other.seed_addresses, &other.token, other.may_wipe)
+    }
+}
+
+impl fmt::Debug for Membership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Membership")
+            .field("cluster", &self.cluster)
+            .field("node", &self.node)
+            .field("stage", &self.stage)
+            .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for PendingJoin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PendingJoin")
+            .field("seed_addresses", &self.seed_addresses)
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}

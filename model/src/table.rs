@@ -1,0 +1,158 @@
+//! A table of the replicated state: ordered rows with an incrementally maintained digest, the hash
+//! with which replicas check that they agree.
+//!
+//! Rows live in a copy-on-write map, so a clone takes constant time and is unaffected by later
+//! writes. Snapshots are encoded from such clones while further Raft entries are applied.
+
+use std::ops::{Bound, RangeBounds};
+
+use imbl::OrdMap;
+
+use crate::digest::RowHasher;
+use crate::ids::Digest;
+
+/// Defines a table's row type and how rows are hashed into its digest.
+pub(crate) trait Schema {
+    /// Distinguishes this table's rows from those of all other tables in the digest.
+    const TAG: u8;
+    type Key: Ord + Clone;
+    type Value: Clone + PartialEq;
+
+    fn hash(key: &Self::Key, value: &Self::Value, hasher: &mut RowHasher);
+    /// Approximate size of the row in a snapshot, in bytes.
+    fn row_bytes(key: &Self::Key, value: &Self::Value) -> usize;
+}
+
+pub(crate) struct Table<S: Schema> {
+    rows: OrdMap<S::Key, S::Value>,
+    /// The wrapping sum of the row hashes, so a row can be added or removed in any order.
+    digest: Digest,
+}
+
+impl<S: Schema> Table<S> {
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        self.digest
+    }
+
+    pub(crate) fn get(&self, key: &S::Key) -> Option<&S::Value> {
+        self.rows.get(key)
+    }
+
+    /// Returns the table's own copy of `key`. Cloning that copy shares its allocation.
+    pub(crate) fn stored_key(&self, key: &S::Key) -> Option<&S::Key> {
+        self.rows.get_key_value(key).map(|(key, _)| key)
+    }
+
+    pub(crate) fn contains(&self, key: &S::Key) -> bool {
+        self.rows.contains_key(key)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&S::Key, &S::Value)> {
+        self.rows.iter()
+    }
+
+    pub(crate) fn first(&self) -> Option<(&S::Key, &S::Value)> {
+        self.rows.get_min().map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn last(&self) -> Option<(&S::Key, &S::Value)> {
+        self.rows.get_max().map(|(key, value)| (key, value))
+    }
+
+    pub(crate) fn range(
+        &self,
+        range: impl RangeBounds<S::Key>,
+    ) -> impl Iterator<Item = (&S::Key, &S::Value)> {
+        self.rows.range(range)
+    }
+
+    /// Inserts a row and returns the value it replaced.
+    pub(crate) fn insert(&mut self, key: S::Key, value: S::Value) -> Option<S::Value> {
+        let added = row_digest::<S>(&key, &value);
+        let previous = self.rows.insert(key.clone(), value);
+        if let Some(previous) = &previous {
+            self.digest = self.digest.without(row_digest::<S>(&key, previous));
+        }
+        self.digest = self.digest.with(added);
+        previous
+    }
+
+    pub(crate) fn remove(&mut self, key: &S::Key) -> Option<S::Value> {
+        let removed = self.rows.remove(key)?;
+        self.digest = self.digest.without(row_digest::<S>(key, &removed));
+        Some(removed)
+    }
+
+    /// Clones the rows after `last_key`, in order, until their size reaches `max_bytes`. Returns at
+    /// least one row if any remain.
+    pub(crate) fn rows_after(
+        &self,
+        last_key: Option<&S::Key>,
+        max_bytes: usize,
+    ) -> Vec<(S::Key, S::Value)> {
+        let from = last_key.map_or(Bound::Unbounded, Bound::Excluded);
+        let rows = self.rows.range::<_, S::Key>((from, Bound::Unbounded));
+        take_rows::<S>(rows, max_bytes)
+    }
+
+    /// Asserts that the digest matches the rows.
+    pub(crate) fn validate(&self) {
+        let expected = self.rows.iter().fold(Digest::EMPTY, |sum, (key, value)| {
+            sum.with(row_digest::<S>(key, value))
+        });
+        assert_eq!(self.digest, expected, "digest of table {}", S::TAG);
+    }
+}
+
+/// Clones leading rows until their size reaches `max_bytes`. The last row may exceed the limit.
+pub(crate) fn take_rows<'a, S: Schema>(
+    rows: impl Iterator<Item = (&'a S::Key, &'a S::Value)>,
+    max_bytes: usize,
+) -> Vec<(S::Key, S::Value)>
+where
+    S::Key: 'a,
+    S::Value: 'a,
+{
+    let mut bytes = 0;
+    rows.take_while(|(key, value)| {
+        let fits = bytes < max_bytes;
+        bytes += S::row_bytes(key, value);
+        fits
+    })
+    .map(|(key, value)| (key.clone(), value.clone()))
+    .collect()
+}
+
+fn row_digest<S: Schema>(key: &S::Key, value: &S::Value) -> Digest {
+    let mut hasher = RowHasher::new(S::TAG);
+    S::hash(key, value, &mut hasher);
+    hasher.finish()
+}
+
+impl<S: Schema> Default for Table<S> {
+    fn default() -> Self {
+        Self {
+            rows: OrdMap::new(),
+            digest: Digest::EMPTY,
+        }
+    }
+}
+
+impl<S: Schema> Clone for Table<S> {
+    fn clone(&self) -> Self {
+        Self {
+            rows: self.rows.clone(),
+            digest: self.digest,
+        }
+    }
+}
+
+impl<S: Schema> std::fmt::Debug for Table<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Table({} rows, {})", self.len(), self.digest)
+    }
+}

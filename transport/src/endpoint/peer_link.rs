@@ -1,0 +1,402 @@
+//! The link to one remote node: its open connections, and the task that dials a new one with
+//! backoff.
+//!
+//! Either side may dial, and every QUIC connection carries calls (RPCs) in both directions. A node
+//! that restarts at a new address is therefore reachable by each peer that it has dialled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_model::ids::NodeId;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::connection::Connection;
+use crate::connection::backoff::Backoff;
+use crate::connection::directory::PeerDirectory;
+use crate::endpoint::connector::{Connector, DialFailure};
+use crate::refusal_log::REFUSAL_WARN_DELAY;
+use crate::rpc::close::CloseCode;
+use crate::rpc::link::LinkError;
+use crate::rpc::one_way::OneWaySender;
+use crate::rpc::service::Service;
+
+/// How long dialling continues after a call last needed a connection.
+const KEEP_DIALING_FOR: Duration = Duration::from_secs(10);
+/// Maximum open connections to the node: both sides may have dialled at once, and one of them again
+/// after a partition.
+const MAX_CONNECTIONS: usize = 3;
+/// Maximum number of distinct failure reasons to warn about until the next successful connection.
+const MAX_WARNINGS: usize = 8;
+
+/// At this many `PeerLink`s, those that are disconnected and lead to a node missing from the
+/// `PeerDirectory` are dropped.
+const LINK_PRUNE_THRESHOLD: usize = 1_024;
+
+/// The links to all nodes that this one has called or been dialled by.
+pub(crate) struct PeerLinks {
+    directory: Arc<PeerDirectory>,
+    peers: Mutex<BTreeMap<NodeId, Arc<PeerLink>>>,
+}
+
+impl PeerLinks {
+    pub(crate) fn new(directory: Arc<PeerDirectory>) -> Self {
+        let peers = Mutex::default();
+        Self { directory, peers }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<Arc<PeerLink>> {
+        self.lock().get(&node).cloned()
+    }
+
+    pub(crate) fn get_or_create(&self, node: NodeId) -> Arc<PeerLink> {
+        let mut peers = self.lock();
+        if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&node) {
+            peers.retain(|node, link| link.is_connected() || self.directory.entry(*node).is_some());
+        }
+        Arc::clone(
+            peers
+                .entry(node)
+                .or_insert_with(|| Arc::new(PeerLink::new(node))),
+        )
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<PeerLink>> {
+        self.lock().values().cloned().collect()
+    }
+
+    pub(crate) fn remove(&self, node: NodeId) -> Option<Arc<PeerLink>> {
+        self.lock().remove(&node)
+    }
+
+    pub(crate) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerLink>>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PeerLink {
+    node: NodeId,
+    state: Mutex<State>,
+    /// Incremented to wake the tasks that wait for `state` to change.
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Oldest first.
+    connections: Vec<Arc<Connection>>,
+    /// Whether the dial task, `dial_loop`, is running. It may be waiting to retry.
+    is_dialing: bool,
+    backoff: Backoff,
+    /// When the dial task gives up, unless another call needs a connection first.
+    dial_until: Option<Instant>,
+    /// Why the latest dial failed. Cleared when a connection is added or a new dial task starts.
+    last_failure: Option<DialFailure>,
+    /// Since when every dial has been refused (see `DialFailure`), not always for the same reason.
+    refused_since: Option<Instant>,
+    /// The failure reasons already logged as warnings since the last successful connection.
+    warned_reasons: BTreeSet<String>,
+}
+
+impl PeerLink {
+    fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            state: Mutex::default(),
+            changed: watch::Sender::new(0),
+        }
+    }
+
+    /// Sends a request on the newest connection. If that connection goes silent, the peer may have
+    /// restarted: dials a replacement, and fails the call once the replacement is open instead of
+    /// waiting for the timeout.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        connector: &Arc<Connector>,
+        service: Service,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, LinkError> {
+        let to = self.node;
+        let deadline = Instant::now() + timeout;
+        let connection = self.connect_until(deadline, connector).await?;
+        let timing = &connector.config().timing;
+        let mut call = pin!(connection.call(service, request));
+        let datagrams_before = connection.datagrams_received();
+        loop {
+            let next_check = deadline.min(Instant::now() + timing.redial_after_silence);
+            match timeout_at(next_check, &mut call).await {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(detail)) => return Err(LinkError::Unreachable { to, detail }),
+                Err(_) if next_check == deadline => break,
+                Err(_) => {}
+            }
+            // A live peer acknowledges the request's packets promptly, so some datagram should have
+            // arrived by now. While working on the request it may send only keep-alives, so later
+            // silence counts only once a keep-alive is overdue.
+            let is_silent = connection.datagrams_received() == datagrams_before
+                || connection
+                    .is_silent_for(timing.keep_alive_interval + timing.redial_after_silence);
+            if is_silent {
+                if self.has_newer_connection(&connection) {
+                    return Err(self.unreachable("the connection went silent and was replaced"));
+                }
+                // Force a dial, although the silent connection is still open.
+                self.ensure_dialing(connector, true);
+            }
+        }
+        // The call has timed out. Replace a silent connection for the sake of later calls.
+        if connection.is_silent_for(timing.redial_after_silence) {
+            self.ensure_dialing(connector, true);
+        }
+        Err(self.timed_out(timeout))
+    }
+
+    fn has_newer_connection(&self, connection: &Arc<Connection>) -> bool {
+        self.newest_connection()
+            .is_some_and(|newest| !Arc::ptr_eq(&newest, connection))
+    }
+
+    /// Opens a unidirectional stream to `service`, for frames that get no response.
+    pub(crate) async fn open_one_way(
+        self: &Arc<Self>,
+        connector: &Arc<Connector>,
+        service: Service,
+        timeout: Duration,
+    ) -> Result<OneWaySender, LinkError> {
+        let deadline = Instant::now() + timeout;
+        let connection = self.connect_until(deadline, connector).await?;
+        let opening = timeout_at(deadline, connection.open_one_way(service));
+        opening.await.map_err(|_| self.timed_out(timeout))?
+    }
+
+    async fn connect_until(
+        self: &Arc<Self>,
+        deadline: Instant,
+        connector: &Arc<Connector>,
+    ) -> Result<Arc<Connection>, LinkError> {
+        match timeout_at(deadline, self.connect(connector)).await {
+            Ok(result) => result,
+            // Not `Timeout`, because no request was sent. Callers must back off rather than retry
+            // at once.
+            Err(_) => Err(self.unreachable("still connecting")),
+        }
+    }
+
+    /// Returns the newest open connection, or waits for the result of the next dial.
+    async fn connect(
+        self: &Arc<Self>,
+        connector: &Arc<Connector>,
+    ) -> Result<Arc<Connection>, LinkError> {
+        let mut changed = self.changed.subscribe();
+        if let Some(connection) = self.newest_connection() {
+            return Ok(connection);
+        }
+        // If the dial task's last attempt failed, report that failure without waiting.
+        if let Some(failure) = self.ensure_dialing(connector, false) {
+            return Err(self.unreachable(&failure.detail));
+        }
+        loop {
+            changed.borrow_and_update();
+            if let Some(connection) = self.newest_connection() {
+                return Ok(connection);
+            }
+            let last_failure = {
+                let state = self.lock();
+                state
+                    .last_failure
+                    .clone()
+                    .filter(|_| state.connections.is_empty())
+            };
+            if let Some(failure) = last_failure {
+                return Err(self.unreachable(&failure.detail));
+            }
+            if changed.changed().await.is_err() {
+                return Err(self.unreachable("the transport has stopped"));
+            }
+        }
+    }
+
+    /// Discards closed connections and returns the newest remaining one.
+    fn newest_connection(&self) -> Option<Arc<Connection>> {
+        let mut state = self.lock();
+        state.connections.retain(|connection| connection.is_open());
+        state.connections.last().cloned()
+    }
+
+    /// Starts the dial task or extends its lifetime. Returns the last failure if the task was
+    /// already running. With `force`, a new task dials once even if a connection is open.
+    fn ensure_dialing(
+        self: &Arc<Self>,
+        connector: &Arc<Connector>,
+        force: bool,
+    ) -> Option<DialFailure> {
+        let mut state = self.lock();
+        state.dial_until = Some(Instant::now() + KEEP_DIALING_FOR);
+        if state.is_dialing {
+            return state.last_failure.clone();
+        }
+        state.is_dialing = true;
+        state.last_failure = None;
+        state.refused_since = None;
+        let (link, dialer) = (Arc::clone(self), Arc::clone(connector));
+        connector
+            .tasks()
+            .spawn(async move { link.dial_loop(&dialer, force).await });
+        None
+    }
+
+    /// Dials until a connection is open or none has been needed for `KEEP_DIALING_FOR`.
+    async fn dial_loop(&self, connector: &Connector, mut force: bool) {
+        loop {
+            if !force && self.newest_connection().is_some() {
+                break;
+            }
+            let failure = match connector.dial(self.node).await {
+                Ok(connection) => {
+                    self.add_connection(connection);
+                    break;
+                }
+                Err(failure) => failure,
+            };
+            force = false;
+            // Do not retry if a connection is open; the peer may have dialled in the meantime.
+            if self.newest_connection().is_some() {
+                break;
+            }
+            let timing = &connector.config().timing;
+            let max_delay = if failure.is_persistent {
+                timing.max_refused_backoff
+            } else {
+                timing.max_backoff
+            };
+            let delay = {
+                let mut state = self.lock();
+                self.record_failure(&mut state, &failure);
+                // Jitter keeps nodes that failed together from redialling together.
+                let jitter = 0.5 + connector.next_jitter() / 2.0;
+                state.backoff.next_delay_up_to(max_delay).mul_f64(jitter)
+            };
+            self.notify_changed();
+            let mut changed = self.changed.subscribe();
+            changed.mark_unchanged();
+            // An incoming connection or `dial_now` ends the delay early.
+            let _ = tokio::time::timeout(delay, changed.changed()).await;
+            let mut state = self.lock();
+            if state.dial_until.is_none_or(|until| until < Instant::now()) {
+                state.is_dialing = false;
+                return;
+            }
+        }
+        self.lock().is_dialing = false;
+    }
+
+    /// Stores and logs a failure. An unreachable peer is logged at debug level. A refusal is a
+    /// warning only once refusals have lasted for `REFUSAL_WARN_DELAY`, because a node that is
+    /// still joining refuses briefly too.
+    fn record_failure(&self, state: &mut State, failure: &DialFailure) {
+        let now = Instant::now();
+        let since = state.refused_since.filter(|_| failure.is_persistent);
+        let persists = now.duration_since(since.unwrap_or(now)) >= REFUSAL_WARN_DELAY;
+        let is_new_reason = state.warned_reasons.len() < MAX_WARNINGS
+            && !state.warned_reasons.contains(&failure.detail);
+        if failure.is_persistent && persists && is_new_reason {
+            tracing::warn!(node = %self.node, detail = failure.detail, "cannot connect to peer");
+            state.warned_reasons.insert(failure.detail.clone());
+        } else {
+            tracing::debug!(node = %self.node, detail = failure.detail, "cannot connect to peer");
+        }
+        state.refused_since = failure.is_persistent.then_some(since.unwrap_or(now));
+        state.last_failure = Some(failure.clone());
+    }
+
+    /// Adds a connection dialled by either side, and closes those to older incarnations of the
+    /// node, that is, from before it restarted or rejoined.
+    pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
+        tracing::debug!(node = %self.node, name = %connection.peer.name, "connected");
+        {
+            let mut state = self.lock();
+            state.backoff.reset();
+            state.last_failure = None;
+            state.refused_since = None;
+            state.warned_reasons.clear();
+            let incarnation = connection.peer.incarnation;
+            for older in state
+                .connections
+                .iter()
+                .filter(|existing| existing.peer.incarnation < incarnation)
+            {
+                older.close(
+                    CloseCode::Replaced,
+                    "superseded by a newer incarnation of the node",
+                );
+            }
+            state.connections.retain(|connection| connection.is_open());
+            state.connections.push(connection);
+            if state.connections.len() > MAX_CONNECTIONS {
+                let oldest = state.connections.remove(0);
+                oldest.close(CloseCode::Replaced, "replaced by newer connections");
+            }
+        }
+        self.notify_changed();
+    }
+
+    /// Resets the backoff and wakes the dial task, if it is waiting to retry.
+    pub(crate) fn dial_now(&self) {
+        self.lock().backoff.reset();
+        self.notify_changed();
+    }
+
+    /// Closes all connections to the node.
+    pub(crate) fn close(&self, code: CloseCode, reason: &str) {
+        let connections = std::mem::take(&mut self.lock().connections);
+        for connection in connections {
+            connection.close(code, reason);
+        }
+    }
+
+    /// Returns why the last dial failed, if that failure was persistent.
+    pub(crate) fn persistent_refusal(&self) -> Option<String> {
+        let state = self.lock();
+        let failure = state
+            .last_failure
+            .as_ref()
+            .filter(|failure| failure.is_persistent);
+        failure.map(|failure| failure.detail.clone())
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.newest_connection().is_some()
+    }
+
+    fn notify_changed(&self) {
+        self.changed
+            .send_modify(|count| *count = count.wrapping_add(1));
+    }
+
+    fn timed_out(&self, timeout: Duration) -> LinkError {
+        LinkError::Timeout {
+            to: self.node,
+            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+
+    fn unreachable(&self, detail: &str) -> LinkError {
+        LinkError::Unreachable {
+            to: self.node,
+            detail: detail.to_owned(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

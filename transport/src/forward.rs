@@ -1,0 +1,79 @@
+//! The interface between the transport and the broker for MQTT messages that other nodes forward to
+//! this one.
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_model::ids::Origin;
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+
+use crate::endpoint::Transport;
+use crate::rpc::one_way::OneWayReceiver;
+use crate::rpc::relay::read_origin;
+use crate::rpc::service::{KnownPeer, Service};
+
+/// The path by which a stream reached this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamRoute {
+    Direct,
+    /// Relayed by a core (a node that runs Raft), because the sender cannot reach this node.
+    Relayed,
+}
+
+/// The broker's side of message forwarding between nodes. The handler outlives the transport, which
+/// may be replaced when the node rejoins the cluster.
+pub trait ForwardHandler: Send + Sync + 'static {
+    /// Makes the handler use `transport`, replacing any previous one.
+    fn set_transport(&self, transport: &Transport);
+
+    /// Consumes a stream of messages from another node. `from` is that node's ID and incarnation
+    /// (restart counter). Completes when the stream ends.
+    fn receive(
+        &self,
+        from: Origin,
+        route: StreamRoute,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()>;
+
+    /// Returns the state of each of `clients` that this node serves.
+    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>>;
+}
+
+/// Passes an incoming stream, direct or relayed, to `handler` together with its original sender.
+/// Streams for other services are dropped.
+pub async fn dispatch_forwarded(
+    handler: Arc<dyn ForwardHandler>,
+    peer: KnownPeer,
+    service: Service,
+    mut stream: OneWayReceiver,
+) {
+    let source = match service {
+        Service::Messages => Some((peer.origin(), StreamRoute::Direct)),
+        // Here `peer` is the relaying core, and the stream's first frame names the original sender.
+        Service::Relayed => read_origin(&mut stream)
+            .await
+            .map(|from| (from, StreamRoute::Relayed)),
+        _ => None,
+    };
+    if let Some((from, route)) = source {
+        handler.receive(from, route, stream).await;
+    }
+}
+
+/// A handler that drops incoming streams and reports no clients.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct NoForwarding;
+
+impl ForwardHandler for NoForwarding {
+    fn set_transport(&self, _: &Transport) {}
+
+    fn receive(&self, _: Origin, _: StreamRoute, _: OneWayReceiver) -> BoxFuture<'static, ()> {
+        std::future::ready(()).boxed()
+    }
+
+    fn describe_clients(&self, _: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+}
