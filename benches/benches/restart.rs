@@ -61,7 +61,6 @@ async fn run() {
 /// Starts the core on the data in `directory`. `incarnation` must increase with every start.
 async fn start_core(directory: &Path, incarnation: u64) -> Core {
     let engine = Arc::new(SledEngine::open(&directory.join("raft")).unwrap());
-    // The last argument staggers election timeouts, which is irrelevant for a single node.
     let config = CoreConfig::new(NODE, Incarnation::new(incarnation));
     let network = MemoryNetwork::default();
     let link = network.link(NODE);

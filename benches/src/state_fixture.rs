@@ -52,8 +52,6 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         key: [0; 32],
         addresses: Vec::new(),
         version: "0.1.0".to_owned(),
-        // Staggers the Raft election timeouts; must be unique among the Raft members (cores).
-        election_slot: u32::try_from(id - 1).ok(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,
         // The node is not leaving the cluster.

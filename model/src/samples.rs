@@ -17,8 +17,6 @@ pub(crate) fn member(id: u64, name: &str) -> Member {
         key: [id as u8; 32],
         addresses: vec!["10.0.0.1:4370".to_owned()],
         version: "0.1.0".to_owned(),
-        // Staggers the Raft election timeouts; must be unique among the cores.
-        election_slot: Some((id - 1) as u32),
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -39,8 +39,6 @@ fn member(id: u64) -> Member {
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         version: "0.1.0".to_owned(),
-        // Staggers the cores' election timeouts.
-        election_slot: Some(u32::try_from(id - 1).unwrap()),
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
@@ -52,7 +50,6 @@ fn member(id: u64) -> Member {
 /// Starts one core that stores its data in sled, with real fsyncs.
 pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> BenchCore {
     let engine = SledEngine::open(dir).unwrap();
-    // Staggers the cores' election timeouts; must be unique and start at 0.
     let core = Core::start(
         CoreConfig::new(NodeId::new(id), Incarnation::new(1)),
         Arc::new(engine),

@@ -69,9 +69,6 @@ fn two_node_view() -> ClusterView {
             key: [0; 32],
             addresses: Vec::new(),
             version: String::new(),
-            // Only Raft members have an election slot; a replicant serves MQTT clients outside
-            // Raft.
-            election_slot: None,
             incarnation: Incarnation::new(incarnation),
             liveness: Liveness::Up,
             retiring: false,

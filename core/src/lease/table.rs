@@ -247,7 +247,6 @@ mod tests {
             key: [0; 32],
             addresses: Vec::new(),
             version: String::new(),
-            election_slot: None,
             incarnation: Incarnation::new(1),
             liveness: Liveness::Up,
             retiring: false,

@@ -369,23 +369,12 @@ impl Joiner {
         if self.pending_join(node).is_none() {
             return Err(JoinError::Cancelled);
         }
-        self.build_membership(client.request_admission().await?, pending.node)
+        Ok(self.build_membership(client.request_admission().await?, pending.node))
     }
 
-    fn build_membership(
-        &self,
-        grant: AdmissionGrant,
-        node: NodeId,
-    ) -> Result<Membership, JoinError> {
-        // The election slot is a number, unique to each core, that staggers the cores' election
-        // timeouts.
-        let Some(election_slot) = grant.election_slot else {
-            return Err(JoinError::Node(String::from(
-                "the cluster assigned no election slot",
-            )));
-        };
+    fn build_membership(&self, grant: AdmissionGrant, node: NodeId) -> Membership {
         let settings = &self.context.settings;
-        Ok(Membership {
+        Membership {
             cluster: grant.cluster,
             // The cluster's actual name may differ from the name in this node's configuration, so
             // both are recorded.
@@ -393,11 +382,10 @@ impl Joiner {
             configured_cluster_name: settings.cluster_name.clone(),
             node,
             roles: settings.roles,
-            election_slot,
             stage: MemberStage::Joining,
             credentials: grant.credentials,
             peers: grant.peers,
-        })
+        }
     }
 
     /// Ends the join with `error`; the node keeps its old identity. Returns `false`, and leaves the

@@ -13,7 +13,7 @@ use quorate_model::protocol::frame::{self, Format, FrameError};
 use quorate_transport::admission::{PeerHint, StoredCredentials};
 use rkyv::{Archive, Deserialize, Serialize};
 
-const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 1);
+const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 2);
 
 /// Everything a node knows about itself before it reads the replicated state. It is written as a
 /// whole, so every change is atomic.
@@ -89,8 +89,6 @@ pub struct Membership {
     pub node: NodeId,
     /// Whether the node is a core only, or also serves MQTT clients.
     pub roles: Roles,
-    /// Staggers this core's election timeout: a lower slot starts an election sooner.
-    pub election_slot: u32,
     pub stage: MemberStage,
     pub credentials: StoredCredentials,
     /// The last known addresses of the other cores.

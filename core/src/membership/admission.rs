@@ -279,12 +279,9 @@ impl AdmissionService {
         let certificate = authority
             .issue(&identity, &key, self.context.clock.now())
             .map_err(unavailable)?;
-        let member = state.view().member(candidate.id);
         Ok(Admitted {
             cluster: cluster.id,
             cluster_name: cluster.name.clone(),
-            // A core with a lower slot starts a Raft election sooner.
-            election_slot: member.and_then(|member| member.election_slot),
             certificate: certificate.to_vec(),
             authorities: trusted_authorities(state),
             peers: core_peers(state, candidate.id),

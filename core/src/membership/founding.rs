@@ -68,8 +68,6 @@ pub(crate) fn founding_membership(
         configured_cluster_name: context.settings.cluster_name.clone(),
         node,
         roles: context.settings.roles,
-        // Slots stagger the cores' election timeouts; the founder takes the first.
-        election_slot: 0,
         // Keep the CA's key until it is committed to the cluster state.
         stage: MemberStage::Forming(SecretKey::new(authority.key_bytes().to_vec())),
         credentials: StoredCredentials {
@@ -154,8 +152,6 @@ fn initial_commands(
         key: *node_key.public().bytes(),
         addresses: settings.advertise.clone(),
         version: settings.version.clone(),
-        // The slot staggers the election timeouts of the cores.
-        election_slot: Some(membership.election_slot),
         retiring: false,
         incarnation,
         liveness: Liveness::Up,

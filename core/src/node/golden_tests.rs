@@ -57,8 +57,6 @@ fn sample_identity() -> NodeIdentity {
             configured_cluster_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
-            // Staggers the election timeouts of the cores.
-            election_slot: 2,
             // The node is founding the cluster, and holds the key of its CA.
             stage: MemberStage::Forming(SecretKey::new(vec![1, 2, 3])),
             credentials: StoredCredentials {
@@ -108,7 +106,6 @@ fn admitted_response() -> AdmissionResponse {
     AdmissionResponse::Admitted(Box::new(Admitted {
         cluster: ClusterId::new(9),
         cluster_name: ClusterName::new("quorate").unwrap(),
-        election_slot: Some(1),
         certificate: vec![1, 2],
         authorities: vec![(2, vec![3]), (1, vec![4])],
         peers: vec![sample_peer()],
@@ -160,7 +157,7 @@ fn assert_golden(file: &str, bytes: &[u8]) {
 
 #[test]
 fn encodings_match_golden_files() {
-    assert_golden("identity.v1.bin", &sample_identity().encode());
+    assert_golden("identity.v2.bin", &sample_identity().encode());
     assert_golden("application.v1.bin", &admit_request().encode());
     assert_golden("cores.v1.bin", &cores_response().encode());
     assert_golden("admitted.v1.bin", &admitted_response().encode());

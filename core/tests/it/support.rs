@@ -87,7 +87,6 @@ pub(crate) fn member(id: u64) -> Member {
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         version: "0.1.0".to_owned(),
-        election_slot: Some(u32::try_from(id - 1).unwrap()),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
         retiring: false,

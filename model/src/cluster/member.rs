@@ -21,9 +21,6 @@ pub struct Member {
     pub key: [u8; NODE_KEY_BYTES],
     pub addresses: Vec<String>,
     pub version: String,
-    /// Staggers election timeouts: a core with a lower slot starts a Raft election sooner. Unique
-    /// among cores, `None` for other nodes, and fixed for as long as the node is a member.
-    pub election_slot: Option<u32>,
     /// Increases whenever the node restarts or rejoins. Requests from earlier incarnations are
     /// rejected.
     pub incarnation: Incarnation,

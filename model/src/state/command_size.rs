@@ -169,7 +169,6 @@ mod tests {
             key: [1; 32],
             addresses: vec![text(), String::new(), text()],
             version: text(),
-            election_slot: Some(0),
             incarnation: Incarnation::new(1),
             liveness: Liveness::Up,
             retiring: false,

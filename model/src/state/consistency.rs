@@ -6,10 +6,9 @@
 //! routes of persistent sessions, whose messages go through a replicated *message log*, are held by
 //! pseudo node IDs instead of real nodes.
 
-use crate::cluster::rules::find_invalid_slot;
 use crate::cluster::token::TokenRole;
 use crate::ids::{Incarnation, NodeId};
-use crate::limits::{MAX_AUTHORITIES, MAX_EVENTS, MAX_TOKENS};
+use crate::limits::{MAX_AUTHORITIES, MAX_CORES, MAX_EVENTS, MAX_TOKENS};
 use crate::state::Progress;
 use crate::state::core_tables::CoreRows;
 use crate::state::session_index;
@@ -30,8 +29,7 @@ pub(super) fn find_violation(
 }
 
 /// - Each member (node of the cluster) is stored under its own ID.
-/// - Each core, and no other node, has a unique *election slot*: its rank in the order of election
-///   timeouts.
+/// - There are at most `MAX_CORES` cores.
 /// - No member has a tombstone, the record of a removed node.
 fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (node, member) in view.members.iter() {
@@ -42,11 +40,10 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
             ));
         }
     }
-    if let Some(member) = find_invalid_slot(view.members.iter().map(|(_, member)| member)) {
-        let (node, roles, slot) = (member.id, member.roles, member.election_slot);
-        return Some(format!(
-            "node {node} with roles {roles} has invalid election slot {slot:?}"
-        ));
+    let members = view.members.iter();
+    let cores = members.filter(|(_, member)| member.roles.is_core()).count();
+    if cores > MAX_CORES {
+        return Some(format!("too many cores: {cores}"));
     }
     for (node, _) in core.tombstones.iter() {
         if view.members.contains(node) {

@@ -87,11 +87,9 @@ impl Reply {
 pub enum Rejection {
     #[error("the cluster is already formed")]
     AlreadyFormed,
-    /// The cluster's first members are invalid. A core is a Raft member, and its election slot
-    /// staggers its election timeout.
     #[error(
-        "invalid founders: a cluster needs 1 to {MAX_CORES} live cores with distinct election \
-         slots below {MAX_CORES}; all founders need unique IDs and names, and none may be leaving"
+        "invalid founders: a cluster needs 1 to {MAX_CORES} live cores; all founders need unique \
+         IDs and names, and none may be leaving"
     )]
     InvalidFounders,
     #[error("{0}")]

@@ -30,8 +30,7 @@ use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
 use crate::topic::filter::TopicFilter;
 
-/// The nodes of the cluster. A member's `election_slot` staggers its Raft election timeout, and
-/// `retiring` means that it is leaving.
+/// The nodes of the cluster.
 pub(crate) struct Members;
 /// The client IDs, users and addresses that may not connect.
 pub(crate) struct Bans;
@@ -80,7 +79,6 @@ impl Schema for Members {
         hasher.write_bytes(&member.key);
         hash_addresses(&member.addresses, hasher);
         hasher.write_str(&member.version);
-        hasher.write_option(member.election_slot.map(u64::from));
         hasher.write_u64(member.incarnation.get());
         hasher.write_option(match member.liveness {
             Liveness::Up => None,

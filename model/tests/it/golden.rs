@@ -63,8 +63,6 @@ fn member(id: u64, roles: Roles) -> Member {
         key: [id as u8; 32],
         addresses: vec![format!("10.0.0.{id}:4370"), "[2001:db8::1]:4370".into()],
         version: "0.1.0".into(),
-        // Staggers the cores' election timeouts.
-        election_slot: roles.is_core().then_some(id as u32 - 1),
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,

@@ -68,9 +68,6 @@ pub struct Applicant<'a> {
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// A number, unique to each core, that staggers the Raft election timeouts: a core with a lower
-    /// slot starts an election sooner. `None` if the admitted node is not a core.
-    pub election_slot: Option<u32>,
     pub credentials: StoredCredentials,
     /// The last known addresses of the cluster's cores.
     pub peers: Vec<PeerHint>,
@@ -290,16 +287,9 @@ impl<'a> AdmissionClient<'a> {
     /// Builds the grant from the core's response. Validates it first, because the caller will
     /// replace the node's current identity with it.
     fn build_grant(&self, admitted: Admitted) -> Result<AdmissionGrant, AdmissionError> {
-        let is_core = self.applicant.candidate.roles.is_core();
-        if is_core && admitted.election_slot.is_none() {
-            return Err(
-                self.invalid_response("no election slot was assigned, but a core needs one")
-            );
-        }
         let grant = AdmissionGrant {
             cluster: admitted.cluster,
             cluster_name: admitted.cluster_name,
-            election_slot: admitted.election_slot,
             credentials: StoredCredentials {
                 key: self.applicant.key.clone(),
                 certificate: admitted.certificate,

@@ -75,9 +75,6 @@ pub struct KnownCores {
 pub struct Admitted {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// Staggers Raft election timeouts: a core with a lower slot starts an election sooner. `None`
-    /// if the admitted node is not a core.
-    pub election_slot: Option<u32>,
     pub certificate: Vec<u8>,
     /// The trusted CAs as `(serial, certificate)`, where the serial increases with each new CA of
     /// the cluster. The first in the list issued the member's `certificate`.

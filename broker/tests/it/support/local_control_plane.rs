@@ -298,8 +298,6 @@ fn founder() -> Member {
         key: [1; 32],
         addresses: vec!["127.0.0.1:4370".to_owned()],
         version: "0.1.0".to_owned(),
-        // The node's place in the order of Raft election timeouts.
-        election_slot: Some(0),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
         // The node is not leaving the cluster.

@@ -271,12 +271,10 @@ async fn join_sends_no_credentials_to_a_replicant() {
 #[tokio::test(flavor = "multi_thread")]
 async fn joiner_rejects_invalid_admission_responses() {
     type Corruption = fn(&mut Admitted, &CertificateAuthority, &Candidate);
-    let corruptions: [Corruption; 6] = [
+    let corruptions: [Corruption; 5] = [
         |admitted, _, _| admitted.cluster = ClusterId::new(78),
         |admitted, _, _| admitted.certificate = vec![1, 2, 3],
         |admitted, _, _| admitted.authorities.clear(),
-        // Every core needs a slot, which staggers its Raft election timeout.
-        |admitted, _, _| admitted.election_slot = None,
         |admitted, authority, candidate| {
             let other_key = NodeKey::generate().unwrap().public();
             admitted.certificate = issue_certificate(authority, candidate.id, &other_key);
@@ -329,7 +327,6 @@ fn valid_admission(authority: &CertificateAuthority, candidate: &Candidate) -> A
     Admitted {
         cluster: CLUSTER,
         cluster_name: ClusterName::new("fake").unwrap(),
-        election_slot: Some(1),
         certificate: issue_certificate(authority, candidate.id, &key),
         // The trusted CAs, each with its serial number.
         authorities: vec![(1, authority.certificate().to_vec())],

@@ -251,8 +251,6 @@ then join again to be admitted as a new node"
         let members: Vec<_> = (1..=MAX_MEMBERS as u64)
             .map(|id| Member {
                 roles: Roles::Replicant,
-                // Only cores have a slot, which staggers their election timeouts.
-                election_slot: None,
                 ..member(id, &format!("n{id}@h"))
             })
             .collect();

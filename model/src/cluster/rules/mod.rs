@@ -4,7 +4,7 @@
 //! use the rules to decide which commands to propose.
 //!
 //! - `bootstrap`: how new cores agree on which of them creates the cluster.
-//! - `join`, `token`, `slot`: admitting a node and assigning the slot that staggers its elections.
+//! - `join`, `token`: admitting a node.
 //! - `leave`, `autoclean`: removing a node without losing the quorum.
 //! - `reconcile`: moving the Raft voters and learners towards the member table.
 //! - `claim`: which node owns an MQTT client ID.
@@ -15,7 +15,6 @@ mod claim;
 mod join;
 mod leave;
 mod reconcile;
-mod slot;
 mod token;
 
 pub use autoclean::{AutocleanPolicy, members_to_autoclean};
@@ -24,5 +23,4 @@ pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
 pub use join::{JoinRefusal, check_join};
 pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
 pub use reconcile::{RaftMembership, ReconcileStep, next_step};
-pub(crate) use slot::{find_invalid_slot, lowest_free_slot};
 pub use token::{TokenRefusal, check_token};

@@ -85,9 +85,6 @@ pub(super) fn add_member(
     }
     // A join token for a core admits only one node. Other credentials stay usable.
     tokens::consume_credential(tx, id, credential);
-    let is_core = roles.is_core();
-    // Each core has a unique slot number, which staggers the cores' election timeouts.
-    let election_slot = is_core.then(|| rules::lowest_free_slot(tx.view.members()));
     tx.emit(Change::MemberSet(Member {
         id,
         name: name.clone(),
@@ -95,7 +92,6 @@ pub(super) fn add_member(
         key,
         addresses,
         version,
-        election_slot,
         incarnation: Incarnation::new(0),
         liveness: Liveness::Down { since: tx.time },
         retiring: false,
@@ -273,10 +269,8 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
         .iter()
         .filter(|member| member.roles.is_core())
         .count();
-    // Each core, and no other node, must have an election slot of its own.
-    let slots_valid = rules::find_invalid_slot(founders.iter()).is_none();
     let within_limits = core_count <= MAX_CORES && founders.len() <= MAX_MEMBERS;
-    if all_distinct && all_valid && core_count > 0 && slots_valid && within_limits {
+    if all_distinct && all_valid && core_count > 0 && within_limits {
         Ok(())
     } else {
         Err(Rejection::InvalidFounders)

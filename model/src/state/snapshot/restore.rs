@@ -193,7 +193,7 @@ mod tests {
     use crate::cluster::member::{Member, Roles};
     use crate::cluster::token::{Token, TokenRole};
     use crate::ids::{Epoch, Incarnation, Origin, Timestamp, TokenId};
-    use crate::limits::{MAX_EVENTS, MAX_TOKENS};
+    use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
     use crate::samples::member;
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
@@ -234,11 +234,10 @@ mod tests {
         state.core.rows.events.insert(key, event);
     }
 
-    fn set_member(state: &mut ClusterState, id: u64, roles: Roles, election_slot: Option<u32>) {
+    fn set_member(state: &mut ClusterState, id: u64, roles: Roles) {
         let name = format!("core{id}@host");
         state.view.apply_change(&Change::MemberSet(Member {
             roles,
-            election_slot,
             ..member(id, &name)
         }));
     }
@@ -247,7 +246,7 @@ mod tests {
     /// detect it.
     #[test]
     fn inconsistent_snapshot_is_rejected() {
-        let corruptions: [fn(&mut ClusterState); 14] = [
+        let corruptions: [fn(&mut ClusterState); 12] = [
             // A member that is also recorded as removed.
             |state| {
                 let tombstones = &mut state.core.rows.tombstones;
@@ -273,11 +272,8 @@ mod tests {
                     .view
                     .apply_change(&Change::RouteAdded { origin, filter });
             },
-            // Election slots (unique numbers that stagger the cores' election timeouts): a
-            // duplicate, a core without one, and a non-core with one.
-            |state| set_member(state, 2, Roles::Core, Some(0)),
-            |state| set_member(state, 2, Roles::Both, None),
-            |state| set_member(state, 2, Roles::Replicant, Some(1)),
+            // Too many cores.
+            |state| (1..=MAX_CORES as u64 + 1).for_each(|id| set_member(state, id, Roles::Core)),
             // Join tokens: one used by an unknown node, a reusable one (for non-cores) that is
             // marked as used, and too many.
             |state| set_token(state, 1, token(TokenRole::Core, Some(9))),
@@ -302,8 +298,8 @@ mod tests {
         };
         for corrupt in corruptions {
             let mut state = ClusterState::new(7);
-            set_member(&mut state, 1, Roles::Core, Some(0));
-            set_member(&mut state, 3, Roles::Replicant, None);
+            set_member(&mut state, 1, Roles::Core);
+            set_member(&mut state, 3, Roles::Replicant);
             set_token(&mut state, 3, token(TokenRole::Core, Some(1)));
             assert!(round_trip(&state).is_ok());
             corrupt(&mut state);

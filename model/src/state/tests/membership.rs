@@ -1,9 +1,8 @@
-//! Tests of membership commands in the cluster state machine: joining, election slots, leaving,
-//! lease expiry and the event log.
+//! Tests of membership commands in the cluster state machine: joining, leaving, lease expiry and
+//! the event log.
 //!
-//! Cores run Raft, and each has a unique slot that staggers its elections; replicants only serve
-//! clients. A node leaves in two steps: it is marked as retiring, then removed. A node whose lease
-//! the leader no longer renews is marked down. A revision is the index of a Raft entry.
+//! A node leaves in two steps: it is marked as retiring, then removed. A node whose lease the
+//! leader no longer renews is marked down.
 //!
 //! `TestCluster::formed` has cores 1 and 2. `execute` and `submit` take the sender's node ID and
 //! incarnation (restart counter) first. Each line of `event_log` starts with the node that
@@ -63,11 +62,6 @@ fn voters(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 impl TestCluster {
-    fn slot(&self, id: u64) -> Option<u32> {
-        let member = self.state.view().member(NodeId::new(id));
-        member.unwrap().election_slot
-    }
-
     fn is_retiring(&self, id: u64) -> bool {
         let member = self.state.view().member(NodeId::new(id));
         member.unwrap().retiring
@@ -79,26 +73,6 @@ impl TestCluster {
         self.state.apply_voters(revision, voters(ids));
         self.state.validate();
     }
-}
-
-#[test]
-fn a_core_gets_the_lowest_free_slot_and_keeps_it() {
-    let mut cluster = TestCluster::formed();
-    for id in [3, 4] {
-        assert_eq!(cluster.execute(1, 1, join(core(id))), Reply::Done);
-    }
-    let mut replicant = core(9);
-    replicant.roles = Roles::Replicant;
-    assert_eq!(cluster.execute(1, 1, join(replicant)), Reply::Done);
-    let slots = [1, 2, 3, 4, 9].map(|id| cluster.slot(id));
-    assert_eq!(slots, [Some(0), Some(1), Some(2), Some(3), None]);
-
-    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
-    let mut both = core(5);
-    both.roles = Roles::Both;
-    assert_eq!(cluster.execute(1, 1, join(both)), Reply::Done);
-    assert_eq!(cluster.slot(5), Some(1));
-    assert_eq!(cluster.slot(4), Some(3));
 }
 
 #[test]
@@ -138,15 +112,12 @@ fn core_count_is_limited() {
         cluster.execute(1, 1, join(core(max_cores + 1))),
         Reply::Done
     );
-    assert_eq!(cluster.slot(max_cores + 1), Some(1));
 }
 
 #[test]
-fn founders_need_valid_slots_and_must_not_be_leaving() {
-    // A core needs a unique slot below `MAX_CORES`, and a replicant must have none.
-    let founder = |id: u64, roles, election_slot| Member {
+fn founders_are_limited_and_must_not_be_leaving() {
+    let founder = |id: u64, roles| Member {
         roles,
-        election_slot,
         ..member(id, &format!("core{id}@h"))
     };
     let form = |founders: Vec<Member>| {
@@ -166,20 +137,19 @@ fn founders_need_valid_slots_and_must_not_be_leaving() {
         retiring: true,
         ..founder
     };
-    let out_of_range = Some(MAX_CORES as u32);
     let rejected = Reply::Rejected(Rejection::InvalidFounders);
-    let first = || founder(1, Roles::Core, Some(4));
-    for (second, expected) in [
-        (founder(2, Roles::Core, Some(0)), Reply::Done),
-        (founder(2, Roles::Replicant, None), Reply::Done),
-        (founder(2, Roles::Core, Some(4)), rejected.clone()),
-        (founder(2, Roles::Both, None), rejected.clone()),
-        (founder(2, Roles::Core, out_of_range), rejected.clone()),
-        (founder(2, Roles::Replicant, Some(1)), rejected.clone()),
-        (leaving(founder(2, Roles::Core, Some(0))), rejected.clone()),
-        (leaving(founder(2, Roles::Replicant, None)), rejected),
+    let max_cores = MAX_CORES as u64;
+    // `others` cores precede the last founder.
+    for (others, last, expected) in [
+        (max_cores - 1, founder(99, Roles::Core), &Reply::Done),
+        (max_cores, founder(99, Roles::Replicant), &Reply::Done),
+        (max_cores, founder(99, Roles::Core), &rejected),
+        (max_cores, founder(99, Roles::Both), &rejected),
+        (1, leaving(founder(99, Roles::Core)), &rejected),
+        (1, leaving(founder(99, Roles::Replicant)), &rejected),
     ] {
-        assert_eq!(form(vec![first(), second]), expected);
+        let cores = (1..=others).map(|id| founder(id, Roles::Core));
+        assert_eq!(&form(cores.chain([last]).collect()), expected);
     }
 }
 
@@ -227,7 +197,6 @@ fn retiring_core_keeps_its_record_until_removed() {
     }
     cluster.state = cluster.snapshot_round_trip();
     assert!(cluster.is_retiring(2));
-    assert_eq!(cluster.slot(2), Some(1));
 
     assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
     let not_a_member = Reply::Rejected(Rejection::NotAMember { node });

@@ -187,8 +187,6 @@ fn member(id: u64) -> Member {
         key: [id as u8; 32],
         addresses: vec![],
         version: "0.1.0".into(),
-        // Staggers the Raft election timeouts; must be unique among the cores.
-        election_slot: Some(id as u32 - 1),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
         // The node is not leaving the cluster.
