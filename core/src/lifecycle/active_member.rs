@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, select_all};
+use futures::future::{BoxFuture, join_all, select_all};
 use quinn::AsyncUdpSocket;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::message_log::LogLayout;
@@ -343,6 +343,17 @@ impl ActiveMember {
                 .propose_with_timeout(command, SHUTDOWN_TIMEOUT)
                 .await;
         }
+    }
+
+    /// Hands over every Raft group that this node leads, so that the other cores need not wait for
+    /// an election timeout after it stops. Best effort; takes at most one leader lease.
+    pub(crate) async fn transfer_leadership(&self) {
+        let shards = self.shards.all();
+        let mut transfers = vec![self.core().replica().group().transfer_leadership()];
+        for shard in &shards {
+            transfers.push(shard.replica.group().transfer_leadership());
+        }
+        join_all(transfers).await;
     }
 
     pub(crate) fn sync_generation(&self) -> SyncGeneration {

@@ -341,6 +341,7 @@ impl Lifecycle {
             let _membership_guard = self.lock_membership().await;
             if let Some(active) = self.active_member() {
                 active.report_down().await;
+                active.transfer_leadership().await;
             }
             self.stop_incarnation().await;
         }

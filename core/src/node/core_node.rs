@@ -150,8 +150,8 @@ impl CoreNode {
         self.context.failed().await
     }
 
-    /// Stops the node without leaving the cluster, and waits for its tasks and disk writes to
-    /// finish.
+    /// Hands over any Raft leadership, stops the node without leaving the cluster, and waits for
+    /// its tasks and disk writes to finish.
     pub async fn shutdown(&self) {
         self.lifecycle.shutdown().await;
     }

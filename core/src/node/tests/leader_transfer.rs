@@ -1,4 +1,4 @@
-//! Tests that the leader can transfer leadership and leave the cluster under write load.
+//! Tests that the leader transfers leadership before it leaves the cluster or stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,8 +8,9 @@ use quorate_model::topic::filter::TopicFilter;
 
 use super::support::{
     Node, TestMachine, member_names, start_and_join, start_single_node, wait_for_outcome,
+    wait_until,
 };
-use crate::metrics::Role;
+use crate::metrics::{CoreMetrics, Role};
 
 const WRITERS: usize = 32;
 
@@ -56,4 +57,41 @@ async fn leader_leaves_under_write_load() {
         node.shutdown().await;
     }
     leader.shutdown().await;
+}
+
+/// The node's view of each Raft group: the metadata group, then the shards.
+fn groups(node: &Node) -> Vec<CoreMetrics> {
+    let mut groups = vec![node.core().unwrap().metrics()];
+    groups.extend(node.shards());
+    groups
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_hands_over_before_it_stops() {
+    let machines = ["one", "two", "three"].map(TestMachine::new);
+    let leader = start_single_node(&machines[0]).await;
+    let mut followers = Vec::new();
+    for machine in &machines[1..] {
+        followers.push(start_and_join(machine, &machines[0], &leader).await);
+    }
+    wait_until("all cores vote in all groups", || {
+        let groups = groups(&leader);
+        let is_settled = |group: &CoreMetrics| {
+            group.voters.len() == machines.len() && !group.is_joint && group.leader.is_some()
+        };
+        groups.len() > 1 && groups.iter().all(is_settled)
+    })
+    .await;
+    let before = groups(&leader);
+    assert_eq!(before[0].role, Role::Leader);
+
+    leader.shutdown().await;
+
+    for index in 0..before.len() {
+        let leads = |node: &Node| groups(node)[index].role == Role::Leader;
+        assert!(followers.iter().any(leads), "group {index} has no leader");
+    }
+    for node in &followers {
+        node.shutdown().await;
+    }
 }
