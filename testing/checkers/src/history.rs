@@ -1,6 +1,5 @@
-//! The history of one run of the fault-injection harness, which tests a cluster of real broker
-//! nodes: client operations, injected faults and node observations. Checkers verify it after the
-//! run.
+//! The history of one run of the fault-injection harness or the simulator: client operations,
+//! injected faults and node observations. Checkers verify it after the run.
 //!
 //! A history is stored as one JSON [`Entry`] per line, ordered by a single monotonic clock. As in
 //! Jepsen, an operation is an `Invoke` event that is later completed by `Ok`, `Fail` or `Info`.
@@ -14,13 +13,13 @@ use thiserror::Error;
 pub type Micros = u64;
 
 /// An event and the time at which it was recorded.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
     pub at: Micros,
     pub event: Event,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
     /// Wall-clock time at the start of the run, for correlating the history with node logs.
@@ -67,7 +66,7 @@ pub enum Event {
 }
 
 /// An operation that a client performs. Connection IDs are unique within a run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
     Connect {
@@ -107,7 +106,7 @@ pub enum Action {
 }
 
 /// The result of a successful operation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Response {
     Done,
@@ -116,7 +115,7 @@ pub enum Response {
 }
 
 /// A published message or a will. Its `id` is unique within the run, even across restarts.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Message {
     pub id: String,
     pub topic: String,
@@ -125,7 +124,7 @@ pub struct Message {
 }
 
 /// A PUBLISH as a subscriber received it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ReceivedMessage {
     pub connection: u32,
     /// The message ID read from the payload. A corrupt payload yields an ID that was never sent.
@@ -138,7 +137,7 @@ pub struct ReceivedMessage {
 }
 
 /// The lifecycle of an injected fault.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultStage {
     Injected {
@@ -155,7 +154,7 @@ pub enum FaultStage {
 }
 
 /// How a fault affects its nodes, which determines the anomalies that checkers tolerate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultEffect {
     /// The process exits and loses its in-memory state.
@@ -169,7 +168,7 @@ pub enum FaultEffect {
 }
 
 /// The phases of a run, in chronological order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// The cluster has formed and clients start the workload.
@@ -187,7 +186,7 @@ pub enum Phase {
 }
 
 /// The route and client tables of the whole cluster, as listed by one node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct StateDump {
     pub node: String,
     /// Each topic filter with the nodes that have subscribers for it.

@@ -6,9 +6,8 @@
 //! - [`linearizable`]: general-purpose linearizability checkers.
 //! - [`rng`]: the seeded random number generator from which test plans are generated.
 //!
-//! The fault-injection harness in `jepsen/` checks its runs with this crate. The simulator inspects
-//! the cluster directly and needs only [`linearizable`] and [`rng`]. The crate is pure: the same
-//! history always produces the same verdict.
+//! The fault-injection harness in `jepsen/` and the simulator both check their runs with this
+//! crate. It is pure: the same history always produces the same verdict.
 
 pub mod history;
 pub mod indexed;

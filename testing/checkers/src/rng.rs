@@ -1,36 +1,29 @@
 //! Deterministic random number generator for the simulator and the fault-injection harness.
 //!
-//! Saved seeds and test plans must reproduce the same run indefinitely, so the algorithm
-//! (xoshiro256** seeded by splitmix64) is implemented here instead of depending on a library
-//! version.
+//! Saved seeds and test plans must reproduce the same run indefinitely. The output of xoshiro256**
+//! is fixed by its specification, but `rand`'s range sampling may change between releases, so that
+//! part is implemented here.
+
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::{SplitMix64, Xoshiro256StarStar};
 
 /// A seeded generator. [`fork`](Rng::fork) creates independent streams, so that an extra draw in
 /// one component does not change the numbers that other components see.
 #[derive(Debug, Clone)]
-pub struct Rng {
-    state: [u64; 4],
-}
+pub struct Rng(Xoshiro256StarStar);
 
 impl Rng {
     pub fn new(seed: u64) -> Self {
-        let mut mixer = seed;
-        Self {
-            state: [
-                splitmix(&mut mixer),
-                splitmix(&mut mixer),
-                splitmix(&mut mixer),
-                splitmix(&mut mixer),
-            ],
-        }
+        Self(Xoshiro256StarStar::seed_from_u64(seed))
     }
 
     /// Creates an independent stream identified by `seed` and a list of labels.
     pub fn derive(seed: u64, labels: &[u64]) -> Self {
-        let mut mixer = seed;
-        for label in labels {
-            mixer = splitmix(&mut mixer) ^ label.wrapping_mul(0x9E6C_63D0_876A_9A35);
-        }
-        Self::new(splitmix(&mut mixer))
+        let mix = |value| SplitMix64::seed_from_u64(value).next_u64();
+        let mixed = labels.iter().fold(seed, |mixed, label| {
+            mix(mixed) ^ label.wrapping_mul(0x9E6C_63D0_876A_9A35)
+        });
+        Self::new(mix(mixed))
     }
 
     /// Creates an independent stream seeded from this one.
@@ -39,12 +32,7 @@ impl Rng {
     }
 
     pub fn next_u64(&mut self) -> u64 {
-        let [s0, s1, s2, s3] = self.state;
-        let output = s1.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
-        let shifted = s1 << 17;
-        let (s2, s3) = (s2 ^ s0, s3 ^ s1);
-        self.state = [s0 ^ s3, s1 ^ s2, s2 ^ shifted, s3.rotate_left(45)];
-        output
+        self.0.next_u64()
     }
 
     /// Returns a number in `0..bound`. The bias of the multiplication is below 2^-32 for the bounds
@@ -85,14 +73,6 @@ impl Rng {
     }
 }
 
-fn splitmix(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut mixed = *state;
-    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    mixed ^ (mixed >> 31)
-}
-
 #[cfg(test)]
 mod tests {
     use super::Rng;
@@ -119,6 +99,7 @@ mod tests {
             [rng.next_u64(), rng.next_u64()],
             [0xb3f2_af6d_0fc7_10c5, 0x853b_5596_4736_4cea]
         );
+        assert_eq!(Rng::derive(7, &[1, 2]).next_u64(), 0x95dd_2a65_b1e3_1dca);
     }
 
     #[test]

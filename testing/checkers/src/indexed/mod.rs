@@ -136,6 +136,7 @@ impl IndexedHistory {
                     let node_of =
                         |id: &u32| self.connections.get(id).map(|connection| &connection.node);
                     sent.changed_node |= node_of(&sent.connection) != node_of(connection);
+                    sent.first_retransmitted_at.get_or_insert(at);
                     sent.retransmitted_at = Some(at);
                     sent.connection = *connection;
                 }
@@ -284,12 +285,14 @@ impl IndexedHistory {
     fn add_message(&mut self, at: Micros, connection: u32, message: &Message, is_will: bool) {
         let sent = SentMessage {
             message: message.clone(),
+            first_connection: connection,
             connection,
             sequence: self.messages.len(),
             sent_at: at,
             acknowledged_at: None,
             rejected_at: None,
             is_will,
+            first_retransmitted_at: None,
             retransmitted_at: None,
             changed_node: false,
         };
@@ -462,6 +465,19 @@ impl IndexedHistory {
 
     pub fn publisher_connection(&self, sent: &SentMessage) -> Option<&Connection> {
         self.connections.get(&sent.connection)
+    }
+
+    /// Whether the session is still connected at the end of the history.
+    pub fn is_connected(&self, session: &Session) -> bool {
+        let last = session.connections.last();
+        let last = last.and_then(|id| self.connections.get(id));
+        session.ended_at.is_none() && last.is_some_and(|connection| connection.closed.is_none())
+    }
+
+    pub fn connected_sessions(&self) -> impl Iterator<Item = &Session> {
+        self.sessions
+            .iter()
+            .filter(|session| self.is_connected(session))
     }
 
     /// The faults that affect any of `nodes` during `window`, including those that only cause

@@ -75,6 +75,7 @@ pub struct RequestedFilter {
 #[derive(Debug)]
 pub struct SentMessage {
     pub message: Message,
+    pub first_connection: u32,
     /// The connection on which it was most recently sent.
     pub connection: u32,
     /// Position in the send order of all messages of the run.
@@ -85,6 +86,7 @@ pub struct SentMessage {
     /// When the cluster rejected the message.
     pub rejected_at: Option<Micros>,
     pub is_will: bool,
+    pub first_retransmitted_at: Option<Micros>,
     /// When the client last retransmitted the message.
     pub retransmitted_at: Option<Micros>,
     /// Whether a retransmission went to a different node.

@@ -1,14 +1,13 @@
 //! Checks, in the recorded history of a test run, that every acknowledged message reached all
 //! matching QoS 1 and QoS 2 subscriptions.
 
-use super::{CheckResult, missing_deliveries};
+use super::{CheckResult, Tolerance, missing_deliveries};
 use crate::indexed::IndexedHistory;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
-    // The closure returns the time from which delivery is required: when the publisher got its
-    // acknowledgement. It returns `None` for an unacknowledged message or a QoS 0 subscription.
-    missing_deliveries::check(history, |sent, _, subscription| {
-        sent.acknowledged_at.filter(|_| subscription.qos > 0)
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+    missing_deliveries::check(history, tolerance, |sent, session, subscription| {
+        sent.acknowledged_at
+            .filter(|_| subscription.qos > 0 || tolerance.is_reachable(sent, session, subscription))
     })
 }
 
@@ -17,7 +16,12 @@ mod tests {
     use super::super::SECOND;
     use super::*;
     use crate::history::FaultEffect;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     /// Checks a hand-written history. In a `Script`, the leading number of a step identifies a
     /// connection, the trailing one is a QoS, and `rep1` and `rep2` are broker nodes.

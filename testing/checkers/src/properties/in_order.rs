@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, format_seconds};
+use super::{CheckResult, Delivery, Tolerance, format_seconds};
 use crate::indexed::{IndexedHistory, SentMessage, Session};
+use crate::topics;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         let mut seen_ids = BTreeSet::new();
@@ -22,17 +23,26 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                 continue;
             };
             let is_new = seen_ids.insert(received.id.as_str());
-            // Only a message's first arrival is checked. Messages that the publisher retransmitted
-            // are exempt, because a new subscriber may have missed the original. So are shared
-            // subscriptions, where a member may be sent older messages that another member left.
+            let delivery = Delivery {
+                session,
+                sent,
+                received,
+                received_at: *received_at,
+            };
+            // Only a message's first arrival is checked. Shared subscriptions are exempt, because a
+            // member may be sent older messages that another member left.
             if !is_new
-                || sent.retransmitted_at.is_some()
+                || tolerance.may_be_reordered(delivery)
                 || has_shared_subscription(session, &received.topic)
             {
                 continue;
             }
             result.checked += 1;
-            let stream = (sent.connection, &*sent.message.topic, sent.message.qos);
+            let stream = (
+                sent.first_connection,
+                &*sent.message.topic,
+                sent.message.qos,
+            );
             let newest = latest.entry(stream).or_insert((sent, *received_at));
             if sent.sequence < newest.0.sequence {
                 let (later, later_received_at) = *newest;
@@ -61,15 +71,24 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     result
 }
 
+/// Includes subscriptions whose SUBACK never arrived: a member may be sent messages before it.
 fn has_shared_subscription(session: &Session, topic: &str) -> bool {
-    let mut subscriptions = session.subscriptions.iter();
-    subscriptions.any(|subscription| subscription.group().is_some() && subscription.matches(topic))
+    let mut filters = session
+        .requested_filters
+        .iter()
+        .map(|requested| &requested.filter);
+    filters.any(|filter| topics::split_shared(filter).is_some() && topics::matches(filter, topic))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn reordering_within_a_topic_is_a_violation() {

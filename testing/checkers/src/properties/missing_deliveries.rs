@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, DISCONNECT_GRACE, SECOND, format_seconds};
+use super::{CheckResult, DISCONNECT_GRACE, SECOND, Tolerance, format_seconds};
 use crate::history::{Micros, Phase};
 use crate::indexed::{IndexedHistory, SentMessage, Session, Subscription};
 
 /// Time allowed for an accepted message to be sent on to its subscribers.
-const DISPATCH_GRACE: Micros = SECOND / 20;
+pub(super) const DISPATCH_GRACE: Micros = SECOND / 20;
 
 /// The messages that share a publisher connection, topic and QoS. They are delivered in order.
 type Stream<'a> = (u32, &'a str, u8);
@@ -21,6 +21,7 @@ type Stream<'a> = (u32, &'a str, u8);
 /// connected.
 pub(super) fn check(
     history: &IndexedHistory,
+    tolerance: &dyn Tolerance,
     required_since: impl Fn(&SentMessage, &Session, &Subscription) -> Option<Micros>,
 ) -> CheckResult {
     let mut by_topic = BTreeMap::<&str, Vec<&SentMessage>>::new();
@@ -50,7 +51,7 @@ pub(super) fn check(
                 // Messages that are still queued when the client unsubscribes may be dropped.
                 let is_still_subscribed = subscription
                     .until
-                    .is_none_or(|until| required_at + DISPATCH_GRACE <= until);
+                    .is_none_or(|until| tolerance.is_dispatched(required_at..until));
                 // Whether a later message of the same stream has arrived. `sequence` is the
                 // position in the order of sending.
                 let has_later_message = newest
@@ -61,7 +62,8 @@ pub(super) fn check(
                 // explains the gap.
                 let is_overdue = || {
                     stayed_connected(history, session)
-                        || has_later_message && is_fault_free(history, session, sent, required_at)
+                        || has_later_message
+                            && !tolerance.may_be_skipped(sent, session, required_at)
                 };
                 if !is_still_subscribed || !is_overdue() {
                     continue;
@@ -118,18 +120,13 @@ fn newest_received<'a>(
 
 /// Whether the session stayed connected until the run finished, so that every delivery was due.
 fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
-    let last_connection = session.connections.last();
-    let last_connection =
-        last_connection.and_then(|connection| history.connections.get(connection));
-    let has_left = session.ended_at.is_some()
-        || last_connection.is_none_or(|connection| connection.closed.is_some());
-    !has_left && history.phase(Phase::Finished).is_some()
+    history.is_connected(session) && history.phase(Phase::Finished).is_some()
 }
 
 /// Whether the subscriber's node was neither crashed nor unreachable between the publish and
 /// `required_at`. A partitioned node may miss messages and still deliver later ones before it
 /// disconnects its clients, so a fault counts until `DISCONNECT_GRACE` after it was healed.
-fn is_fault_free(
+pub(super) fn is_fault_free(
     history: &IndexedHistory,
     session: &Session,
     sent: &SentMessage,

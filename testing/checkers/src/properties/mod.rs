@@ -3,7 +3,8 @@
 //!
 //! [`ALL`] lists the properties. Each has its own module with a `check` function over an
 //! [`IndexedHistory`]: the recorded client operations and injected faults of one test run. The
-//! modules `missing_deliveries` and `contradiction` hold logic that several checkers share.
+//! modules `missing_deliveries` and `contradiction` hold logic that several checkers share. A
+//! [`Tolerance`] decides which anomalies the faults of a run excuse.
 
 mod acknowledged_delivery;
 mod admin_commands;
@@ -22,6 +23,7 @@ mod retained_convergence;
 mod retained_linearizability;
 mod session_persistence;
 mod shared_delivery;
+mod tolerance;
 mod visible_after_suback;
 mod will_delivery;
 
@@ -29,6 +31,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::shared_delivery::{Group, GroupExpectation};
+use self::tolerance::BlackBox;
+pub use self::tolerance::{Delivery, Tolerance};
 use crate::history::Micros;
 use crate::indexed::IndexedHistory;
 
@@ -42,7 +47,7 @@ const DISCONNECT_GRACE: Micros = 15 * SECOND;
 pub struct Property {
     pub name: &'static str,
     pub description: &'static str,
-    checker: fn(&IndexedHistory) -> CheckResult,
+    checker: fn(&IndexedHistory, &dyn Tolerance) -> CheckResult,
 }
 
 /// The result of checking one property.
@@ -65,9 +70,14 @@ pub struct Violation {
 }
 
 impl Property {
-    /// Checks the property. Violations are sorted by the time at which they became certain.
+    /// Checks the property on a cluster that was observed only from outside.
     pub fn check(&self, history: &IndexedHistory) -> CheckResult {
-        let mut result = (self.checker)(history);
+        self.check_with(history, &BlackBox(history))
+    }
+
+    /// Violations are sorted by the time at which they became certain.
+    pub fn check_with(&self, history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
+        let mut result = (self.checker)(history, tolerance);
         result
             .violations
             .sort_by_key(|violation| violation.span.end);
@@ -118,18 +128,18 @@ pub const ALL: &[Property] = &[
         name: "message integrity",
         description: "Clients receive only messages that were published, unmodified and matching \
                       their subscriptions.",
-        checker: message_integrity::check,
+        checker: |history, _| message_integrity::check(history),
     },
     Property {
         name: "one owner",
         description: "Once a client has connected again, its older connection is no longer served.",
-        checker: one_owner::check,
+        checker: |history, _| one_owner::check(history),
     },
     Property {
         name: "retained linearizability",
         description: "Retained messages are linearizable: a new subscriber receives the most \
                       recently acknowledged one.",
-        checker: retained_linearizability::check,
+        checker: |history, _| retained_linearizability::check(history),
     },
     Property {
         name: "retained convergence",
@@ -151,13 +161,13 @@ pub const ALL: &[Property] = &[
     Property {
         name: "equal views",
         description: "Two nodes that have applied the same revision have the same state.",
-        checker: equal_views::check,
+        checker: |history, _| equal_views::check(history),
     },
     Property {
         name: "no stale entries",
         description: "At the end of the run, every node lists exactly the routes and clients that \
                       exist.",
-        checker: no_stale_entries::check,
+        checker: |history, _| no_stale_entries::check(history),
     },
     Property {
         name: "session persistence",
@@ -168,25 +178,25 @@ pub const ALL: &[Property] = &[
     Property {
         name: "admin commands",
         description: "Admin commands to join, leave, remove and inspect nodes succeed.",
-        checker: admin_commands::check,
+        checker: |history, _| admin_commands::check(history),
     },
     Property {
         name: "no crash",
         description: "No node exits unexpectedly unless its disk fails, and every node stops on \
                       request.",
-        checker: no_crash::check,
+        checker: |history, _| no_crash::check(history),
     },
     Property {
         name: "recovery",
         description: "Within 30 s of the last fault, all nodes are serving with the same state and \
                       accept connections and messages.",
-        checker: recovery::check,
+        checker: |history, _| recovery::check(history),
     },
     Property {
         name: "availability",
         description: "No client is disconnected or waits over 15 s for an acknowledgement unless \
                       a fault affects its own node or a majority of cores.",
-        checker: availability::check,
+        checker: |history, _| availability::check(history),
     },
 ];
 

@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, SECOND, format_seconds};
+use super::{CheckResult, Delivery, SECOND, Tolerance, format_seconds};
 use crate::history::Micros;
-use crate::indexed::IndexedHistory;
+use crate::indexed::{IndexedHistory, SentMessage, Session};
 
 const EXACTLY_ONCE: u8 = 2;
 /// How long after reconnecting a client may still read messages from its previous connection.
 const LATE_READ_GRACE: Micros = SECOND;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     for session in &history.sessions {
         let mut received_times = BTreeMap::new();
@@ -30,15 +30,13 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
                 continue;
             };
             let sent = history.messages.get(&received.id);
-            // Whether a retransmission by the publisher excuses the second copy. At QoS 1 it always
-            // does; at QoS 2 the broker must normally deduplicate it.
-            let is_retransmitted = sent.is_some_and(|sent| {
-                // If the publisher moved to another node, that node cannot know whether the old one
-                // forwarded the message. Persistent sessions are still protected, because they read
-                // from the replicated message log, which removes duplicates.
-                let cannot_deduplicate = sent.changed_node && !session.is_persistent;
-                sent.retransmitted_at.is_some()
-                    && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
+            let is_excused = sent.is_some_and(|sent| {
+                tolerance.may_be_duplicate(Delivery {
+                    session,
+                    sent,
+                    received,
+                    received_at: *received_at,
+                })
             });
             let is_marked_duplicate = received.duplicate && received.qos == 1;
             // `session.received` is ordered by connection, not by time. If the previous copy has
@@ -50,7 +48,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
             let is_late_read = previous_at > *received_at
                 && connected_at
                     .is_some_and(|connected_at| previous_at < connected_at + LATE_READ_GRACE);
-            if !is_retransmitted && !is_marked_duplicate && !is_late_read {
+            if !is_excused && !is_marked_duplicate && !is_late_read {
                 result.add_violation(
                     previous_at.min(*received_at)..previous_at.max(*received_at),
                     &[&received.id, &session.client],
@@ -70,10 +68,25 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     result
 }
 
+/// Whether a retransmission by the publisher excuses a second copy. At QoS 1 it always does; at
+/// QoS 2 the broker must normally deduplicate it.
+pub(super) fn may_be_republished(sent: &SentMessage, session: &Session) -> bool {
+    // If the publisher moved to another node, that node cannot know whether the old one forwarded
+    // the message. Persistent sessions are still protected, because they read from the message log,
+    // which removes duplicates.
+    let cannot_deduplicate = sent.changed_node && !session.is_persistent;
+    sent.retransmitted_at.is_some() && (sent.message.qos != EXACTLY_ONCE || cannot_deduplicate)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn duplicate_is_a_violation_unless_redelivery_is_allowed() {

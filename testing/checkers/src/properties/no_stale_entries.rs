@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::CheckResult;
 use crate::history::Micros;
-use crate::indexed::{IndexedHistory, Session};
+use crate::indexed::IndexedHistory;
 
 /// A table entry: (topic filter, node) or (client ID, node).
 type TableEntry<'a> = (&'a str, &'a str);
@@ -38,19 +38,10 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
     result
 }
 
-/// The sessions that are still connected at the end of the history.
-fn connected_sessions(history: &IndexedHistory) -> impl Iterator<Item = &Session> {
-    history.sessions.iter().filter(|session| {
-        let last_connection = session.connections.last();
-        let last_connection = last_connection.and_then(|id| history.connections.get(id));
-        session.ended_at.is_none()
-            && last_connection.is_some_and(|connection| connection.closed.is_none())
-    })
-}
-
 fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
-    let clients =
-        connected_sessions(history).map(|session| (session.client.as_str(), session.node.as_str()));
+    let clients = history
+        .connected_sessions()
+        .map(|session| (session.client.as_str(), session.node.as_str()));
     let clients: BTreeSet<TableEntry<'_>> = clients.collect();
     Expected {
         kind: "client",
@@ -61,7 +52,7 @@ fn expected_clients(history: &IndexedHistory) -> Expected<'_> {
 
 fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
     // `until` is when a subscription ended, or `None` if it is still in effect.
-    let granted = connected_sessions(history).flat_map(|session| {
+    let granted = history.connected_sessions().flat_map(|session| {
         let granted = session
             .subscriptions
             .iter()
@@ -69,7 +60,7 @@ fn expected_routes(history: &IndexedHistory) -> Expected<'_> {
         granted.map(|subscription| (subscription.filter.as_str(), session.node.as_str()))
     });
     // A subscription may be in effect even if its SUBACK was lost.
-    let requested = connected_sessions(history).flat_map(|session| {
+    let requested = history.connected_sessions().flat_map(|session| {
         let requested = session
             .requested_filters
             .iter()

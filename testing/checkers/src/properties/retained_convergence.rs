@@ -4,14 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, SECOND, format_seconds};
+use super::{CheckResult, SECOND, Tolerance, format_seconds};
 use crate::history::{Micros, Phase};
 use crate::indexed::{IndexedHistory, RetainedRead, SentMessage};
 
 /// How long an unacknowledged PUBLISH may take to be applied, since its node may be partitioned.
-const MAX_WRITE_DELAY: Micros = 30 * SECOND;
+pub(super) const MAX_WRITE_DELAY: Micros = 30 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let Some(converged_at) = history.phase(Phase::Converged) else {
         return result;
@@ -51,7 +51,7 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         }
         let writes = writes_by_topic.get(topic).map_or(&[][..], Vec::as_slice);
         let retained_id = returned_id(reads[0]);
-        if let Some(lost) = find_lost_write(writes, retained_id, first_read_at) {
+        if let Some(lost) = find_lost_write(tolerance, writes, retained_id, first_read_at) {
             let (id, at) = (&lost.message.id, format_seconds(lost.sent_at));
             let retained_id = retained_id.unwrap_or("nothing");
             let description = format!(
@@ -76,6 +76,7 @@ fn returned_id(read: &RetainedRead) -> Option<&str> {
 /// Finds a write that should have replaced the retained message `retained_id`: one that is
 /// definitely newer than that message and was acknowledged before `read_at`.
 fn find_lost_write<'a>(
+    tolerance: &dyn Tolerance,
     writes: &[&'a SentMessage],
     retained_id: Option<&str>,
     read_at: u64,
@@ -83,14 +84,8 @@ fn find_lost_write<'a>(
     let retained = writes
         .iter()
         .find(|sent| Some(&*sent.message.id) == retained_id);
-    // The latest time at which the retained message can have taken effect. If nothing is retained,
-    // this is 0, so every acknowledged write counts as lost.
-    let applied_by = retained.map_or(0, |retained| {
-        let last_sent_at = retained.retransmitted_at.unwrap_or(retained.sent_at);
-        retained
-            .acknowledged_at
-            .unwrap_or(last_sent_at + MAX_WRITE_DELAY)
-    });
+    // If nothing is retained, every acknowledged write counts as lost.
+    let applied_by = retained.map_or(0, |retained| tolerance.retained_by(retained));
     let mut lost_writes = writes.iter().filter(|sent| {
         sent.acknowledged_at.is_some_and(|at| at < read_at) && applied_by < sent.sent_at
     });
@@ -100,7 +95,12 @@ fn find_lost_write<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn disagreement_or_lost_write_is_a_violation() {

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, format_seconds};
+use super::{CheckResult, Tolerance, format_seconds};
 use crate::indexed::{Connection, IndexedHistory};
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     let mut last_connection = BTreeMap::<&str, &Connection>::new();
     for connection in history
@@ -22,6 +22,9 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         let Some(previous) = last_connection.insert(&connection.client, connection) else {
             continue;
         };
+        if tolerance.may_have_expired(previous, connected_at) {
+            continue;
+        }
         let previous_at = previous.connected_at.unwrap_or(previous.connect_sent_at);
         result.checked += 1;
         if !connection.session_present {
@@ -43,7 +46,12 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
 mod tests {
     use super::*;
     use crate::history::FaultEffect;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn lost_session_is_a_violation_even_if_its_node_crashed() {

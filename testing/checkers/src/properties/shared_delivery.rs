@@ -7,82 +7,132 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CheckResult, SECOND, format_seconds};
-use crate::history::{Micros, Phase};
+use super::{CheckResult, SECOND, Tolerance, format_seconds};
+use crate::history::{Micros, Phase, ReceivedMessage};
 use crate::indexed::{IndexedHistory, SentMessage, Session};
 
 /// A message published within this time of a node fault may be duplicated or lost, unless the group
 /// is persistent.
 const FAULT_GRACE: Micros = 8 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+/// The members of one shared subscription and what they received.
+#[derive(Debug)]
+pub struct Group<'a> {
+    pub filter: &'a str,
+    pub members: Vec<&'a Session>,
+    /// By message ID.
+    deliveries: BTreeMap<&'a str, Vec<(&'a Session, &'a ReceivedMessage)>>,
+}
+
+/// How many members of a group a message must reach.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupExpectation {
+    pub must_arrive: bool,
+    /// Whether it may have more than one of the [`Group::first_deliveries`].
+    pub may_repeat: bool,
+}
+
+impl<'a> Group<'a> {
+    fn new(filter: &'a str, members: Vec<&'a Session>) -> Self {
+        let mut deliveries = BTreeMap::<&str, Vec<_>>::new();
+        for &member in &members {
+            for (_, received) in &member.received {
+                deliveries
+                    .entry(&received.id)
+                    .or_default()
+                    .push((member, received));
+            }
+        }
+        Self {
+            filter,
+            members,
+            deliveries,
+        }
+    }
+
+    /// The deliveries of `sent` without the DUP flag. A message that a member left unacknowledged
+    /// goes to another member with that flag, which does not count as a second delivery.
+    pub fn first_deliveries(&self, sent: &SentMessage) -> Vec<(&'a Session, &'a ReceivedMessage)> {
+        let deliveries = self.deliveries.get(sent.message.id.as_str());
+        let deliveries = deliveries.into_iter().flatten().copied();
+        deliveries
+            .filter(|(_, received)| !received.duplicate)
+            .collect()
+    }
+}
+
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     // The members of each group, by group name and filter.
     let mut groups = BTreeMap::<(&str, &str), Vec<&Session>>::new();
     for session in &history.sessions {
-        for subscription in &session.subscriptions {
-            if let Some(group) = subscription.group() {
-                let members = groups.entry((group, &subscription.filter)).or_default();
-                members.push(session);
-            }
+        let shared = session
+            .subscriptions
+            .iter()
+            .filter_map(|subscription| Some((subscription.group()?, subscription.filter.as_str())));
+        for key in shared.collect::<BTreeSet<_>>() {
+            groups.entry(key).or_default().push(session);
         }
     }
     let mut result = CheckResult::default();
-    for ((group, filter), members) in groups {
-        // For each message ID: the clients that received it, and their nodes.
-        let mut receivers = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
-        // Messages that a member left unacknowledged go to another member with the DUP flag. Such a
-        // copy shows that the message arrived, but does not count as a second delivery.
-        let mut redelivered = BTreeSet::<&str>::new();
-        for member in &members {
-            for (_, received) in &member.received {
-                if received.duplicate {
-                    redelivered.insert(&received.id);
-                    continue;
-                }
-                let receivers = receivers.entry(&received.id).or_default();
-                receivers.insert(&member.client, &member.node);
-            }
-        }
-        let persistent_since = persistent_since(&members, filter);
-        let stable_since = stable_member_since(history, &members, filter);
+    for ((name, filter), members) in groups {
+        let group = Group::new(filter, members);
         for sent in history.messages.values() {
-            // Skip messages that may legitimately arrive twice: through a member's own
-            // subscription, or because the publisher sent them again.
-            if !is_only_for_group(sent, filter, &members) || sent.retransmitted_at.is_some() {
+            // A message may also arrive through a member's own subscription.
+            if !is_only_for_group(sent, filter, &group.members) {
                 continue;
             }
-            // An acknowledged message must arrive if a stable member had subscribed before it was
-            // sent.
-            let must_arrive = sent.acknowledged_at.is_some()
-                && stable_since.is_some_and(|stable_since| stable_since <= sent.sent_at);
-            let receivers = receivers.get(sent.message.id.as_str());
-            let (clients, nodes): (Vec<&str>, Vec<&str>) = match receivers {
-                Some(receivers) => receivers.iter().unzip(),
-                // No member received it, so it may have been in flight to any of them.
-                None => (
-                    Vec::new(),
-                    members.iter().map(|member| &*member.node).collect(),
-                ),
+            let Some(expected) = tolerance.group_expectation(&group, sent) else {
+                continue;
             };
-            // The cluster stores a message only if the group was already persistent and the QoS is
-            // 1 or 2.
-            let is_persisted = persistent_since.is_some_and(|since| since <= sent.sent_at);
-            let is_persisted = is_persisted && sent.message.qos > 0;
-            if !is_persisted && is_excused_by_fault(history, sent, nodes) {
-                continue;
-            }
-            // A stored message waits for a member, so it must arrive even if the stable member
-            // subscribed only after it was sent.
-            let must_arrive = must_arrive
-                || is_persisted && sent.acknowledged_at.is_some() && stable_since.is_some();
-            let has_arrived = !clients.is_empty() || redelivered.contains(sent.message.id.as_str());
             result.checked += 1;
-            if clients.len() > 1 || must_arrive && !has_arrived {
-                report_violation(&mut result, group, sent, &clients);
+            let deliveries = group.first_deliveries(sent).into_iter();
+            let clients: Vec<&str> = deliveries
+                .map(|(member, _)| member.client.as_str())
+                .collect();
+            let has_arrived = group.deliveries.contains_key(sent.message.id.as_str());
+            if clients.len() > 1 && !expected.may_repeat || expected.must_arrive && !has_arrived {
+                report_violation(&mut result, name, sent, &clients);
             }
         }
     }
     result
+}
+
+pub(super) fn expectation(
+    history: &IndexedHistory,
+    group: &Group<'_>,
+    sent: &SentMessage,
+) -> Option<GroupExpectation> {
+    if sent.retransmitted_at.is_some() {
+        return None;
+    }
+    // The node of each client that received the message.
+    let receivers: BTreeMap<&str, &str> = group
+        .first_deliveries(sent)
+        .into_iter()
+        .map(|(member, _)| (member.client.as_str(), member.node.as_str()))
+        .collect();
+    let nodes: Vec<&str> = match receivers.is_empty() {
+        // It may have been in flight to any member.
+        true => group.members.iter().map(|member| &*member.node).collect(),
+        false => receivers.values().copied().collect(),
+    };
+    // The cluster stores a message only if the group was already persistent and the QoS is 1 or 2.
+    let is_persisted = sent.message.qos > 0
+        && persistent_since(&group.members, group.filter)
+            .is_some_and(|since| since <= sent.sent_at);
+    if !is_persisted && is_excused_by_fault(history, sent, nodes) {
+        return None;
+    }
+    // A stored message waits for a member, so it must arrive even if the stable member subscribed
+    // only after it was sent.
+    let has_stable_member = stable_member_since(history, &group.members, group.filter)
+        .is_some_and(|since| is_persisted || since <= sent.sent_at);
+    Some(GroupExpectation {
+        must_arrive: sent.acknowledged_at.is_some() && has_stable_member,
+        // Repeats to one client are left to the `no duplicates` property.
+        may_repeat: receivers.len() <= 1,
+    })
 }
 
 /// Whether `sent` matches the group's filter and no member's non-shared subscription.
@@ -117,12 +167,7 @@ fn stable_member_since(
     filter: &str,
 ) -> Option<Micros> {
     history.phase(Phase::Finished)?;
-    let still_connected = members.iter().filter(|member| {
-        let last_connection = member.connections.last();
-        let last_connection = last_connection.and_then(|id| history.connections.get(id));
-        member.ended_at.is_none()
-            && last_connection.is_some_and(|connection| connection.closed.is_none())
-    });
+    let still_connected = members.iter().filter(|member| history.is_connected(member));
     let subscriptions = still_connected.flat_map(|member| &member.subscriptions);
     let active = subscriptions
         .filter(|subscription| subscription.filter == filter && subscription.until.is_none());
@@ -164,7 +209,12 @@ fn report_violation(result: &mut CheckResult, group: &str, sent: &SentMessage, r
 mod tests {
     use super::*;
     use crate::history::FaultEffect;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn persistent_group_must_receive_messages_despite_faults() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckResult, SECOND, format_seconds};
+use super::{CheckResult, SECOND, Tolerance, format_seconds};
 use crate::history::{Micros, Phase};
 use crate::indexed::{CloseReason, Connection, IndexedHistory, SentMessage, Session};
 
@@ -11,7 +11,7 @@ use crate::indexed::{CloseReason, Connection, IndexedHistory, SentMessage, Sessi
 /// close to the end of a connection makes the outcome undefined.
 const FAULT_GRACE: Micros = 8 * SECOND;
 
-pub(super) fn check(history: &IndexedHistory) -> CheckResult {
+pub(super) fn check(history: &IndexedHistory, tolerance: &dyn Tolerance) -> CheckResult {
     let mut result = CheckResult::default();
     // If the run did not finish, wills may still have been outstanding.
     if history.phase(Phase::Finished).is_none() {
@@ -26,22 +26,25 @@ pub(super) fn check(history: &IndexedHistory) -> CheckResult {
         let Some(connection) = history.publisher_connection(will) else {
             continue;
         };
-        let Some(must_publish) = must_publish_will(history, will.connection, connection) else {
+        let Some(must_publish) = tolerance.must_publish_will(will.connection, connection) else {
             continue;
         };
         result.checked += 1;
         let counts = deliveries.get(will.message.id.as_str());
         // Report each session that received the will although it was not due, or more than once.
         for (index, count) in counts.into_iter().flatten() {
-            if !must_publish || *count > 1 {
-                let session = &history.sessions[*index];
+            let session = &history.sessions[*index];
+            if !must_publish || *count > 1 && !tolerance.may_miss_or_repeat_will(will, session) {
                 report_violation(&mut result, session, connection, will, *count);
             }
         }
         // Report each subscriber that stayed connected throughout but missed a will that was due.
         let has_received = |index| counts.is_some_and(|counts| counts.contains_key(index));
         for (index, session) in stable_sessions.iter().filter(|_| must_publish) {
-            if !has_received(index) && is_subscribed(session, connection, will) {
+            if !has_received(index)
+                && is_subscribed(session, connection, will)
+                && !tolerance.may_miss_or_repeat_will(will, session)
+            {
                 report_violation(&mut result, session, connection, will, 0);
             }
         }
@@ -71,9 +74,7 @@ fn count_deliveries(history: &IndexedHistory) -> BTreeMap<&str, BTreeMap<usize, 
     deliveries
 }
 
-/// Whether the connection's will must be published (`true`) or must not be (`false`). Returns
-/// `None` if the client never connected or either outcome is acceptable.
-fn must_publish_will(
+pub(super) fn must_publish_will(
     history: &IndexedHistory,
     connection_id: u32,
     connection: &Connection,
@@ -119,11 +120,7 @@ fn reconnects_elsewhere(
 
 /// Whether the session had a single connection, which stayed open until the end.
 fn stayed_connected(history: &IndexedHistory, session: &Session) -> bool {
-    let [connection_id] = session.connections[..] else {
-        return false;
-    };
-    let connection = history.connections.get(&connection_id);
-    session.ended_at.is_none() && connection.is_some_and(|connection| connection.closed.is_none())
+    session.connections.len() == 1 && history.is_connected(session)
 }
 
 /// Whether `session` subscribed to the will's topic before the will was due, and never
@@ -170,7 +167,12 @@ fn report_violation(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::BlackBox;
     use crate::script::Script;
+
+    fn check(history: &IndexedHistory) -> CheckResult {
+        super::check(history, &BlackBox(history))
+    }
 
     #[test]
     fn missing_duplicate_or_unexpected_will_is_a_violation() {
