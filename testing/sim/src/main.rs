@@ -1,30 +1,24 @@
 //! Command line of the simulator. `cargo run -p quorate-sim -- --seeds 1..300` runs one simulated
-//! cluster per seed, and prints a shrunk plan (fault schedule) and a timeline for each failure.
-//!
-//! Cores are the Raft nodes; replicants follow their state and serve MQTT clients. A *mutant* is a
-//! deliberate bug, enabled to verify that the simulator detects it. The *feed* is the stream of
-//! state changes from a core to a replicant, and a *route* records that a node has subscribers for
-//! a topic filter.
+//! cluster per seed, and prints a shrunk plan and a timeline for each failure.
 
 #![allow(clippy::print_stdout)] // reports go to stdout
-
-mod full_cluster_report;
-mod membership_report;
 
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use quorate_model::mutant::ActiveMutant;
-use quorate_sim::cluster::RunOutcome;
-use quorate_sim::coverage::Coverage;
-use quorate_sim::oracle::Violation;
-use quorate_sim::plan::Plan;
-use quorate_sim::{plan_file, runner};
+use quorate_sim::engine::report::{self, Options};
+use quorate_sim::scenarios::full_cluster::feed_lag;
+use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
+use quorate_sim::scenarios::membership::plan::MembershipPlan;
+use quorate_sim::scenarios::raft::plan::Plan;
+use quorate_sim::scenarios::raft::plan_file;
+
+/// The rate at which the feed lag benchmark changes the state.
+const ROUTES_PER_SECOND: u64 = 10_000;
 
 /// Run deterministic cluster simulations with fault injection, one per seed. By default, simulates
 /// the Raft cores alone.
@@ -49,9 +43,6 @@ struct Arguments {
     /// Run the plan in this file, in the format printed after a failure, instead of seeds.
     #[arg(long)]
     plan: Option<PathBuf>,
-    /// Enable the deliberate bug with this name (debug builds only).
-    #[arg(long)]
-    mutant: Option<String>,
     /// Print statistics for every run; for a single seed, also its plan and timeline.
     #[arg(long)]
     verbose: bool,
@@ -67,20 +58,6 @@ struct Arguments {
     log: Option<String>,
 }
 
-#[derive(Debug, Default)]
-struct Totals {
-    runs: u64,
-    failures: u64,
-    operations: usize,
-    acknowledged: usize,
-    /// The number of Raft log entries applied.
-    entries: u64,
-    simulated: Duration,
-    /// The longest time from the end of the faults until a cluster had recovered.
-    slowest_recovery: Duration,
-    coverage: Coverage,
-}
-
 fn main() -> Result<ExitCode> {
     let arguments = Arguments::parse();
     if let Some(filter) = &arguments.log {
@@ -90,50 +67,35 @@ fn main() -> Result<ExitCode> {
             .with_writer(std::io::stderr)
             .init();
     }
-    if !arguments.feed_lag.is_empty() {
-        return Ok(full_cluster_report::report_feed_lag(&arguments.feed_lag));
-    }
-    let mutant = match &arguments.mutant {
-        Some(name) => ActiveMutant::from_name(name).map_err(anyhow::Error::msg)?,
-        None => ActiveMutant::NONE,
+    let options = Options {
+        seeds: arguments.seeds,
+        jobs: arguments.jobs.max(1),
+        verbose: arguments.verbose,
+        keep_going: arguments.keep_going,
     };
-    if arguments.membership {
-        return Ok(membership_report::run(&arguments, mutant));
-    }
-    if arguments.full_cluster {
-        return Ok(full_cluster_report::run(&arguments, mutant));
-    }
-    if let Some(path) = &arguments.plan {
+    let passed = if !arguments.feed_lag.is_empty() {
+        report_feed_lag(&arguments.feed_lag)?;
+        true
+    } else if let Some(path) = &arguments.plan {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read `{}`", path.display()))?;
         let plan = plan_file::parse(&text)
             .with_context(|| format!("`{}` is not a valid plan file", path.display()))?;
-        return Ok(run_verbose(&plan, mutant));
-    }
-    let is_single_seed = arguments.seeds.start() == arguments.seeds.end();
-    if is_single_seed && arguments.verbose {
-        return Ok(run_verbose(&Plan::new(*arguments.seeds.start()), mutant));
-    }
-    let start = Instant::now();
-    let mut totals = Totals::default();
-    runner::run_seeds(
-        arguments.seeds.clone(),
-        arguments.jobs.max(1),
-        mutant,
-        |seed, outcome| {
-            totals.add(&outcome);
-            if arguments.verbose {
-                print_outcome(seed, &outcome);
-            }
-            if let Some(violation) = &outcome.violation {
-                report_failure(seed, &outcome, violation, mutant);
-            }
-            // Whether to continue with the next seed.
-            outcome.violation.is_none() || arguments.keep_going
-        },
-    );
-    totals.print(start.elapsed());
-    Ok(exit_code(totals.failures))
+        report::run_plan(plan.seed, &plan)
+    } else if arguments.bootstrap {
+        report::run_seeds(&options, MembershipPlan::bootstrap)
+    } else if arguments.membership {
+        report::run_seeds(&options, MembershipPlan::new)
+    } else if arguments.full_cluster {
+        report::run_seeds(&options, FullClusterPlan::new)
+    } else {
+        report::run_seeds(&options, Plan::new)
+    };
+    Ok(if passed {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }
 
 /// Timestamps node logs with simulated time.
@@ -146,90 +108,27 @@ impl tracing_subscriber::fmt::time::FormatTime for SimulatedTime {
     }
 }
 
-/// Runs one plan and prints it with its timeline and outcome.
-fn run_verbose(plan: &Plan, mutant: ActiveMutant) -> ExitCode {
-    // `true` records the timeline.
-    let outcome = runner::run(plan, mutant, true);
-    print!("{plan}");
-    outcome.timeline.iter().for_each(|line| println!("{line}"));
-    print_outcome(plan.seed, &outcome);
-    exit_code(u64::from(outcome.violation.is_some()))
-}
-
-fn exit_code(failures: u64) -> ExitCode {
-    if failures == 0 {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
-}
-
-fn print_outcome(seed: u64, outcome: &RunOutcome) {
-    let recovery = outcome.recovery.map_or_else(
-        || "did not recover".to_owned(),
-        |recovery| format!("recovered in {:.2} s", recovery.as_secs_f64()),
-    );
+/// Runs the feed lag benchmark and prints one row per cluster size.
+fn report_feed_lag(replicant_counts: &[u64]) -> Result<()> {
     println!(
-        "seed {seed}: trace {:016x}, {} events, {} operations, {} acknowledged, {} entries, \
-         {:.1} s, {recovery}",
-        outcome.trace_hash,
-        outcome.event_count,
-        outcome.operations,
-        outcome.acknowledged,
-        outcome.entries,
-        outcome.simulated.as_secs_f64(),
+        "replicants, changes/s, lag p50, lag p99, leader CPU per change, follower CPU per \
+         change, peak node utilisation"
     );
-    if let Some(violation) = &outcome.violation {
+    for replicants in replicant_counts {
+        let lag = feed_lag::measure(*replicants, ROUTES_PER_SECOND)
+            .map_err(anyhow::Error::msg)
+            .with_context(|| format!("feed lag benchmark with {replicants} replicants failed"))?;
         println!(
-            "  {} at {:.3} s: {}",
-            violation.invariant,
-            violation.at as f64 / 1e6,
-            violation.detail
+            "{replicants} {:.0} {} ms {} ms {:.0} µs {:.0} µs {:.0} %",
+            lag.changes_per_second,
+            lag.percentile(50).as_millis(),
+            lag.percentile(99).as_millis(),
+            lag.leader_cpu_time.as_secs_f64() * 1e6,
+            lag.follower_cpu_time.as_secs_f64() * 1e6,
+            lag.peak_utilisation * 100.0,
         );
     }
-}
-
-fn report_failure(seed: u64, outcome: &RunOutcome, violation: &Violation, mutant: ActiveMutant) {
-    println!("FAILED");
-    print_outcome(seed, outcome);
-    println!("smallest plan found that still fails:");
-    let (plan, outcome) = runner::shrink(&Plan::new(seed), violation.invariant, mutant);
-    print!("{plan}");
-    outcome.timeline.iter().for_each(|line| println!("{line}"));
-    print_outcome(seed, &outcome);
-    println!("plan file, to add to testing/sim/corpus:");
-    print!("{}", plan_file::serialize(&plan));
-}
-
-impl Totals {
-    fn add(&mut self, outcome: &RunOutcome) {
-        self.runs += 1;
-        self.failures += u64::from(outcome.violation.is_some());
-        self.operations += outcome.operations;
-        self.acknowledged += outcome.acknowledged;
-        self.entries += outcome.entries;
-        self.simulated += outcome.simulated;
-        self.coverage += outcome.coverage;
-        self.slowest_recovery = self
-            .slowest_recovery
-            .max(outcome.recovery.unwrap_or_default());
-    }
-
-    fn print(&self, elapsed: Duration) {
-        println!(
-            "{} runs, {} failed; {} operations ({} acknowledged), {} entries, {:.0} s simulated; \
-             slowest recovery {:.2} s; {:.0} runs per minute",
-            self.runs,
-            self.failures,
-            self.operations,
-            self.acknowledged,
-            self.entries,
-            self.simulated.as_secs_f64(),
-            self.slowest_recovery.as_secs_f64(),
-            self.runs as f64 / elapsed.as_secs_f64() * 60.0,
-        );
-        println!("coverage: {}", self.coverage);
-    }
+    Ok(())
 }
 
 fn parse_seeds(text: &str) -> Result<RangeInclusive<u64>> {

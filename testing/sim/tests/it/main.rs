@@ -1,20 +1,59 @@
 //! Integration tests of the simulator, linked as one binary.
 //!
-//! A seed determines a whole simulated run. The `*_seeds` modules expect runs to pass; the
-//! `*_mutants` modules enable deliberate bugs (*mutants*) and expect the checks to detect them.
-//! Each name starts with the simulated scenario:
-//!
-//! - `raft`: Raft nodes alone serve reads and writes under faults. `raft_mutants` also covers the
-//!   membership scenario.
-//! - `membership`: Raft nodes join, leave and change address.
-//! - `full_cluster`: complete nodes, with their brokers, serve MQTT clients.
-//! - `bootstrap`: new nodes start under faults and must form exactly one cluster.
+//! The `*_seeds` modules expect runs of each scenario to pass, and `mutants` expects them to detect
+//! deliberate bugs. `bootstrap` simulates the bootstrap state machine without the engine.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bootstrap;
-mod full_cluster_mutants;
 mod full_cluster_seeds;
 mod membership_seeds;
-mod raft_mutants;
+mod mutants;
 mod raft_seeds;
+
+use std::ops::RangeInclusive;
+
+use quorate_sim::engine::coverage::Coverage;
+use quorate_sim::engine::oracle::Outcome;
+use quorate_sim::engine::runner;
+use quorate_sim::engine::scenario::Scenario;
+
+fn assert_passes(plan: &impl Scenario) -> Outcome {
+    let outcome = runner::run(plan);
+    assert_eq!(outcome.violation, None, "{plan}");
+    outcome
+}
+
+fn assert_seeds_pass<S: Scenario>(
+    seeds: RangeInclusive<u64>,
+    plan_for_seed: fn(u64) -> S,
+) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    runner::run_seeds(seeds.clone(), 2, plan_for_seed, |seed, outcome| {
+        assert_eq!(outcome.violation, None, "{}", plan_for_seed(seed));
+        outcomes.push(outcome);
+        true
+    });
+    assert_eq!(outcomes.len(), seeds.count());
+    outcomes
+}
+
+/// Runs `plan` again, on another thread, and compares the trace with that of the `first` run.
+fn assert_deterministic(plan: &impl Scenario, first: &Outcome) {
+    let second = std::thread::scope(|scope| scope.spawn(|| runner::run(plan)).join().unwrap());
+    let trace = |outcome: &Outcome| (outcome.trace_hash, outcome.event_count);
+    assert_eq!(trace(first), trace(&second), "{plan}");
+}
+
+fn assert_coverage(outcomes: &[Outcome], minimums: &[(&str, u64)]) {
+    let mut coverage = Coverage::default();
+    for outcome in outcomes {
+        coverage += &outcome.coverage;
+    }
+    for (counter, min) in minimums {
+        assert!(
+            coverage.get(counter) >= *min,
+            "expected at least {min} {counter}: {coverage}"
+        );
+    }
+}

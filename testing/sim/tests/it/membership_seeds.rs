@@ -1,55 +1,32 @@
-//! Runs the simulator's membership scenario on fixed seeds, checking its invariants, its coverage
-//! and that runs are deterministic. In this scenario, cores (the Raft members) form a cluster,
-//! join, leave and change address under faults; each seed generates one plan of such events.
-//!
-//! A *fault point* is a protocol step at which a crash can be injected. `scale::rounds(quick,
-//! full)` selects the number of seeds for a quick or a full test run.
+//! Runs the membership scenario on fixed seeds. The coverage thresholds need the seeds of a full
+//! test run.
 
 use quorate_core::FaultPoint;
 use quorate_faults::scale;
-use quorate_sim::membership::coverage::MembershipCoverage;
-use quorate_sim::membership::plan::MembershipPlan;
-use quorate_sim::runner;
+use quorate_sim::scenarios::membership::plan::MembershipPlan;
+
+use crate::{assert_coverage, assert_deterministic, assert_passes, assert_seeds_pass};
+
+const MIN_COVERAGE: &[(&str, u64)] = &[
+    ("admitted", 70),
+    ("removed", 30),
+    ("rotations", 8),
+    ("crashes", 50),
+    ("snapshots installed", 40),
+    ("writes", 3000),
+];
 
 #[test]
 fn membership_seeds_hold_invariants_and_cover_fault_points() {
-    let seeds = scale::rounds(3, 40);
-    let mut runs = 0;
-    let mut coverage = MembershipCoverage::default();
-    // Run on two threads. The callback returns `true` to continue with the next seed.
-    runner::run_membership_seeds(
-        2001..=2000 + seeds,
-        2,
-        MembershipPlan::new,
-        |seed, outcome| {
-            assert_eq!(outcome.violation, None, "{}", MembershipPlan::new(seed));
-            runs += 1;
-            coverage += &outcome.coverage;
-            true
-        },
-    );
-    assert_eq!(runs, seeds);
-    // The coverage thresholds need all seeds.
-    if !scale::is_full() {
-        return;
-    }
-    for point in FaultPoint::MEMBERSHIP
-        .iter()
-        .chain(&FaultPoint::CA_ROTATION)
-    {
-        let hits = coverage.fault_points.get(&format!("{point:?}"));
-        assert!(hits.is_some_and(|count| *count >= 5), "{point:?}: {hits:?}");
-    }
-    for (counter, count, min) in [
-        ("admitted", coverage.admitted, 70),
-        ("removed", coverage.removed, 30),
-        // Completed rotations of the cluster's certificate authority (CA).
-        ("rotations", coverage.rotations, 8),
-        ("crashes", coverage.crashes, 50),
-        ("snapshots installed", coverage.snapshots_installed, 40),
-        ("writes", coverage.writes, 3000),
-    ] {
-        assert!(count >= min, "{count} {counter}, expected at least {min}");
+    let outcomes = assert_seeds_pass(2001..=2000 + scale::rounds(3, 40), MembershipPlan::new);
+    if scale::is_full() {
+        assert_coverage(&outcomes, MIN_COVERAGE);
+        for point in FaultPoint::MEMBERSHIP
+            .iter()
+            .chain(&FaultPoint::CA_ROTATION)
+        {
+            assert_coverage(&outcomes, &[(format!("{point:?}").as_str(), 5)]);
+        }
     }
 }
 
@@ -62,48 +39,21 @@ fn membership_seeds_hold_invariants_and_cover_fault_points() {
 #[test]
 fn regression_seeds_pass_and_are_deterministic() {
     for seed in [3, 8, 19, 25, 39, 121, 165, 265, 466, 590] {
-        // `false`: do not record a timeline of the run.
-        let first = runner::run_membership(&MembershipPlan::new(seed), false);
-        assert_eq!(first.violation, None, "{}", MembershipPlan::new(seed));
+        let plan = MembershipPlan::new(seed);
+        let first = assert_passes(&plan);
         // A quick run repeats only seed 25, the one that exposed non-determinism.
-        if seed != 25 && !scale::is_full() {
-            continue;
+        if seed == 25 || scale::is_full() {
+            assert_deterministic(&plan, &first);
         }
-        let second =
-            std::thread::spawn(move || runner::run_membership(&MembershipPlan::new(seed), false));
-        let second = second.join().expect("second run panicked");
-        assert_eq!(
-            (first.trace_hash, first.event_count),
-            (second.trace_hash, second.event_count),
-            "membership seed {seed}"
-        );
     }
 }
 
-/// In a bootstrap plan, all machines start together and must find each other through discovery.
 #[test]
 fn bootstrap_seeds_form_one_cluster_and_cover_fault_points() {
-    let seeds = scale::rounds(3, 30);
-    let mut coverage = MembershipCoverage::default();
-    runner::run_membership_seeds(1..=seeds, 2, MembershipPlan::bootstrap, |seed, outcome| {
-        assert_eq!(
-            outcome.violation,
-            None,
-            "{}",
-            MembershipPlan::bootstrap(seed)
-        );
-        coverage += &outcome.coverage;
-        true
-    });
-    // The coverage thresholds need all seeds.
-    if !scale::is_full() {
-        return;
-    }
-    for point in FaultPoint::BOOTSTRAP {
-        let hits = coverage.fault_points.get(&format!("{point:?}"));
-        assert!(
-            hits.is_some_and(|count| *count >= 20),
-            "{point:?}: {hits:?}"
-        );
+    let outcomes = assert_seeds_pass(1..=scale::rounds(3, 30), MembershipPlan::bootstrap);
+    if scale::is_full() {
+        for point in FaultPoint::BOOTSTRAP {
+            assert_coverage(&outcomes, &[(format!("{point:?}").as_str(), 20)]);
+        }
     }
 }

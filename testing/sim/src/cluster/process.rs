@@ -1,0 +1,322 @@
+//! One run of a node, from boot until it crashes, and the platform (disk, sockets, randomness) that
+//! the node runs on.
+
+use std::future::Future;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quinn::AsyncUdpSocket;
+use quorate_checkers::rng::Rng;
+use quorate_core::{
+    ApplyObserver, BootstrapMode, CompactionConfig, CoreConfig, CoreNode, DiskError, FaultPoint,
+    IoMode, NodeIdentity, NodeSettings, Platform, WallClock,
+};
+use quorate_model::cluster::ClusterName;
+use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::timing::Timing;
+use quorate_raft_store::{Engine, StoreError};
+use quorate_replicant::{self as replicant, Replicant, ReplicantIdentity, ReplicantSettings};
+use quorate_transport::{NoForwarding, TransportConfig};
+
+use crate::cluster::environment::environment;
+use crate::cluster::machine::{Machine, PORT};
+use crate::cluster::socket::SimSocket;
+use crate::cluster::world::{ClusterScenario, World};
+use crate::engine::driver::{Driver, Host};
+use crate::engine::event::HostEvent;
+use crate::engine::oracle::NO_UNEXPECTED_EXIT;
+use crate::engine::process_disk::{DiskInterceptor, ProcessDisk};
+use crate::engine::runtime::{NodeContext, lock};
+
+const DEAD: &str = "the process is dead";
+
+pub struct Process<S: ClusterScenario> {
+    pub machine: Arc<Machine>,
+    pub world: Arc<World<S>>,
+    /// 1 for the machine's first process.
+    pub boot_count: u64,
+    pub context: NodeContext,
+    /// Set when the process crashes at a crash point. The running task continues until it yields,
+    /// so its side effects must be suppressed.
+    is_dead: AtomicBool,
+}
+
+impl<S: ClusterScenario> Process<S> {
+    /// Adds `machine` to the simulation. Each of its processes executes `main`, which returns only
+    /// if the node fails, and has its own random stream, derived from `seed` and `label`.
+    pub fn install<F: Future<Output = String> + 'static>(
+        driver: &mut Driver<S>,
+        world: &Arc<World<S>>,
+        machine: &Arc<Machine>,
+        (seed, label): (u64, u64),
+        main: fn(Arc<Self>) -> F,
+    ) {
+        let world = Arc::clone(world);
+        driver.add_host(machine, move |machine: Arc<Machine>, address: IpAddr| {
+            let world = Arc::clone(&world);
+            async move {
+                if machine.address() == address {
+                    let boot_count = machine.count_boot();
+                    let rng = Rng::derive(seed, &[label, machine.id, boot_count]);
+                    let context = NodeContext::new(rng, Arc::clone(&machine.gate))
+                        .with_clock(Arc::clone(&machine.clock))
+                        .with_cpu(machine.cpu.clone());
+                    let process = Arc::new(Self {
+                        machine,
+                        world,
+                        boot_count,
+                        context,
+                        is_dead: AtomicBool::new(false),
+                    });
+                    process.log(format!("starts (boot {boot_count})"));
+                    let error = process.context.scope(main(Arc::clone(&process))).await;
+                    process.report_exit(&error);
+                }
+                turmoil::Result::Ok(())
+            }
+        });
+    }
+
+    /// No plan injects disk errors into these machines, so no node should exit.
+    fn report_exit(&self, error: &str) {
+        if !self.is_dead() {
+            self.machine.forget_process();
+            let detail = format!("machine {}: {error}", self.machine.id);
+            self.world.fail(NO_UNEXPECTED_EXIT, detail);
+        }
+    }
+
+    pub fn is_dead(&self) -> bool {
+        self.is_dead.load(Ordering::Relaxed)
+    }
+
+    pub fn observe(&self, observation: S::Observation) {
+        if !self.is_dead() {
+            self.world.observe(self.machine.id, observation);
+        }
+    }
+
+    pub fn log(&self, text: String) {
+        self.observe(HostEvent::Log { text }.into());
+    }
+
+    /// The settings of a core that forms a cluster of its own and has no broker.
+    pub fn core_settings(
+        &self,
+        cluster_name: &str,
+        adjust: fn(CoreConfig) -> CoreConfig,
+    ) -> NodeSettings {
+        let snapshots = self.world.plan.snapshots();
+        NodeSettings {
+            name: self.machine.name(),
+            roles: self.machine.roles,
+            cluster_name: ClusterName::new(cluster_name).unwrap_or_else(|error| panic!("{error}")),
+            advertise: vec![self.machine.endpoint()],
+            version: String::from("sim"),
+            cookie: None,
+            pki: None,
+            bootstrap_mode: BootstrapMode::SingleNode,
+            shards: 1,
+            timing: Timing::DEFAULT,
+            transport: transport(),
+            environment: environment(),
+            forward_handler: Arc::new(NoForwarding),
+            client_count: Arc::new(|| None),
+            adjust_config: Box::new(move |config| {
+                adjust(CoreConfig {
+                    compaction: CompactionConfig {
+                        min_log_bytes: snapshots.min_log_bytes,
+                        tail_entries: snapshots.tail_entries,
+                        ..config.compaction
+                    },
+                    hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+                    ..config
+                })
+            }),
+        }
+    }
+
+    pub async fn start_core(
+        self: &Arc<Self>,
+        settings: NodeSettings,
+        observer: Arc<dyn ApplyObserver>,
+    ) -> Result<CoreNode, String> {
+        let platform = Arc::new(SimPlatform(Arc::clone(self)));
+        let clock = Arc::clone(&self.machine.clock);
+        let started = CoreNode::start(settings, platform, clock, observer).await;
+        started.map_err(|error| error.to_string())
+    }
+
+    pub fn start_replicant(
+        self: &Arc<Self>,
+        settings: ReplicantSettings,
+    ) -> Result<Replicant, String> {
+        let platform = Arc::new(SimPlatform(Arc::clone(self)));
+        Replicant::start(settings, platform).map_err(|error| error.to_string())
+    }
+
+    /// Binds to `port`, or to any free port if it is 0.
+    fn bind(self: &Arc<Self>, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let process = Arc::clone(self);
+        SimSocket::bind(port, move || match process.is_dead() {
+            true => 0,
+            false => process.world.network_faults.draw_copies(&process.context),
+        })
+    }
+
+    fn random(&self) -> u128 {
+        let draw = || u128::from(self.context.with_rng(Rng::next_u64));
+        draw() << 64 | draw()
+    }
+
+    fn check_alive(&self, operation: &'static str) -> Result<(), DiskError> {
+        match self.is_dead() {
+            true => Err(identity_error(operation, DEAD.to_owned())),
+            false => Ok(()),
+        }
+    }
+}
+
+pub fn transport() -> TransportConfig {
+    TransportConfig {
+        // The simulated network has no MTU.
+        enable_mtu_discovery: false,
+        ..TransportConfig::default()
+    }
+}
+
+impl<S: ClusterScenario> DiskInterceptor for Process<S> {
+    fn intercept(
+        &self,
+        operation: &'static str,
+        perform: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        if self.is_dead() {
+            return Err(StoreError::disk(operation, "store", DEAD));
+        }
+        perform()
+    }
+}
+
+struct SimPlatform<S: ClusterScenario>(Arc<Process<S>>);
+
+impl<S: ClusterScenario> Platform for SimPlatform<S> {
+    fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
+        let bytes = self.0.machine.storage.load_identity();
+        let identity = bytes.map(|bytes| NodeIdentity::decode(&bytes)).transpose();
+        identity.map_err(|error| identity_error("read", error.to_string()))
+    }
+
+    fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
+        self.0.check_alive("write")?;
+        self.0.machine.storage.save_identity(identity.encode());
+        Ok(())
+    }
+
+    fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
+        let disk = self.0.machine.storage.open_store(node);
+        Ok(Arc::new(ProcessDisk::new(disk, Arc::clone(&self.0))))
+    }
+
+    fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
+        let disks = self.0.machine.storage.open_shards(node, shards);
+        Ok(ProcessDisk::wrap_all(disks, &self.0))
+    }
+
+    fn has_store(&self, node: NodeId) -> bool {
+        self.0.machine.storage.has_store(node)
+    }
+
+    fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
+        self.0.check_alive("remove")?;
+        self.0.machine.storage.discard_stores_except(node);
+        Ok(())
+    }
+
+    fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        self.0.bind(PORT)
+    }
+
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        self.0.bind(0)
+    }
+
+    /// Makes each disk sync take a random amount of simulated time.
+    fn io_mode(&self) -> IoMode {
+        let process = Arc::clone(&self.0);
+        IoMode::Paced(Box::new(move || -> BoxFuture<'static, ()> {
+            let max_micros = process.machine.max_sync_ms() * 1_000;
+            let micros = process.context.with_rng(|rng| rng.below(max_micros + 1));
+            tokio::time::sleep(Duration::from_micros(micros)).boxed()
+        }))
+    }
+
+    fn random(&self) -> u128 {
+        self.0.random()
+    }
+
+    fn fault_point(&self, point: FaultPoint) {
+        let Process {
+            machine,
+            world,
+            is_dead,
+            ..
+        } = &*self.0;
+        if self.0.is_dead() {
+            return;
+        }
+        let reached = HostEvent::FaultPointReached {
+            point: format!("{point:?}"),
+        };
+        lock(&world.oracle).observe_host(machine.id, reached);
+        if world.trigger_crash_point(point, machine.id) {
+            // No task is polled again, and the current one has no more effects.
+            is_dead.store(true, Ordering::Relaxed);
+            machine.gate.close();
+        }
+    }
+}
+
+impl<S: ClusterScenario> replicant::Platform for SimPlatform<S> {
+    fn load_identity(&self) -> Result<Option<ReplicantIdentity>, replicant::DiskError> {
+        let bytes = self.0.machine.storage.load_identity();
+        let identity = bytes.map(|bytes| ReplicantIdentity::decode(&bytes));
+        identity
+            .transpose()
+            .map_err(|error| replicant::DiskError(error.to_string()))
+    }
+
+    fn save_identity(&self, identity: &ReplicantIdentity) -> Result<(), replicant::DiskError> {
+        self.0.machine.storage.save_identity(identity.encode());
+        Ok(())
+    }
+
+    fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        self.0.bind(PORT)
+    }
+
+    fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        self.0.bind(0)
+    }
+
+    fn random(&self) -> u128 {
+        self.0.random()
+    }
+
+    fn now(&self) -> Timestamp {
+        self.0.machine.clock.now()
+    }
+}
+
+fn identity_error(operation: &'static str, cause: String) -> DiskError {
+    DiskError {
+        operation,
+        target: String::from("the identity"),
+        cause,
+    }
+}

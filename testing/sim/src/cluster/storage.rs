@@ -1,0 +1,72 @@
+//! The persistent storage of one machine: the node identity file and one disk per Raft store.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use quorate_model::ids::NodeId;
+
+use crate::engine::disk::SimDisk;
+use crate::engine::runtime::lock;
+use quorate_checkers::rng::Rng;
+
+#[derive(Debug, Default)]
+pub struct MachineStorage {
+    /// The encoded node identity. Writes are atomic and immediately durable.
+    identity: Mutex<Option<Vec<u8>>>,
+    /// Keyed by node ID and store number: 0 is the metadata group, 1 and up are message log shards.
+    stores: Mutex<BTreeMap<(NodeId, u8), Arc<SimDisk>>>,
+}
+
+impl MachineStorage {
+    pub fn load_identity(&self) -> Option<Vec<u8>> {
+        lock(&self.identity).clone()
+    }
+
+    pub fn save_identity(&self, bytes: Vec<u8>) {
+        lock(&self.identity).replace(bytes);
+    }
+
+    /// Returns the disk of the metadata Raft group, creating it if needed.
+    pub fn open_store(&self, node: NodeId) -> Arc<SimDisk> {
+        self.open(node, 0, || format!("the store of {node}"))
+    }
+
+    /// Returns one disk per message log shard, creating them if needed.
+    pub fn open_shards(&self, node: NodeId, shards: u8) -> Vec<Arc<SimDisk>> {
+        let shard_numbers = 1..=shards;
+        let disks = shard_numbers
+            .map(|shard| self.open(node, shard, || format!("shard {shard} of {node}")));
+        disks.collect()
+    }
+
+    fn open(&self, node: NodeId, store_number: u8, name: impl FnOnce() -> String) -> Arc<SimDisk> {
+        let mut stores = lock(&self.stores);
+        let store = stores.entry((node, store_number));
+        Arc::clone(store.or_insert_with(|| Arc::new(SimDisk::new(name()))))
+    }
+
+    /// Whether `node` has a disk for the metadata group.
+    pub fn has_store(&self, node: NodeId) -> bool {
+        lock(&self.stores).contains_key(&(node, 0))
+    }
+
+    /// Deletes the stores of all node IDs except `node`, or every store if `node` is `None`.
+    pub fn discard_stores_except(&self, node: Option<NodeId>) {
+        lock(&self.stores).retain(|(owner, _), _| Some(*owner) == node);
+    }
+
+    /// Sets whether the syncs of the existing stores fail.
+    pub fn set_failing(&self, failing: bool) {
+        for store in lock(&self.stores).values() {
+            store.set_failing(failing);
+        }
+    }
+
+    /// Simulates a power loss on every store. Returns `(surviving, total)` counts of the unsynced
+    /// write batches.
+    pub fn lose_power(&self, rng: &mut Rng) -> (usize, usize) {
+        let stores = lock(&self.stores);
+        let counts = stores.values().map(|store| store.lose_power(rng));
+        counts.fold((0, 0), |sum, count| (sum.0 + count.0, sum.1 + count.1))
+    }
+}

@@ -1,0 +1,62 @@
+//! The interface between the engine and a scenario.
+
+use std::fmt;
+use std::hash::Hash;
+
+use crate::engine::coverage::Coverage;
+use crate::engine::event::{Event, HostEvent};
+use crate::engine::oracle::Outcome;
+
+/// A kind of run, implemented by its *plan*: the cluster, load and faults that a seed generates.
+pub trait Scenario: Clone + fmt::Display + Send + Sync + 'static {
+    /// What the machines and clients report. Observations are hashed to verify that a plan always
+    /// produces the same run, so `Hash` must skip unseeded randomness such as cryptographic keys.
+    type Observation: Hash + From<HostEvent>;
+    /// What the scenario accumulates from the events of a run.
+    type Record: Default + Send;
+    /// What the invariants check at the end of a run.
+    type Summary;
+
+    /// If several invariants fail at once, the first in this list is reported.
+    fn invariants() -> Vec<Box<dyn Invariant<Self>>>;
+
+    fn record(record: &mut Self::Record, coverage: &mut Coverage, event: &Event<Self::Observation>);
+
+    /// The text for the timeline, or `None` for a routine observation.
+    fn describe(observation: &Self::Observation) -> Option<String>;
+
+    /// Runs the plan to its end or to the first violation. Call it through
+    /// [`runner::run`](crate::engine::runner::run), which also catches panics.
+    fn run(&self, record_timeline: bool) -> Outcome;
+
+    /// The plan without its `index`th removable element, or `None` if it has fewer.
+    fn without(&self, index: usize) -> Option<Self>;
+
+    /// The plan in the format of the corpus, if the scenario has one.
+    fn plan_file(&self) -> Option<String> {
+        None
+    }
+}
+
+/// A property that must hold in every run. An `Err` describes the violation.
+pub trait Invariant<S: Scenario>: Send {
+    fn name(&self) -> &'static str;
+
+    /// Checks one event as it happens.
+    fn observe(&mut self, _event: &Event<S::Observation>) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks the completed run.
+    fn check_final(&mut self, _summary: &S::Summary) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotPolicy {
+    /// Minimum log size before a snapshot is built.
+    pub min_log_bytes: u64,
+    /// Number of entries kept in the log after a snapshot.
+    pub tail_entries: u64,
+}

@@ -1,0 +1,141 @@
+//! Crashes are detected in time, and short outages are not mistaken for crashes. Within a bounded
+//! time after a crash, no core may hold routes of the crashed incarnation.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::{FullClusterPlan, Invariant, RunSummary};
+use crate::engine::event::HostEvent;
+use crate::engine::fault::FaultKind;
+use crate::scenarios::full_cluster::event::{AppliedState, Event, Observation};
+use quorate_checkers::history::Micros;
+
+/// Maximum time from a crash until the node's routes are removed. A lease takes 6 s to expire, the
+/// leader checks leases twice a second, and a renewal relayed by another core may be a second old.
+const MAX_DETECTION_TIME: Micros = 8_000_000;
+/// The shortest outage after which a node may be marked down. This is the 6 s lease minus up to 2 s
+/// for reconnecting, because a node redials a core only after a request on the lost connection has
+/// failed.
+const MIN_OUTAGE: Micros = 4_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct FailureDetection {
+    /// The latest incarnation of each machine.
+    incarnations: BTreeMap<u64, u64>,
+    /// When each `(machine, incarnation)` crashed.
+    crashed_at: BTreeMap<(u64, u64), Micros>,
+    /// Routes seen more than `MAX_DETECTION_TIME` after their node crashed, as `(time, observing
+    /// core, crashed machine)`.
+    stale_routes: Vec<(Micros, u64, u64)>,
+    /// When each `(machine, incarnation)` was marked down.
+    marked_down_at: BTreeMap<(u64, u64), Micros>,
+}
+
+impl Invariant<FullClusterPlan> for FailureDetection {
+    fn name(&self) -> &'static str {
+        "failure detection"
+    }
+
+    fn observe(&mut self, event: &Event) -> Result<(), String> {
+        match &event.observation {
+            Observation::Host(HostEvent::Crashed) => {
+                let incarnation = self.incarnations.get(&event.machine).copied();
+                let key = (event.machine, incarnation.unwrap_or_default());
+                self.crashed_at.entry(key).or_insert(event.at);
+            }
+            Observation::RouteOwners { incarnations } => {
+                for owner in incarnations {
+                    let crashed_at = self.crashed_at.get(owner);
+                    if crashed_at
+                        .is_some_and(|crashed_at| event.at > crashed_at + MAX_DETECTION_TIME)
+                    {
+                        self.stale_routes.push((event.at, event.machine, owner.0));
+                    }
+                }
+            }
+            Observation::Applied(AppliedState { members, .. }) => {
+                for member in members {
+                    let latest = self.incarnations.entry(member.machine).or_default();
+                    *latest = member.incarnation.max(*latest);
+                }
+                // Incarnation 0 is a member that was admitted but has not come up yet.
+                for member in members
+                    .iter()
+                    .filter(|member| !member.is_up && member.incarnation > 0)
+                {
+                    let key = (member.machine, member.incarnation);
+                    self.marked_down_at.entry(key).or_insert(event.at);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_final(&mut self, summary: &RunSummary) -> Result<(), String> {
+        let core_faults = summary
+            .faults
+            .iter()
+            .filter(|(_, kind)| affects_cores(kind, summary.cores));
+        let grace_periods: Vec<Range<Micros>> = core_faults
+            .map(|(period, _)| period.start..period.end + MAX_DETECTION_TIME)
+            .collect();
+        for (at, core, machine) in &self.stale_routes {
+            // Stale routes are excused during and just after a fault on a core: the fault can cause
+            // an election, and a new leader grants every node a full lease.
+            if grace_periods.iter().all(|period| !period.contains(at)) {
+                return Err(format!(
+                    "core {core} still has routes of machine {machine} at {:.3} s, more than {} s \
+                     after that incarnation crashed",
+                    *at as f64 / 1e6,
+                    MAX_DETECTION_TIME / 1_000_000,
+                ));
+            }
+        }
+        // Each time a node was marked down, there must have been enough faults shortly before. A
+        // fault on any machine counts.
+        for ((machine, incarnation), at) in &self.marked_down_at {
+            let outage = disrupted_time(summary, at.saturating_sub(MAX_DETECTION_TIME)..*at);
+            if outage < MIN_OUTAGE {
+                return Err(format!(
+                    "machine {machine} (incarnation {incarnation}) was marked down at {:.3} s, \
+                     after only {:.3} s of faults",
+                    *at as f64 / 1e6,
+                    outage as f64 / 1e6,
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the fault can disturb a core. The cores are machines `1..=core_count`.
+fn affects_cores(kind: &FaultKind, core_count: u64) -> bool {
+    match kind {
+        FaultKind::Kill(machines)
+        | FaultKind::PowerLoss(machines)
+        | FaultKind::Pause(machines)
+        | FaultKind::Isolate(machines) => machines.iter().any(|machine| *machine <= core_count),
+        FaultKind::Partition(pairs) | FaultKind::PartitionOneWay(pairs) => {
+            pairs.iter().any(|(from, to)| from.min(to) <= &core_count)
+        }
+        kind => !matches!(kind, FaultKind::ClockJump { .. }),
+    }
+}
+
+/// How much of `interval` is covered by at least one fault other than a clock jump.
+fn disrupted_time(summary: &RunSummary, interval: Range<Micros>) -> Micros {
+    let mut faults: Vec<&Range<Micros>> = summary.disruptions().collect();
+    faults.sort_by_key(|period| period.start);
+    let mut counted_until = interval.start;
+    let mut total = 0;
+    for period in faults {
+        let (start, end) = (
+            period.start.max(counted_until),
+            period.end.min(interval.end),
+        );
+        total += end.saturating_sub(start);
+        counted_until = counted_until.max(end);
+    }
+    total
+}

@@ -1,0 +1,87 @@
+//! The full-cluster scenario (`--full-cluster`): cores, replicants, their brokers and MQTT clients
+//! under faults.
+//!
+//! - `plan` generates the nodes, clients and faults from a seed; `run` executes them and uses
+//!   `convergence` to decide when the cluster has settled.
+//! - `process` starts a node and its broker, configured by `settings`.
+//! - `client` speaks real MQTT to a broker over a Unix socket pair.
+//! - Clients and each core's `observer` report an `event` stream. `record` turns it into the same
+//!   kind of history as the fault-injection harness records, for the `invariants`.
+//! - `feed_lag` reuses the cluster to benchmark replication from cores to replicants.
+
+pub mod client;
+pub mod convergence;
+pub mod event;
+pub mod feed_lag;
+pub mod invariants;
+pub mod observer;
+pub mod plan;
+mod process;
+pub mod record;
+mod run;
+pub mod settings;
+
+use std::sync::atomic::AtomicBool;
+
+use self::event::{Event, Observation};
+use self::invariants::RunSummary;
+use self::plan::FullClusterPlan;
+use self::record::Record;
+use crate::cluster;
+use crate::cluster::world::ClusterScenario;
+use crate::engine::coverage::Coverage;
+use crate::engine::oracle::Outcome;
+use crate::engine::scenario::{Invariant, Scenario, SnapshotPolicy};
+
+pub type World = cluster::world::World<FullClusterPlan>;
+pub type Process = cluster::process::Process<FullClusterPlan>;
+
+#[derive(Debug, Default)]
+pub struct State {
+    /// Starts the load generators of the feed lag benchmark. Other runs never set it.
+    pub is_measuring: AtomicBool,
+}
+
+impl Scenario for FullClusterPlan {
+    type Observation = Observation;
+    type Record = Record;
+    type Summary = RunSummary;
+
+    fn invariants() -> Vec<Box<dyn Invariant<Self>>> {
+        invariants::all()
+    }
+
+    fn record(record: &mut Record, coverage: &mut Coverage, event: &Event) {
+        record.observe(event, coverage);
+    }
+
+    fn describe(observation: &Observation) -> Option<String> {
+        observation.describe()
+    }
+
+    fn run(&self, record_timeline: bool) -> Outcome {
+        run::run(self, record_timeline)
+    }
+
+    /// Counts faults, then clients.
+    fn without(&self, index: usize) -> Option<Self> {
+        let mut shrunk = self.clone();
+        let fault_count = self.faults.len();
+        if index < fault_count {
+            shrunk.faults.remove(index);
+        } else if index < fault_count + self.clients.len() {
+            shrunk.clients.remove(index - fault_count);
+        } else {
+            return None;
+        }
+        Some(shrunk)
+    }
+}
+
+impl ClusterScenario for FullClusterPlan {
+    type State = State;
+
+    fn snapshots(&self) -> SnapshotPolicy {
+        self.snapshots
+    }
+}

@@ -1,0 +1,79 @@
+//! Passes each of a core's state changes to the production observer, then reports it to the oracle.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use quorate_broker::Peers;
+use quorate_core::ApplyObserver;
+use quorate_model::state::ClusterState;
+use quorate_model::state::change::Change;
+use quorate_model::state::reply::Applied;
+use quorate_wiring::BrokerObserver;
+
+use crate::engine::oracle::validate_periodically;
+use crate::scenarios::full_cluster::Process;
+use crate::scenarios::full_cluster::event::{
+    AppliedState, Cursor, MemberStatus, Observation, ViewDigest,
+};
+
+pub struct Observer {
+    process: Arc<Process>,
+    broker_observer: BrokerObserver,
+}
+
+impl Observer {
+    pub fn new(process: Arc<Process>, peers: Peers) -> Self {
+        Self {
+            process,
+            broker_observer: BrokerObserver::new(peers),
+        }
+    }
+
+    /// Reports the state's revision, the hash of its view (the part that all nodes
+    /// replicate), the changed `members`, and each persistent session's cursors (read offsets in
+    /// the shards of the message store).
+    fn report(&self, state: &ClusterState, members: Vec<MemberStatus>) {
+        let sessions = state.sessions_snapshot();
+        let cursors = sessions.cursors().map(|(session, position)| Cursor {
+            session: session.get(),
+            shard: position.shard,
+            next: position.next.get(),
+        });
+        self.process.observe(Observation::Applied(AppliedState {
+            revision: state.revision().get(),
+            digest: ViewDigest(state.view().digest().get()),
+            members,
+            cursors: cursors.collect(),
+        }));
+    }
+}
+
+impl ApplyObserver for Observer {
+    /// Called after each Raft entry. `applied` is `None` for blank and Raft membership entries.
+    fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
+        self.broker_observer.applied(state, applied);
+        // A benchmark run measures replication lag and skips the checks.
+        if self.process.world.plan.benchmark_rate.is_some() {
+            return;
+        }
+        validate_periodically(state);
+        let changes = applied.iter().flat_map(|applied| &applied.changes);
+        let members = changes.filter_map(|change| match change {
+            Change::MemberSet(member) => Some(MemberStatus::from_member(member)),
+            _ => None,
+        });
+        self.report(state, members.collect());
+    }
+
+    /// Resolves once the production observer has acted on every entry applied before this call.
+    fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
+        self.broker_observer.wait_until_processed()
+    }
+
+    fn restored(&self, state: &ClusterState) {
+        self.broker_observer.restored(state);
+        state.validate();
+        let members = state.view().members();
+        self.report(state, members.map(MemberStatus::from_member).collect());
+    }
+}

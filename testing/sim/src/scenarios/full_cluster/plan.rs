@@ -1,0 +1,385 @@
+//! Generates the plan of a full-cluster run from a seed: the nodes, the MQTT clients and the
+//! faults.
+//!
+//! Topics under `t/` carry ordinary messages, `r/` retained messages, `s/` messages for the shared
+//! subscription and `w/` wills.
+
+use std::fmt;
+
+use quorate_model::retained::QoS;
+
+use crate::engine::fault::{Fault, FaultKind};
+use crate::engine::scenario::SnapshotPolicy;
+use quorate_checkers::rng::Rng;
+
+/// Maximum fault duration. A node is marked down when it has not renewed its lease for 6 s, so some
+/// faults last beyond that point.
+const MAX_FAULT_MS: u64 = 9_000;
+/// Maximum wall clock jump in either direction. Certificate validation needs any two nodes to agree
+/// to within a day.
+const MAX_CLOCK_JUMP_MS: u64 = 11 * 3_600_000;
+const SESSION_EXPIRY_S: u32 = 60;
+/// Session expiry for clients that go offline. They stay offline for up to twice this time, so
+/// their sessions sometimes expire.
+const SHORT_SESSION_EXPIRY_S: u32 = 3;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FullClusterPlan {
+    pub seed: u64,
+    /// Number of cores. They are machines `1..=cores`; the replicants get the following IDs.
+    pub cores: u64,
+    pub replicants: u64,
+    /// Whether cores also serve MQTT clients.
+    pub cores_serve: bool,
+    /// Number of reactors (event loops) per broker.
+    pub reactors: usize,
+    /// Maximum duration of a disk sync.
+    pub max_sync_ms: u64,
+    /// Maximum time a SUBACK waits for all nodes to learn of its subscription. Longer than any
+    /// fault, so that a SUBACK always guarantees that every node routes messages to the subscriber.
+    pub visibility_wait_ms: u64,
+    /// The Raft log size at which a snapshot is built, and how many entries are kept after it.
+    pub snapshots: SnapshotPolicy,
+    /// Duration of the load stage, which begins once all nodes are serving. Faults and client
+    /// behaviours stop when the stage ends.
+    pub load_ms: u64,
+    pub clients: Vec<ClientPlan>,
+    pub faults: Vec<Fault>,
+    /// Set only for the benchmark of replication lag: the number of routes (a topic filter and its
+    /// subscribed node) added per second. Each node then runs on its own simulated CPU.
+    pub benchmark_rate: Option<u64>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientPlan {
+    /// Number of the client, starting at 1. Its MQTT client ID is derived from this.
+    pub id: u32,
+    /// The machine that the client connects to next. The client updates this when it moves.
+    pub machine: u64,
+    pub subscriptions: Vec<SubscriptionPlan>,
+    pub publishing: Option<PublishPlan>,
+    /// Whether the client uses a session that outlives its connection.
+    pub is_persistent: bool,
+    pub has_will: bool,
+    pub behaviour: Option<Behaviour>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubscriptionPlan {
+    pub filter: String,
+    pub qos: QoS,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PublishPlan {
+    pub topics: Vec<String>,
+    /// Mean time between messages.
+    pub interval_ms: u64,
+    pub is_retained: bool,
+}
+
+/// An action that a client repeats during the load stage, about every `interval_ms`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Behaviour {
+    /// Closes its connection, with or without a DISCONNECT, and reconnects.
+    Reconnect { interval_ms: u64 },
+    /// Connects to a random node while leaving the old connection open.
+    Takeover { interval_ms: u64 },
+    /// Unsubscribes from a filter, then subscribes to it again.
+    Resubscribe { interval_ms: u64 },
+    /// Sends a DISCONNECT and stays offline, sometimes until its session has expired.
+    GoOffline { interval_ms: u64 },
+}
+
+impl ClientPlan {
+    pub const fn new(id: u32, machine: u64) -> Self {
+        Self {
+            id,
+            machine,
+            subscriptions: Vec::new(),
+            publishing: None,
+            is_persistent: false,
+            has_will: false,
+            behaviour: None,
+        }
+    }
+
+    /// The session expiry interval that the client requests, in seconds.
+    pub const fn session_expiry_s(&self) -> u32 {
+        match (self.is_persistent, self.behaviour) {
+            (false, _) => 0,
+            (true, Some(Behaviour::GoOffline { .. })) => SHORT_SESSION_EXPIRY_S,
+            (true, _) => SESSION_EXPIRY_S,
+        }
+    }
+}
+
+impl Behaviour {
+    pub const fn interval_ms(self) -> u64 {
+        match self {
+            Self::Reconnect { interval_ms }
+            | Self::Takeover { interval_ms }
+            | Self::Resubscribe { interval_ms }
+            | Self::GoOffline { interval_ms } => interval_ms,
+        }
+    }
+}
+
+impl FullClusterPlan {
+    pub fn new(seed: u64) -> Self {
+        // The numbers passed to `derive` are arbitrary labels of independent random streams, so
+        // that changing one part of the plan does not alter the others.
+        let mut rng = Rng::derive(seed, &[200]);
+        let cores = 3;
+        let replicants = rng.between(2, 4);
+        let cores_serve = rng.percent(25);
+        let load_ms = rng.between(6_000, 14_000);
+        let mut plan = Self {
+            seed,
+            cores,
+            replicants,
+            cores_serve,
+            reactors: rng.between(1, 2) as usize,
+            max_sync_ms: *rng.pick(&[1, 3, 8]),
+            visibility_wait_ms: 60_000,
+            snapshots: SnapshotPolicy {
+                min_log_bytes: *rng.pick(&[4_000, 20_000, 200_000]),
+                tail_entries: *rng.pick(&[0, 4, 50]),
+            },
+            load_ms,
+            clients: Vec::new(),
+            faults: Vec::new(),
+            benchmark_rate: None,
+        };
+        plan.plan_clients(&mut rng);
+        plan.plan_offline_client(&mut Rng::derive(seed, &[206]));
+        plan.plan_faults(&mut Rng::derive(seed, &[203]));
+        plan.plan_clock_jumps(&mut Rng::derive(seed, &[205]));
+        plan.faults.sort_by_key(|fault| fault.from_ms);
+        plan
+    }
+
+    /// A plan for the benchmark of replication lag, without clients or faults.
+    pub fn for_benchmark(replicants: u64, changes_per_second: u64) -> Self {
+        Self {
+            replicants,
+            cores_serve: false,
+            reactors: 1,
+            max_sync_ms: 1,
+            snapshots: SnapshotPolicy {
+                min_log_bytes: 4 << 20,
+                tail_entries: 256,
+            },
+            clients: Vec::new(),
+            faults: Vec::new(),
+            benchmark_rate: Some(changes_per_second),
+            ..Self::new(1)
+        }
+    }
+
+    pub fn machines(&self) -> Vec<u64> {
+        (1..=self.cores + self.replicants).collect()
+    }
+
+    /// The machines that serve MQTT clients.
+    pub fn serving_machines(&self) -> Vec<u64> {
+        let first = if self.cores_serve { 1 } else { self.cores + 1 };
+        (first..=self.cores + self.replicants).collect()
+    }
+
+    fn plan_clients(&mut self, rng: &mut Rng) {
+        let serving_machines = self.serving_machines();
+        // One long-lived subscriber per node, so that every node has routes in use.
+        for machine in serving_machines.clone() {
+            let filters =
+                *rng.pick(&[&["t/#"][..], &["t/+", "w/#", "s/#"], &["t/0", "t/1", "r/#"]]);
+            let client = self.add_client(machine);
+            client.subscriptions = filters
+                .iter()
+                .map(|filter| random_subscription(rng, filter))
+                .collect();
+            client.is_persistent = rng.percent(30);
+            let interval_ms = *rng.pick(&[300, 700, 1_500]);
+            client.behaviour = match rng.below(5) {
+                0 | 1 => Some(Behaviour::Resubscribe { interval_ms: 2_000 }),
+                2 if client.is_persistent => Some(Behaviour::Takeover { interval_ms }),
+                3 if client.is_persistent => Some(Behaviour::Reconnect { interval_ms }),
+                _ => None,
+            };
+        }
+        // Publishers of ordinary messages.
+        for _ in 0..rng.between(2, 3) {
+            let machine = *rng.pick(&serving_machines);
+            let client = self.add_client(machine);
+            client.publishing = Some(PublishPlan {
+                topics: topics(&["t/0", "t/1", "s/0"]),
+                interval_ms: *rng.pick(&[40, 100, 300]),
+                is_retained: false,
+            });
+            client.is_persistent = rng.percent(50);
+            if rng.percent(50) {
+                client.behaviour = Some(Behaviour::Reconnect { interval_ms: 2_500 });
+            }
+        }
+        // Publishers of retained messages.
+        for _ in 0..2 {
+            let machine = *rng.pick(&serving_machines);
+            let client = self.add_client(machine);
+            client.publishing = Some(PublishPlan {
+                topics: topics(&["r/0", "r/1"]),
+                interval_ms: 400,
+                is_retained: true,
+            });
+        }
+        // Members of a shared subscription.
+        for _ in 0..rng.between(2, 3) {
+            let machine = *rng.pick(&serving_machines);
+            let client = self.add_client(machine);
+            client.subscriptions = vec![random_subscription(rng, "$share/group/s/#")];
+            // Only QoS 1 and 2 members get a persistent session and change connections, because a
+            // QoS 0 member could lose messages by reconnecting. Even machine and client numbers
+            // select a subset of them.
+            let is_reliable = client.subscriptions[0].qos != QoS::AtMostOnce;
+            client.is_persistent = is_reliable && machine.is_multiple_of(2);
+            if client.is_persistent && client.id.is_multiple_of(2) {
+                client.behaviour = Some(Behaviour::Takeover { interval_ms: 1_000 });
+            }
+        }
+        // Clients with a will.
+        for behaviour in [
+            Behaviour::Takeover { interval_ms: 1_500 },
+            Behaviour::Reconnect { interval_ms: 1_500 },
+        ] {
+            let machine = *rng.pick(&serving_machines);
+            let client = self.add_client(machine);
+            client.subscriptions = vec![random_subscription(rng, "t/0")];
+            client.has_will = true;
+            client.behaviour = Some(behaviour);
+        }
+    }
+
+    /// Adds, in every third plan, a client whose persistent session may expire while it is offline.
+    fn plan_offline_client(&mut self, rng: &mut Rng) {
+        if self.seed.is_multiple_of(3) {
+            let machine = *rng.pick(&self.serving_machines());
+            let client = self.add_client(machine);
+            client.subscriptions = vec![random_subscription(rng, "t/0")];
+            client.is_persistent = true;
+            client.behaviour = Some(Behaviour::GoOffline { interval_ms: 1_500 });
+        }
+    }
+
+    fn add_client(&mut self, machine: u64) -> &mut ClientPlan {
+        let id = self.clients.len() as u32 + 1;
+        self.clients.push(ClientPlan::new(id, machine));
+        let last = self.clients.last_mut();
+        last.unwrap_or_else(|| unreachable!("a client was just pushed"))
+    }
+
+    fn plan_faults(&mut self, rng: &mut Rng) {
+        let machines = self.machines();
+        for _ in 0..rng.between(0, 3) {
+            let from_ms = rng.between(500, self.load_ms - 1_000);
+            let duration_ms = match rng.percent(30) {
+                true => rng.between(5_000, MAX_FAULT_MS),
+                false => rng.between(100, 4_000),
+            };
+            // `other` is the second machine of a partition. If it equals `target`, the fault
+            // becomes packet loss instead.
+            let target = *rng.pick(&machines);
+            let other = *rng.pick(&machines);
+            let kind = match rng.below(12) {
+                0 | 1 => FaultKind::Kill(vec![target]),
+                2 => FaultKind::PowerLoss(vec![target]),
+                3 => FaultKind::Kill((1..=self.cores).collect()),
+                4 | 5 => FaultKind::Pause(vec![target]),
+                6 | 7 => FaultKind::Isolate(vec![target]),
+                8 if target != other => FaultKind::Partition(vec![(target, other)]),
+                9 if target != other => FaultKind::PartitionOneWay(vec![(target, other)]),
+                10 => FaultKind::Delay {
+                    max_ms: rng.between(20, 150),
+                },
+                _ => FaultKind::Loss {
+                    loss_permille: rng.between(20, 200),
+                    duplicate_permille: rng.between(0, 200),
+                },
+            };
+            self.faults.push(Fault {
+                from_ms,
+                to_ms: (from_ms + duration_ms).min(self.load_ms),
+                kind,
+            });
+        }
+    }
+
+    /// Schedules at most one wall clock jump per machine.
+    fn plan_clock_jumps(&mut self, rng: &mut Rng) {
+        for node in self.machines() {
+            if rng.percent(15) {
+                let from_ms = rng.between(500, self.load_ms - 1_000);
+                let by_ms = rng.between(0, 2 * MAX_CLOCK_JUMP_MS) as i64 - MAX_CLOCK_JUMP_MS as i64;
+                self.faults.push(Fault {
+                    from_ms,
+                    to_ms: from_ms + 1,
+                    kind: FaultKind::ClockJump { node, by_ms },
+                });
+            }
+        }
+    }
+}
+
+fn random_subscription(rng: &mut Rng, filter: &str) -> SubscriptionPlan {
+    SubscriptionPlan {
+        filter: filter.to_owned(),
+        qos: *rng.pick(&[QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]),
+    }
+}
+
+fn topics(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+impl fmt::Display for FullClusterPlan {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            formatter,
+            "full-cluster seed {}: {} cores{}, {} replicants, {} reactors each, load for {:.3} s, syncs up \
+             to {} ms, snapshots from {} bytes of log, {} entries kept",
+            self.seed,
+            self.cores,
+            if self.cores_serve {
+                " (serving clients)"
+            } else {
+                ""
+            },
+            self.replicants,
+            self.reactors,
+            self.load_ms as f64 / 1000.0,
+            self.max_sync_ms,
+            self.snapshots.min_log_bytes,
+            self.snapshots.tail_entries,
+        )?;
+        for client in &self.clients {
+            writeln!(formatter, "  {client:?}")?;
+        }
+        let mut faults = self.faults.iter();
+        faults.try_for_each(|fault| writeln!(formatter, "  {fault}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_is_deterministic_and_faults_end_within_load() {
+        for seed in 0..300 {
+            let plan = FullClusterPlan::new(seed);
+            assert_eq!(plan, FullClusterPlan::new(seed));
+            for fault in &plan.faults {
+                let is_within_load = fault.from_ms < fault.to_ms && fault.to_ms <= plan.load_ms;
+                assert!(is_within_load, "{plan}");
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! What each process of the full-cluster scenario runs: a core or a replicant, plus its broker if
+//! it serves clients. The broker's reactors are stepped from one task instead of running on their
+//! own threads, which keeps the run deterministic.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_broker::{Peers, ServingLease, SteppedBroker};
+use quorate_core::{CoreNode, JoinOptions, Phase};
+use quorate_model::ids::Timestamp;
+use quorate_wiring::{ClusterControlPlane, ClusterHandle, run_fencing};
+
+use crate::cluster::machine::initial_endpoint;
+use crate::engine::runtime::NodeContext;
+use crate::scenarios::full_cluster::observer::Observer;
+use crate::scenarios::full_cluster::{Process, feed_lag, settings};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum delay between two turns of a reactor. Simulates scheduling on a busy machine.
+const MAX_TURN_DELAY_MS: u64 = 6;
+
+/// Runs the node, and returns its error if it fails.
+pub(super) async fn run_node(process: Arc<Process>) -> String {
+    let peers = Peers::default();
+    let handle = match start(&process, &peers).await {
+        Ok(handle) => handle,
+        Err(error) => return error,
+    };
+    process.machine.set_node(handle.clone());
+    // Only a node with the replicant role runs a broker; a core may have that role too.
+    if !process.machine.roles.is_replicant() {
+        return handle.failed().await;
+    }
+    peers.set_lease(ServingLease::Expired);
+    let serve_when_isolated = false;
+    quorate_core::spawn(run_fencing(
+        handle.clone(),
+        peers.clone(),
+        serve_when_isolated,
+    ));
+    let (id, world) = (process.machine.id, Arc::clone(&process.world));
+    quorate_core::spawn(feed_lag::add_routes(handle.clone(), id, world));
+    tokio::select! {
+        biased;
+        failure = handle.failed() => failure,
+        failure = serve(&process, handle.clone(), peers) => failure,
+    }
+}
+
+async fn start(process: &Arc<Process>, peers: &Peers) -> Result<ClusterHandle, String> {
+    if !process.machine.roles.is_core() {
+        let node = process.start_replicant(settings::replicant(process, peers))?;
+        return Ok(ClusterHandle::Replicant(node));
+    }
+    let settings = settings::core(process, peers);
+    let observer = Arc::new(Observer::new(Arc::clone(process), peers.clone()));
+    let node = process.start_core(settings, observer).await?;
+    quorate_core::spawn(join(node.clone()));
+    Ok(ClusterHandle::Core(node))
+}
+
+/// Runs the broker and returns its error if it fails. As in production, the broker starts only once
+/// the node holds a lease.
+async fn serve(process: &Process, handle: ClusterHandle, peers: Peers) -> String {
+    while peers.is_fenced() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let visibility_wait = Duration::from_millis(process.world.plan.visibility_wait_ms);
+    let (control_plane, proposer_task) = ClusterControlPlane::new(handle, visibility_wait);
+    quorate_core::spawn(proposer_task);
+    let config = settings::broker(process);
+    let mut broker = match SteppedBroker::start(config, control_plane, peers.clone(), wall_now) {
+        Ok(broker) => broker,
+        Err(error) => return error.to_string(),
+    };
+    process.machine.start_listening();
+    loop {
+        process.machine.set_serving(!peers.is_fenced());
+        if let Err(error) = step_broker(process, &mut broker) {
+            return error.to_string();
+        }
+        let delay_ms = process
+            .context
+            .with_rng(|rng| rng.between(1, MAX_TURN_DELAY_MS));
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+    }
+}
+
+/// Accepts pending connections and runs one turn of each reactor, starting with a random one.
+fn step_broker(process: &Process, broker: &mut SteppedBroker) -> io::Result<()> {
+    while let Some(stream) = process.machine.accept() {
+        broker.accept(stream)?;
+    }
+    let count = broker.reactor_count();
+    let first = process.context.with_rng(|rng| rng.below(count as u64)) as usize;
+    (0..count).try_for_each(|offset| broker.turn((first + offset) % count))
+}
+
+/// Makes a core that is not yet a member join the cluster through machine 1.
+async fn join(node: CoreNode) {
+    while node.phase() != Phase::Member {
+        if node.phase() == Phase::Idle {
+            let options = JoinOptions {
+                core: initial_endpoint(1),
+                // The cookie admits the node.
+                token: None,
+                may_wipe: true,
+            };
+            // The loop retries on failure.
+            let _ = node.join(options).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn wall_now() -> Timestamp {
+    NodeContext::current().wall_now()
+}

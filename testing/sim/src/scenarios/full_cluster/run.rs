@@ -1,0 +1,213 @@
+//! Executes one plan of the full-cluster scenario.
+//!
+//! A run waits until all nodes serve, applies the planned load and faults, and heals the faults.
+//! Once the cluster has settled (all nodes and clients are healthy and idle), it publishes a final
+//! round of messages and reads back the retained messages.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_checkers::history::{Micros, Phase};
+use quorate_checkers::indexed::IndexedHistory;
+use quorate_checkers::rng::Rng;
+use quorate_model::cluster::member::Roles;
+use quorate_model::ids::Timestamp;
+use quorate_model::retained::QoS;
+
+use crate::cluster::machine::Machine;
+use crate::engine::clock::EPOCH;
+use crate::engine::driver::{Driver, Stepper, TICK};
+use crate::engine::event::NO_MACHINE;
+use crate::engine::oracle::Outcome;
+use crate::engine::runtime::lock;
+use crate::scenarios::full_cluster::client::{Client, Stage, client_id};
+use crate::scenarios::full_cluster::event::Observation;
+use crate::scenarios::full_cluster::invariants::RunSummary;
+use crate::scenarios::full_cluster::plan::{ClientPlan, FullClusterPlan, SubscriptionPlan};
+use crate::scenarios::full_cluster::process::run_node;
+use crate::scenarios::full_cluster::{Process, World, convergence};
+
+/// Allows for several delays in a row: a failed node is marked down only when its 6 s lease
+/// expires, a new leader restarts every lease, and a client is blocked for as long as its broker
+/// waits for another node.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between convergence checks and between samples of node state.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time allowed for the final messages to be delivered.
+const DELIVERY_WAIT: Duration = Duration::from_millis(500);
+/// Time allowed for retained messages to be delivered. It is longer than `DELIVERY_WAIT` because a
+/// node may first have to time out waiting for a delayed message.
+const RETAINED_DELIVERY_WAIT: Duration = Duration::from_millis(2_500);
+/// How often the cluster deletes consumed messages from the message log.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) fn run(plan: &FullClusterPlan, record_timeline: bool) -> Outcome {
+    let mut cluster = Cluster::new(plan.clone(), record_timeline);
+    let settle_time = cluster.run();
+    let problems = cluster.pending_problems();
+    let record = std::mem::take(&mut lock(&cluster.world.oracle).record);
+    let expiries = plan.clients.iter().map(|client| {
+        (
+            client_id(client.id),
+            u64::from(client.session_expiry_s()) * 1_000_000,
+        )
+    });
+    let mut summary = RunSummary {
+        history: IndexedHistory::from_entries(&record.entries),
+        failures: record.failures,
+        faults: cluster.driver.fault_periods(),
+        cores: plan.cores,
+        session_expiries: expiries.collect(),
+        retained_check_at: cluster.retained_check_at,
+        true_time: Timestamp::new((EPOCH + cluster.elapsed()).as_millis() as u64),
+        ..convergence::final_state(&cluster.machines, cluster.next_client_id() - 1)
+    };
+    summary.index_retained_reads();
+    lock(&cluster.world.oracle).finish(&summary, settle_time, &problems)
+}
+
+pub(super) struct Cluster {
+    pub(super) world: Arc<World>,
+    pub(super) driver: Driver<FullClusterPlan>,
+    /// IDs start at 1, cores first.
+    pub(super) machines: Vec<Arc<Machine>>,
+    clients: Vec<Client>,
+    /// What the clients do at each step; `None` before they start.
+    stage: Option<Stage>,
+    /// When the clients that read back the retained messages were added.
+    retained_check_at: Option<Micros>,
+}
+
+impl Cluster {
+    pub(super) fn new(plan: FullClusterPlan, record_timeline: bool) -> Self {
+        let world = Arc::new(World::new(plan, Vec::new(), record_timeline));
+        let plan = &world.plan;
+        let rng = Rng::derive(plan.seed, &[204]);
+        let mut driver =
+            Driver::<FullClusterPlan>::new(Arc::<World>::clone(&world), rng, plan.max_sync_ms);
+        let mut machines = Vec::new();
+        for id in plan.machines() {
+            let roles = match (id <= plan.cores, plan.cores_serve) {
+                (true, true) => Roles::Both,
+                (true, false) => Roles::Core,
+                (false, _) => Roles::Replicant,
+            };
+            // Only the feed lag benchmark charges computation to simulated time.
+            let cpu = plan.benchmark_rate.map(|_| Arc::default());
+            let machine = Arc::new(Machine::new(id, roles, 1, cpu));
+            Process::install(&mut driver, &world, &machine, (plan.seed, 201), run_node);
+            machines.push(machine);
+        }
+        let clients = plan.clients.iter().cloned();
+        let clients = clients.map(|client| Client::new(client, Arc::clone(&world), &machines));
+        Self {
+            clients: clients.collect(),
+            world,
+            driver,
+            machines,
+            stage: None,
+            retained_check_at: None,
+        }
+    }
+
+    /// Runs all stages and returns how long the cluster took to settle after the faults.
+    fn run(&mut self) -> Option<Duration> {
+        self.wait_for_nodes()?;
+        self.enter(Phase::Load, Stage::Load);
+        self.driver
+            .start_load(self.world.plan.load_ms, &self.world.plan.faults);
+        while self.driver.is_load_phase() {
+            self.driver.apply_faults();
+            self.step()?;
+        }
+        self.driver.heal();
+        self.enter(Phase::Healed, Stage::Idle);
+        let settle_time = self.wait(|cluster| cluster.pending_problems().is_empty())?;
+        self.enter(Phase::Converged, Stage::FinalPublish);
+        self.wait(|cluster| cluster.clients.iter().all(Client::is_final_publish_done))?;
+        self.stage = Some(Stage::Idle);
+        self.run_for(DELIVERY_WAIT)?;
+        self.add_retained_readers();
+        self.wait(|cluster| cluster.pending_problems().is_empty())?;
+        self.run_for(RETAINED_DELIVERY_WAIT)?;
+        // Let the message log be trimmed: the sessions' last progress may have been committed just
+        // after a trimming pass.
+        let next_pass = self.elapsed() + RETENTION_INTERVAL;
+        while self.elapsed() < next_pass
+            && !convergence::untrimmed_shards(&self.machines).is_empty()
+        {
+            self.run_for(CHECK_INTERVAL)?;
+        }
+        self.enter(Phase::Finished, Stage::Idle);
+        Some(settle_time)
+    }
+
+    fn enter(&mut self, phase: Phase, stage: Stage) {
+        self.world.observe(NO_MACHINE, Observation::Phase(phase));
+        self.stage = Some(stage);
+    }
+
+    /// Adds one client per broker that subscribes to `r/#`, which covers all retained topics.
+    fn add_retained_readers(&mut self) {
+        self.retained_check_at = Some(self.elapsed().as_micros() as Micros);
+        for machine in self.world.plan.serving_machines() {
+            let mut plan = ClientPlan::new(self.next_client_id(), machine);
+            plan.subscriptions.push(SubscriptionPlan {
+                filter: String::from("r/#"),
+                qos: QoS::ExactlyOnce,
+            });
+            let client = Client::new(plan, Arc::clone(&self.world), &self.machines);
+            self.clients.push(client);
+        }
+    }
+
+    /// Shrinking leaves gaps in the client numbers.
+    fn next_client_id(&self) -> u32 {
+        self.clients.last().map_or(0, Client::id) + 1
+    }
+
+    pub(super) fn wait_for_nodes(&mut self) -> Option<Duration> {
+        self.wait(|cluster| convergence::pending_problems(&cluster.machines).is_empty())
+    }
+
+    fn wait(&mut self, condition: impl Fn(&Self) -> bool) -> Option<Duration> {
+        self.wait_until(SETTLE_TIMEOUT, CHECK_INTERVAL, condition)
+    }
+
+    /// Describes every node and client that has not settled yet.
+    fn pending_problems(&self) -> Vec<String> {
+        let mut problems = convergence::pending_problems(&self.machines);
+        let clients = self.clients.iter().filter(|client| !client.is_settled());
+        problems.extend(clients.map(Client::describe));
+        problems
+    }
+}
+
+impl Stepper for Cluster {
+    fn elapsed(&self) -> Duration {
+        self.driver.elapsed()
+    }
+
+    /// Advances the nodes, then the clients.
+    fn step(&mut self) -> Option<()> {
+        self.driver.step()?;
+        for machine in &self.machines {
+            // In the benchmark, a machine is paused until simulated time has caught up with the CPU
+            // time that it used. Its state is not checked.
+            if let Some(cpu) = &machine.cpu {
+                cpu.advance(TICK, &machine.gate);
+            } else if self.is_due(CHECK_INTERVAL)
+                && let Some(handle) = machine.node()
+                && let Some(sample) = convergence::sample_node(&handle)
+            {
+                self.world.observe(machine.id, sample);
+            }
+        }
+        if let Some(stage) = self.stage {
+            for client in &mut self.clients {
+                client.step(self.driver.now_ms(), stage);
+            }
+        }
+        Some(())
+    }
+}

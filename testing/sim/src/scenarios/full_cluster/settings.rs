@@ -1,0 +1,99 @@
+//! Configuration of the cores, replicants and brokers of the full-cluster scenario.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use quorate_broker::{
+    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, Peers, SharedStrategy,
+};
+use quorate_core::{BootstrapMode, NodeSettings};
+use quorate_model::cluster::ClusterName;
+use quorate_model::retained::RetainedQuota;
+use quorate_model::timing::Timing;
+use quorate_mqtt::limits::Limits;
+use quorate_replicant::ReplicantSettings;
+use quorate_transport::CookieKey;
+use quorate_wiring::BrokerObserver;
+use tokio::sync::watch;
+
+use crate::cluster::environment::environment;
+use crate::cluster::machine::initial_endpoint;
+use crate::cluster::process::transport;
+use crate::engine::runtime::NodeContext;
+use crate::scenarios::full_cluster::Process;
+use quorate_checkers::rng::Rng;
+
+const CLUSTER_NAME: &str = "mesh";
+
+/// Key derived from the *cookie*, the shared secret that admits nodes to the cluster. Cached
+/// because key derivation is deliberately slow.
+static COOKIE: LazyLock<CookieKey> = LazyLock::new(|| CookieKey::derive("simulated", CLUSTER_NAME));
+
+pub fn core(process: &Process, peers: &Peers) -> NodeSettings {
+    NodeSettings {
+        cookie: Some(COOKIE.clone()),
+        // Machine 1 forms the cluster; the others wait to be told to join it.
+        bootstrap_mode: match process.machine.id {
+            1 => BootstrapMode::SingleNode,
+            _ => BootstrapMode::Manual,
+        },
+        shards: 2,
+        forward_handler: Arc::new(peers.clone()),
+        ..process.core_settings(CLUSTER_NAME, |config| config)
+    }
+}
+
+pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
+    let machine = &process.machine;
+    let cores = 1..=process.world.plan.cores;
+    let core_addresses = cores.map(initial_endpoint);
+    ReplicantSettings {
+        name: machine.name(),
+        cluster_name: ClusterName::new(CLUSTER_NAME).unwrap_or_else(|error| panic!("{error}")),
+        // A fixed list, so only the receiving end of the channel is kept.
+        discovered_cores: watch::channel(Some(core_addresses.collect())).1,
+        advertise: vec![machine.endpoint()],
+        version: String::from("sim"),
+        cookie: Some(COOKIE.clone()),
+        // The cookie admits the node, so it needs no join token.
+        token: None,
+        pki: None,
+        timing: Timing::DEFAULT,
+        transport: transport(),
+        environment: environment(),
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        observer: Arc::new(BrokerObserver::new(peers.clone())),
+        forward_handler: Arc::new(peers.clone()),
+        client_count: Arc::new(|| None),
+    }
+}
+
+pub fn broker(process: &Process) -> BrokerConfig {
+    BrokerConfig {
+        listeners: vec![ListenerConfig {
+            name: String::from("simulated"),
+            bind: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
+            max_connections: 1_000,
+            max_connect_rate: None,
+            first_packet_timeout: Duration::from_secs(5),
+            max_bytes_rate: None,
+            max_messages_rate: None,
+            transport: ListenerTransport::TCP,
+        }],
+        authentication: AuthenticationConfig::default(),
+        limits: Limits::default(),
+        max_partial_packet_bytes: 1 << 20,
+        max_sessions: 1_000,
+        retained_quota: RetainedQuota {
+            messages: 1_000,
+            bytes: 1 << 20,
+        },
+        shared_strategy: SharedStrategy::RoundRobin,
+        keep_qos_0: false,
+        threads: process.world.plan.reactors,
+        server_reference: None,
+        hash_seed: NodeContext::current().with_rng(Rng::next_u64),
+        drain_timeout: Duration::from_secs(1),
+    }
+}

@@ -1,0 +1,301 @@
+//! Mutation tests: each deliberate bug (mutant) must violate one of the expected invariants, and
+//! the same plan must pass without it.
+//!
+//! The mutants are patches in `testing/mutants`, each enabled by `QUORATE_MUTANT=<name>`. That
+//! variable affects the whole process, so each search runs in a child process.
+
+#![allow(
+    clippy::print_stdout,
+    reason = "prints the seed that detects each mutant"
+)]
+
+use std::env;
+use std::ops::RangeInclusive;
+use std::process::Command;
+
+use quorate_sim::engine::fault::{Fault, FaultKind};
+use quorate_sim::engine::oracle::{NO_PANICS, Outcome};
+use quorate_sim::engine::runner;
+use quorate_sim::scenarios::full_cluster::feed_lag;
+use quorate_sim::scenarios::full_cluster::plan::FullClusterPlan;
+use quorate_sim::scenarios::membership::plan::MembershipPlan;
+use quorate_sim::scenarios::raft::plan::Plan;
+
+use self::Detector::{Bootstrap, FullCluster, Membership, Raft};
+use crate::assert_passes;
+use crate::bootstrap::{self, BootstrapPlan, SINGLE_CLUSTER};
+
+const MUTANT_VARIABLE: &str = "QUORATE_MUTANT";
+/// Tells the child process which entry of `CASES` to search for.
+const CASE_VARIABLE: &str = "TEST_MUTANT_CASE";
+/// Precedes the detecting seed in the output of the child process.
+const FOUND: &str = "detected by seed ";
+
+/// A core detects the inconsistency itself and stops.
+const UNEXPECTED_STOP: &str = "nodes stop only on disk failure";
+const ACKED: &str = "acknowledged delivery";
+const DUPLICATES: &str = "no duplicates";
+
+/// Each mutant, the scenario that must detect it, and the invariants that may do so. Convergence is
+/// never among them, as a stalled run proves little.
+const CASES: &[(&str, Detector, &[&str])] = &[
+    // openraft asserts that a follower's log never shrinks.
+    (
+        "AckBeforeSync",
+        Raft,
+        &["log matching", "durability", NO_PANICS],
+    ),
+    // The store rejects a vote that is older than its log, and openraft asserts the same.
+    (
+        "ForgetVote",
+        Raft,
+        &["election safety", NO_PANICS, UNEXPECTED_STOP],
+    ),
+    ("StaleRead", Raft, &["linearizability"]),
+    ("NondeterministicApply", Raft, &["state machine safety"]),
+    ("NoDeduplication", Raft, &["at-most-once apply"]),
+    ("ClaimWithoutCompare", Raft, &["linearizability"]),
+    // A core checks a snapshot's contents against its metadata.
+    ("SnapshotOffByOne", Raft, &["apply order", UNEXPECTED_STOP]),
+    ("PromisesToAll", Bootstrap, &[SINGLE_CLUSTER]),
+    ("NoSettleDelay", Bootstrap, &[SINGLE_CLUSTER]),
+    ("ReplicantsCounted", Bootstrap, &[SINGLE_CLUSTER]),
+    ("PromisesToAll", Membership, &[SINGLE_CLUSTER]),
+    ("AckBeforePeerAck", FullCluster, &[ACKED]),
+    ("ClaimWithoutCompare", FullCluster, &["single owner"]),
+    ("FeedOffByOne", FullCluster, &["view consistency"]),
+    ("NoFencing", FullCluster, &["single owner", ACKED]),
+    ("ForgetBatches", FullCluster, &[DUPLICATES]),
+    // The node also does not wait for the others to learn that a client has moved to it.
+    (
+        "SubackAtCommit",
+        FullCluster,
+        &["visible after SUBACK", ACKED, "single owner"],
+    ),
+    (
+        "RetainedByClock",
+        FullCluster,
+        &["retained convergence", "retained state"],
+    ),
+    // If a node has no member left, its copy goes to another node and arrives as a duplicate.
+    (
+        "SharedPerNode",
+        FullCluster,
+        &["shared delivery", DUPLICATES],
+    ),
+    ("WillTwice", FullCluster, &["will delivery", DUPLICATES]),
+    ("WillNever", FullCluster, &["will delivery"]),
+    ("NoLeaseExpiry", FullCluster, &["failure detection"]),
+    ("AckBeforeLogged", FullCluster, &[ACKED]),
+    ("EarlyCheckpoint", FullCluster, &[ACKED]),
+    ("OmitQos2Receipts", FullCluster, &[DUPLICATES]),
+    (
+        "StaleOwnerWrites",
+        FullCluster,
+        &["route consistency", ACKED, DUPLICATES],
+    ),
+    ("TrimEarly", FullCluster, &[ACKED]),
+    ("NeverTrim", FullCluster, &["log trimming"]),
+    ("CursorRegression", FullCluster, &["monotonic cursors"]),
+    ("LateSessionExpiry", FullCluster, &["session expiry"]),
+    // The message log mistakes a new message for a duplicate of one with the same ID.
+    ("ShardByTopic", FullCluster, &[ACKED]),
+    ("NoRedispatch", FullCluster, &["shared delivery"]),
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Detector {
+    Raft,
+    /// The bootstrap state machine alone.
+    Bootstrap,
+    /// Complete cores that bootstrap a cluster.
+    Membership,
+    FullCluster,
+}
+
+impl Detector {
+    fn seeds(self) -> RangeInclusive<u64> {
+        match self {
+            Raft => 1..=100,
+            Bootstrap => 0..=bootstrap::SEEDS - 1,
+            // Few seeds qualify: two founders must start at once without seeing each other.
+            Membership => 420..=1_000,
+            FullCluster => 1..=40,
+        }
+    }
+
+    /// Runs the plan that `seed` gives for `mutant`. Returns the violated invariant and details.
+    fn run(self, seed: u64, mutant: &str) -> Option<(&'static str, String)> {
+        let Outcome { violation, .. } = match self {
+            Raft => runner::run(&Plan::new(seed)),
+            // Some seeds only stall with a bootstrap mutant, so the search continues past them.
+            Bootstrap => {
+                let violation = bootstrap::run(&BootstrapPlan::new(seed)).violation;
+                return violation.filter(|(invariant, _)| *invariant == SINGLE_CLUSTER);
+            }
+            Membership => runner::run(&MembershipPlan::bootstrap(seed)),
+            FullCluster => runner::run(&full_cluster_plan(seed, mutant)),
+        };
+        violation.map(|violation| (violation.invariant, violation.detail))
+    }
+}
+
+/// Returns the plan for `seed`, with tailored faults if the mutant needs a rare situation: a long
+/// pause or outage, or a node that dies while partitioned.
+fn full_cluster_plan(seed: u64, mutant: &str) -> FullClusterPlan {
+    let mut plan = FullClusterPlan::new(seed);
+    // Node IDs start at 1, cores first.
+    let replicant = plan.cores + 1 + seed % plan.replicants;
+    let fault = |from_ms, to_ms, kind| Fault {
+        from_ms,
+        to_ms,
+        kind,
+    };
+    match mutant {
+        // The replicant is paused until its lease expires, and the mutant keeps serving afterwards.
+        "NoFencing" => {
+            plan.load_ms = 11_000;
+            plan.faults = vec![fault(2_000, 10_000, FaultKind::Pause(vec![replicant]))];
+        }
+        // Messages that the isolated replicant acknowledged but could not forward die with it.
+        "AckBeforePeerAck" => {
+            plan.load_ms = 6_000;
+            plan.faults = vec![
+                fault(2_000, 4_000, FaultKind::Isolate(vec![replicant])),
+                fault(3_000, 4_000, FaultKind::Kill(vec![replicant])),
+            ];
+        }
+        // Messages acknowledged while the cores are down are lost when their replicant dies.
+        "AckBeforeLogged" => {
+            plan.load_ms = 6_000;
+            let replicants = plan.cores + 1..=plan.cores + plan.replicants;
+            plan.faults = vec![
+                fault(2_000, 4_000, FaultKind::Kill((1..=plan.cores).collect())),
+                fault(3_000, 4_000, FaultKind::Kill(replicants.collect())),
+            ];
+        }
+        // Repeated crashes interrupt deliveries that are in flight.
+        "OmitQos2Receipts" | "NoRedispatch" => {
+            plan.load_ms = 6_000;
+            plan.faults = (1..5)
+                .map(|second| {
+                    fault(
+                        second * 1_000,
+                        second * 1_000 + 500,
+                        FaultKind::Kill(vec![replicant]),
+                    )
+                })
+                .collect();
+        }
+        // The replicant stays down for long enough that it should be marked down.
+        "NoLeaseExpiry" => {
+            plan.load_ms = 12_000;
+            plan.faults = vec![fault(1_000, 11_000, FaultKind::Kill(vec![replicant]))];
+        }
+        _ => {}
+    }
+    plan
+}
+
+/// Runs one test of this module in a child process with `mutant` enabled. Returns the child's
+/// output, as an error if the test failed.
+fn run_child(test: &str, mutant: &str, case: usize) -> Result<String, String> {
+    let output = Command::new(env::current_exe().unwrap())
+        .args(["--ignored", "--nocapture", "--exact"])
+        .arg(format!("mutants::{test}"))
+        .env(MUTANT_VARIABLE, mutant)
+        .env(CASE_VARIABLE, case.to_string())
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    match output.status.success() && text.contains("1 passed") {
+        true => Ok(text),
+        false => Err(text),
+    }
+}
+
+/// Checks every other case, starting with `first`, so that two tests share the work.
+fn assert_detected(first: usize) {
+    let mut failures = Vec::new();
+    for (case, (mutant, detector, _)) in CASES.iter().enumerate().skip(first).step_by(2) {
+        let result = run_child("search_in_child_process", mutant, case).and_then(|output| {
+            let (_, found) = output.split_once(FOUND).unwrap();
+            println!(
+                "{mutant}: {detector:?} seed {}",
+                found.lines().next().unwrap()
+            );
+            let seed: u64 = found.split(':').next().unwrap().parse().unwrap();
+            match detector.run(seed, mutant) {
+                None => Ok(()),
+                Some(violation) => Err(format!("seed {seed} also fails without it: {violation:?}")),
+            }
+        });
+        failures.extend(
+            result
+                .err()
+                .map(|error| format!("{mutant} in {detector:?}: {error}")),
+        );
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
+fn first_half_of_mutants_is_detected() {
+    assert_detected(0);
+}
+
+#[test]
+#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
+fn second_half_of_mutants_is_detected() {
+    assert_detected(1);
+}
+
+/// Does nothing unless `assert_detected` starts it.
+#[test]
+#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
+fn search_in_child_process() {
+    let Ok(case) = env::var(CASE_VARIABLE) else {
+        return;
+    };
+    let (mutant, detector, expected) = CASES[case.parse::<usize>().unwrap()];
+    let found = detector
+        .seeds()
+        .find_map(|seed| Some((seed, detector.run(seed, mutant)?)));
+    let (seed, (invariant, detail)) = found.expect("no seed detects the mutant");
+    println!("{FOUND}{seed}: {invariant}: {detail}");
+    assert!(expected.contains(&invariant), "not one of {expected:?}");
+}
+
+/// The tailored plans cover situations that random plans rarely reach.
+#[test]
+#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
+fn tailored_plans_pass_without_mutant() {
+    for mutant in ["NoFencing", "AckBeforePeerAck", "NoLeaseExpiry"] {
+        for seed in FullCluster.seeds() {
+            assert_passes(&full_cluster_plan(seed, mutant));
+        }
+    }
+}
+
+/// A replicant that misses a change notices that the hash of its state differs from the core's, and
+/// recovers from a snapshot.
+#[test]
+#[ignore = "needs the patches in testing/mutants: run by .ci/full"]
+fn diverged_replicant_recovers_and_keeps_up() {
+    if env::var_os(MUTANT_VARIABLE).is_none() {
+        let result = run_child(
+            "diverged_replicant_recovers_and_keeps_up",
+            "FeedOffByOne",
+            0,
+        );
+        result.unwrap_or_else(|output| panic!("{output}"));
+        return;
+    }
+    let (replicants, changes_per_second) = (8, 4_000);
+    let measured = feed_lag::measure(replicants, changes_per_second).unwrap();
+    assert!(measured.divergences > 0);
+    // Throughput shows recovery, as new changes are proposed only once all nodes have applied the
+    // earlier ones.
+    assert!(measured.changes_per_second > 3_000.0, "{measured:?}");
+}
