@@ -58,7 +58,7 @@ impl Authenticator {
             allow_anonymous: config.allow_anonymous,
             users,
             methods,
-            password_queue: Arc::default(),
+            password_queue: Arc::new(PasswordQueue::new()),
         })
     }
 

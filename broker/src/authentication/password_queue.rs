@@ -1,9 +1,9 @@
 //! Bounded queue of password checks, from the reactors (event-loop threads) to the password worker
 //! thread.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError, RwLock};
 
+use crossbeam_channel::{Receiver, Sender};
 use quorate_mqtt::time::MonotonicTime;
 
 use super::password::Password;
@@ -25,58 +25,37 @@ pub(crate) struct PasswordJob {
 pub(crate) type PasswordCallback = Box<dyn FnOnce(Option<Arc<str>>) + Send>;
 
 /// Pushing never blocks: if the queue is full, the reactor tells its client to retry later.
-#[derive(Default)]
 pub(crate) struct PasswordQueue {
-    state: Mutex<State>,
-    changed: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    jobs: VecDeque<PasswordJob>,
-    is_closed: bool,
+    /// `None` once the queue is closed.
+    sender: RwLock<Option<Sender<PasswordJob>>>,
+    receiver: Receiver<PasswordJob>,
 }
 
 /// The job was rejected because the queue is full or closed.
 pub(crate) struct QueueFull;
 
 impl PasswordQueue {
+    pub(super) fn new() -> Self {
+        let (sender, receiver) = crossbeam_channel::bounded(CAPACITY);
+        let sender = RwLock::new(Some(sender));
+        Self { sender, receiver }
+    }
+
     pub(crate) fn push(&self, job: PasswordJob) -> Result<(), QueueFull> {
-        let mut state = self.lock();
-        if state.is_closed || state.jobs.len() >= CAPACITY {
-            return Err(QueueFull);
-        }
-        state.jobs.push_back(job);
-        self.changed.notify_one();
-        Ok(())
+        let sender = self.sender.read().unwrap_or_else(PoisonError::into_inner);
+        let sender = sender.as_ref().ok_or(QueueFull)?;
+        sender.try_send(job).map_err(|_| QueueFull)
     }
 
     /// Blocks until a job is available. Returns `None` once the queue is closed.
     pub(super) fn pop(&self) -> Option<PasswordJob> {
-        let mut state = self.lock();
-        loop {
-            if state.is_closed {
-                return None;
-            }
-            if let Some(job) = state.jobs.pop_front() {
-                return Some(job);
-            }
-            let result = self.changed.wait(state);
-            state = result.unwrap_or_else(PoisonError::into_inner);
-        }
+        self.receiver.recv().ok()
     }
 
     /// Drops all queued jobs and wakes the worker so that it exits.
     pub(crate) fn close(&self) {
-        let mut state = self.lock();
-        state.is_closed = true;
-        state.jobs.clear();
-        self.changed.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Poisoning can be ignored: nothing panics while holding the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.sender.write().unwrap_or_else(PoisonError::into_inner) = None;
+        self.receiver.try_iter().for_each(drop);
     }
 }
 
@@ -95,7 +74,7 @@ mod tests {
 
     #[test]
     fn queue_rejects_jobs_when_full_or_closed() {
-        let queue = PasswordQueue::default();
+        let queue = PasswordQueue::new();
         for _ in 0..CAPACITY {
             assert!(queue.push(job()).is_ok());
         }

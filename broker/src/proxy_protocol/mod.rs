@@ -4,16 +4,17 @@
 //! The header is trusted. It is therefore parsed only on listeners configured for it, and is
 //! mandatory there: a client that could choose to send one could spoof its address.
 //!
-//! `text` parses version 1. `binary` parses version 2, with `tlv` for its optional fields and
-//! `crc32c` for its checksum.
+//! `text` reads version 1. `binary` reads version 2, with `tlv` for its optional fields. They parse
+//! with `ppp`, and add the limits and the rules of the specification that it does not apply.
 
 mod binary;
-mod crc32c;
 mod error;
 mod text;
 mod tlv;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
+
+use ppp::v2::{IPv4, IPv6, PROTOCOL_PREFIX};
 
 pub use error::ProxyError;
 
@@ -45,7 +46,7 @@ pub struct ProxyTls {
 /// Parses a header from all bytes received so far. Returns `None` until it is complete. The
 /// header's size is limited here; the caller must apply a timeout.
 pub fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
-    if matches_signature_prefix(input, binary::SIGNATURE) {
+    if matches_signature_prefix(input, PROTOCOL_PREFIX) {
         binary::read(input)
     } else if matches_signature_prefix(input, text::SIGNATURE) {
         text::read(input)
@@ -64,27 +65,19 @@ impl ProxyHeader {
         }
     }
 
-    fn with_addresses(consumed: usize, addresses: Addresses) -> Self {
+    fn with_ipv4(consumed: usize, ip: IPv4) -> Self {
         Self {
-            source: Some(addresses.source),
-            destination: Some(addresses.destination),
+            source: Some((ip.source_address, ip.source_port).into()),
+            destination: Some((ip.destination_address, ip.destination_port).into()),
             ..Self::without_addresses(consumed)
         }
     }
-}
 
-#[derive(Debug, Clone, Copy)]
-struct Addresses {
-    source: SocketAddr,
-    destination: SocketAddr,
-}
-
-impl Addresses {
-    fn new(addresses: [impl Into<IpAddr>; 2], ports: [u16; 2]) -> Self {
-        let [source, destination] = addresses;
+    fn with_ipv6(consumed: usize, ip: IPv6) -> Self {
         Self {
-            source: SocketAddr::new(source.into(), ports[0]),
-            destination: SocketAddr::new(destination.into(), ports[1]),
+            source: Some((ip.source_address, ip.source_port).into()),
+            destination: Some((ip.destination_address, ip.destination_port).into()),
+            ..Self::without_addresses(consumed)
         }
     }
 }

@@ -4,10 +4,10 @@
 //! `ProxyError::Missing` if the input does not start with a PROXY header. A text header is a single
 //! line, so its errors are named `Line*`.
 
+use crc32c::crc32c;
 use proptest::prelude::*;
 
-use super::binary::{MAX_BODY_BYTES, SIGNATURE};
-use super::crc32c::crc32c;
+use super::binary::MAX_BODY_BYTES;
 use super::*;
 
 /// The address block for 192.0.2.1:50123 to 198.51.100.2:1883.
@@ -20,7 +20,7 @@ const TCP4_ADDRESSES: [u8; 12] = [192, 0, 2, 1, 198, 51, 100, 2, 0xc3, 0xcb, 0x0
 /// for IPv6 and 216 for Unix sockets.
 fn binary_header(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
     let length = u16::try_from(body.len()).unwrap().to_be_bytes();
-    [SIGNATURE, &[command, family], &length, body].concat()
+    [PROTOCOL_PREFIX, &[command, family], &length, body].concat()
 }
 
 /// Encodes a type-length-value (TLV) field, the format of the extensions to a version 2 header.
@@ -53,7 +53,7 @@ fn tls_tlv(client_flags: u8, verify_result: u32, fields: &[&[u8]]) -> Vec<u8> {
 
 /// Computes the header's checksum and writes it at `offset`.
 fn write_checksum(header: &mut [u8], offset: usize) {
-    let checksum = crc32c(&*header).to_be_bytes();
+    let checksum = crc32c(header).to_be_bytes();
     header[offset..offset + 4].copy_from_slice(&checksum);
 }
 
@@ -128,7 +128,8 @@ fn rejects_invalid_text_headers() {
         ("PROXY ", E::LineProtocol),
         ("PROXY  TCP4 1.2.3.4 5.6.7.8 1 2", E::LineProtocol),
         ("PROXY TCP4", E::LineSyntax),
-        ("PROXY TCP4 1.2.3.4 5.6.7.8 1", E::LineSyntax),
+        ("PROXY TCP4\ré", E::LineSyntax),
+        ("PROXY TCP4 1.2.3.4 5.6.7.8 1", E::LinePort),
         ("PROXY TCP4 1.2.3.4 5.6.7.8 1 2 3", E::LineSyntax),
         ("PROXY TCP4 1.2.3.4 5.6.7.8 1 2 ", E::LineSyntax),
         ("PROXY TCP4 1.2.3.4 5.6.7.8  2", E::LinePort),
@@ -239,7 +240,7 @@ fn rejects_invalid_binary_headers() {
         assert_eq!(read(&input), Err(error));
     }
     // An excessive length is rejected before the body arrives.
-    let without_body = [SIGNATURE, &[0x21, 0x11, 0xff, 0xff]].concat();
+    let without_body = [PROTOCOL_PREFIX, &[0x21, 0x11, 0xff, 0xff]].concat();
     assert_eq!(read(&without_body), Err(E::TooLong(0xffff)));
 }
 

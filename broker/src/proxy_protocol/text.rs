@@ -1,10 +1,9 @@
 //! Parser for the text PROXY protocol header (version 1): a line such as `PROXY TCP4 192.0.2.1
 //! 198.51.100.2 50123 1883`, ending in CRLF.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::str::FromStr;
+use ppp::v1::{Addresses, BinaryParseError, Header, ParseError};
 
-use super::{Addresses, ProxyError, ProxyHeader};
+use super::{ProxyError, ProxyHeader};
 
 pub(super) const SIGNATURE: &[u8] = b"PROXY ";
 /// The longest line that the protocol allows, including CRLF.
@@ -21,53 +20,32 @@ pub(super) fn read(input: &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
         return Ok(None);
     };
     let consumed = end + LINE_END.len();
-    let line = window[..end].strip_prefix(SIGNATURE);
-    let header = match parse_line(line.ok_or(ProxyError::Missing)?)? {
-        Some(addresses) => ProxyHeader::with_addresses(consumed, addresses),
-        None => ProxyHeader::without_addresses(consumed),
-    };
-    Ok(Some(header))
-}
-
-/// Parses the text between the signature and CRLF. Returns `None` if it names no addresses.
-fn parse_line(line: &[u8]) -> Result<Option<Addresses>, ProxyError> {
-    // The specification requires ignoring everything after `UNKNOWN`.
-    if line == b"UNKNOWN" || line.starts_with(b"UNKNOWN ") {
-        return Ok(None);
+    let line = &window[..consumed];
+    // The specification requires ignoring everything after `UNKNOWN`, which `ppp` would validate.
+    if line.starts_with(b"PROXY UNKNOWN ") {
+        return Ok(Some(ProxyHeader::without_addresses(consumed)));
     }
-    let line = std::str::from_utf8(line).map_err(|_| ProxyError::LineSyntax)?;
-    let (protocol, rest) = line.split_once(' ').unwrap_or((line, ""));
-    match protocol {
-        "TCP4" => parse_addresses::<Ipv4Addr>(rest).map(Some),
-        "TCP6" => parse_addresses::<Ipv6Addr>(rest).map(Some),
-        _ => Err(ProxyError::LineProtocol),
-    }
-}
-
-fn parse_addresses<A: FromStr + Into<IpAddr>>(rest: &str) -> Result<Addresses, ProxyError> {
-    let mut words = rest.split(' ');
-    let mut next_word = || words.next().ok_or(ProxyError::LineSyntax);
-    let addresses = [next_word()?, next_word()?];
-    let ports = [next_word()?, next_word()?];
-    if words.next().is_some() {
-        return Err(ProxyError::LineSyntax);
-    }
-    let [source, destination] = addresses.map(|text| text.parse::<A>());
-    let [source_port, destination_port] = ports.map(parse_port);
-    match (source, destination) {
-        (Ok(source), Ok(destination)) => Ok(Addresses::new(
-            [source, destination],
-            [source_port?, destination_port?],
-        )),
-        _ => Err(ProxyError::LineAddress),
-    }
-}
-
-/// Rejects signs, and leading zeros, which some parsers treat as octal.
-fn parse_port(text: &str) -> Result<u16, ProxyError> {
-    let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_all_digits || (text.len() > 1 && text.starts_with('0')) {
+    let parsed = Header::try_from(line).map_err(line_error)?;
+    // `ppp` accepts a sign before a port.
+    if line.contains(&b'+') {
         return Err(ProxyError::LinePort);
     }
-    text.parse().map_err(|_| ProxyError::LinePort)
+    Ok(Some(match parsed.addresses {
+        Addresses::Unknown => ProxyHeader::without_addresses(consumed),
+        Addresses::Tcp4(addresses) => ProxyHeader::with_ipv4(consumed, addresses),
+        Addresses::Tcp6(addresses) => ProxyHeader::with_ipv6(consumed, addresses),
+    }))
+}
+
+fn line_error(error: BinaryParseError) -> ProxyError {
+    use ParseError as E;
+    let BinaryParseError::Parse(error) = error else {
+        return ProxyError::LineSyntax;
+    };
+    match error {
+        E::InvalidProtocol => ProxyError::LineProtocol,
+        E::InvalidSourceAddress(_) | E::InvalidDestinationAddress(_) => ProxyError::LineAddress,
+        E::InvalidSourcePort(_) | E::InvalidDestinationPort(_) => ProxyError::LinePort,
+        _ => ProxyError::LineSyntax,
+    }
 }

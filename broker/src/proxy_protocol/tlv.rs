@@ -4,48 +4,41 @@
 //! Unknown kinds are skipped. Duplicates of the fields used here are rejected, because parsers
 //! could disagree on which one counts.
 
-use super::crc32c::crc32c;
+use std::ops::Range;
+
+use ppp::v2::{Type, TypeLengthValues};
+
 use super::{ProxyError, ProxyTls};
 
-const KIND_CHECKSUM: u8 = 0x03;
-const KIND_TLS: u8 = 0x20;
-const KIND_TLS_COMMON_NAME: u8 = 0x22;
-const CHECKSUM_BYTES: usize = 4;
+const KIND_AND_LENGTH_BYTES: usize = 3;
 
 const CLIENT_USED_TLS: u8 = 0x01;
 /// The client presented a certificate on this connection, or earlier in the same TLS session.
 const CLIENT_PRESENTED_CERT: u8 = 0x02 | 0x04;
 
-#[derive(Debug, Clone, Copy)]
-struct Field<'a> {
-    kind: u8,
-    value: &'a [u8],
-    /// Number of bytes that follow this field in its list.
-    trailing_bytes: usize,
-}
-
 /// Returns the TLS information in `tlvs`, which must be the tail of `header`. Also verifies the
 /// header's checksum, if it has one.
 pub(super) fn read(header: &[u8], tlvs: &[u8]) -> Result<Option<ProxyTls>, ProxyError> {
-    if let Some(field) = find_unique(tlvs, KIND_CHECKSUM)? {
-        verify_checksum(header, field)?;
+    if let Some(value) = find_unique(tlvs, Type::CRC32C)? {
+        let start = header.len() - tlvs.len() + value.start;
+        verify_checksum(
+            &header[..start],
+            &tlvs[value.start..value.end],
+            &tlvs[value.end..],
+        )?;
     }
-    find_unique(tlvs, KIND_TLS)?
-        .map(|field| parse_tls(field.value))
+    find_unique(tlvs, Type::SSL)?
+        .map(|value| parse_tls(&tlvs[value]))
         .transpose()
 }
 
-fn verify_checksum(header: &[u8], field: Field<'_>) -> Result<(), ProxyError> {
-    let stored: [u8; CHECKSUM_BYTES] = field
-        .value
-        .try_into()
-        .map_err(|_| ProxyError::ChecksumLength)?;
+/// Verifies the checksum `value`, given the bytes of the header on either side of it.
+fn verify_checksum(before: &[u8], value: &[u8], after: &[u8]) -> Result<(), ProxyError> {
+    let found = u32::from_be_bytes(value.try_into().map_err(|_| ProxyError::ChecksumLength)?);
     // The checksum is computed with its own value set to zero.
-    let end = header.len() - field.trailing_bytes;
-    let before = &header[..end - CHECKSUM_BYTES];
-    let zeros = [0; CHECKSUM_BYTES];
-    let computed = crc32c(before.iter().chain(&zeros).chain(&header[end..]));
-    let found = u32::from_be_bytes(stored);
+    let computed = [before, [0; 4].as_slice(), after]
+        .into_iter()
+        .fold(0, crc32c::crc32c_append);
     if found != computed {
         return Err(ProxyError::Checksum { found, computed });
     }
@@ -62,8 +55,8 @@ fn parse_tls(value: &[u8]) -> Result<ProxyTls, ProxyError> {
     let ssl = client_flags & CLIENT_USED_TLS != 0;
     let has_certificate = client_flags & CLIENT_PRESENTED_CERT != 0;
     let verified = ssl && has_certificate && verify_result == 0;
-    let name = find_unique(fields, KIND_TLS_COMMON_NAME)?
-        .map(|field| parse_common_name(field.value))
+    let name = find_unique(fields, Type::SSLCommonName)?
+        .map(|value| parse_common_name(&fields[value]))
         .transpose()?;
     Ok(ProxyTls {
         ssl,
@@ -83,28 +76,18 @@ fn parse_common_name(value: &[u8]) -> Result<&str, ProxyError> {
     Ok(name)
 }
 
-/// Finds the single field of this kind. Scans the whole list to detect truncated and duplicate
-/// fields.
-fn find_unique(mut rest: &[u8], kind: u8) -> Result<Option<Field<'_>>, ProxyError> {
+/// Returns the position of the value of the single field of this kind. Scans the whole list to
+/// detect truncated and duplicate fields.
+fn find_unique(fields: &[u8], kind: Type) -> Result<Option<Range<usize>>, ProxyError> {
     let mut found = None;
-    while !rest.is_empty() {
-        let (field, tail) = split_field(rest).ok_or(ProxyError::TruncatedTlv)?;
-        rest = tail;
-        if field.kind == kind && found.replace(field).is_some() {
-            return Err(ProxyError::DuplicateTlv(kind));
+    let mut end = 0;
+    for field in TypeLengthValues::from(fields) {
+        let field = field.map_err(|_| ProxyError::TruncatedTlv)?;
+        let start = end + KIND_AND_LENGTH_BYTES;
+        end = start + field.len();
+        if field.kind == u8::from(kind) && found.replace(start..end).is_some() {
+            return Err(ProxyError::DuplicateTlv(field.kind));
         }
     }
     Ok(found)
-}
-
-fn split_field(fields: &[u8]) -> Option<(Field<'_>, &[u8])> {
-    let ([kind, high, low], rest) = fields.split_first_chunk()?;
-    let length = usize::from(u16::from_be_bytes([*high, *low]));
-    let (value, rest) = rest.split_at_checked(length)?;
-    let field = Field {
-        kind: *kind,
-        value,
-        trailing_bytes: rest.len(),
-    };
-    Some((field, rest))
 }

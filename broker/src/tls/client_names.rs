@@ -1,25 +1,10 @@
-//! Extracts the common name and DNS names from a client's certificate, using a minimal DER parser
-//! for the subject.
-//!
-//! ```text
-//! subject: SET { SEQUENCE { OID, string } ... } ...      2.5.4.3 is the common name
-//! ```
+//! Extracts the common name and DNS names from a client's certificate.
 
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
-
-// The DER tags of the ASN.1 types that are parsed here.
-const SEQUENCE: u8 = 0x30;
-const SET: u8 = 0x31;
-const OBJECT_ID: u8 = 0x06;
-const UTF8_STRING: u8 = 0x0c;
-const PRINTABLE_STRING: u8 = 0x13;
-const IA5_STRING: u8 = 0x16;
-/// DER encoding of the OID 2.5.4.3.
-const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
-/// A length byte with this bit set gives the number of length bytes that follow: 0x81 for one, 0x82
-/// for two.
-const LONG_FORM_LENGTH: u8 = 0x80;
+use x509_parser::asn1_rs::{FromDer, SetOf};
+use x509_parser::oid_registry::OID_X509_COMMON_NAME;
+use x509_parser::x509::AttributeTypeAndValue;
 
 /// The names in a client certificate that was verified against a CA the operator trusts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,53 +29,23 @@ impl ClientNames {
     }
 }
 
-/// Finds the common name in a subject whose outer SEQUENCE has been stripped.
+/// Finds the common name in a subject whose outer SEQUENCE has been stripped. `X509Name` is not
+/// used because it silently stops at a malformed attribute, which could hide a second common name.
 fn common_name(mut subject: &[u8]) -> Option<&str> {
     let mut found = None;
     while !subject.is_empty() {
-        let (mut attributes, rest) = expect_element(SET, subject)?;
+        let (rest, attributes) = SetOf::<AttributeTypeAndValue<'_>>::from_der(subject).ok()?;
         subject = rest;
-        while !attributes.is_empty() {
-            let (attribute, rest) = expect_element(SEQUENCE, attributes)?;
-            attributes = rest;
-            let (oid, value) = expect_element(OBJECT_ID, attribute)?;
-            // `replace` returns `Some` if this is a second common name.
-            if oid == COMMON_NAME_OID && found.replace(parse_string(value)?).is_some() {
+        for attribute in attributes.iter() {
+            // `as_str` fails for the obsolete string types, whose bytes are not UTF-8.
+            if *attribute.attr_type() == OID_X509_COMMON_NAME
+                && found.replace(attribute.as_str().ok()?).is_some()
+            {
                 return None;
             }
         }
     }
     found.filter(|name| !name.is_empty() && !name.chars().any(char::is_control))
-}
-
-/// Decodes the string types whose bytes are already UTF-8. The other types are obsolete.
-fn parse_string(value: &[u8]) -> Option<&str> {
-    let (tag, content, rest) = split_element(value)?;
-    let is_utf8 = matches!(tag, UTF8_STRING | PRINTABLE_STRING | IA5_STRING);
-    (is_utf8 && rest.is_empty()).then(|| std::str::from_utf8(content).ok())?
-}
-
-/// Returns the content of the first DER element and the bytes after it, if the element has `tag`.
-fn expect_element(tag: u8, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (actual_tag, content, rest) = split_element(bytes)?;
-    (actual_tag == tag).then_some((content, rest))
-}
-
-/// Returns the tag and content of the first DER element, and the bytes after it. Lengths that need
-/// more than two bytes do not occur in a name.
-fn split_element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (tag, length, rest) = match bytes {
-        [tag, length, rest @ ..] if *length < LONG_FORM_LENGTH => {
-            (*tag, usize::from(*length), rest)
-        }
-        [tag, 0x81, length, rest @ ..] => (*tag, usize::from(*length), rest),
-        [tag, 0x82, high, low, rest @ ..] => {
-            (*tag, usize::from(u16::from_be_bytes([*high, *low])), rest)
-        }
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((tag, content, rest))
 }
 
 #[cfg(test)]
@@ -99,6 +54,14 @@ mod tests {
     use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, KeyPair};
 
     use super::*;
+
+    // DER tags.
+    const SEQUENCE: u8 = 0x30;
+    const SET: u8 = 0x31;
+    const OBJECT_ID: u8 = 0x06;
+    const UTF8_STRING: u8 = 0x0c;
+    /// DER encoding of the OID 2.5.4.3.
+    const COMMON_NAME_OID: &[u8] = &[0x55, 0x04, 0x03];
 
     fn names_from_certificate(subject: &[(DnType, DnValue)], dns: &[&str]) -> ClientNames {
         let dns: Vec<String> = dns.iter().map(|&name| name.to_owned()).collect();
@@ -174,6 +137,8 @@ mod tests {
         assert_eq!(common_name(&in_one_set), None);
         let in_two_sets = [der_element(SET, &one), der_element(SET, &two)].concat();
         assert_eq!(common_name(&in_two_sets), None);
+        let behind_malformed = [one.clone(), der_element(SEQUENCE, b""), two].concat();
+        assert_eq!(common_name(&der_element(SET, &behind_malformed)), None);
         // 2.5.4.10 is the organization name.
         let with_other = [one, attribute(&[0x55, 4, 10], UTF8_STRING, b"two")].concat();
         assert_eq!(common_name(&der_element(SET, &with_other)), Some("one"));

@@ -1,22 +1,30 @@
 //! Server side of the WebSocket opening handshake (RFC 6455, 4.2).
 //!
 //! ```text
-//! bytes so far ──> Head ──> GET, path, no body ──> upgrade, version, key ──> subprotocol
-//!                   | incomplete     | any check fails                          |
-//!                   v                v                                          v
-//!                NeedMore         Refused: 4xx, close                    Accepted: 101
+//! bytes so far ──> httparse ──> GET, path, no body ──> upgrade, version, key ──> subprotocol
+//!                   | incomplete     | any check fails                              |
+//!                   v                v                                              v
+//!                NeedMore         Refused: 4xx, close                        Accepted: 101
 //! ```
 //!
-//! `Head` is the parsed request line and header fields of the HTTP request.
+//! Constructs that HTTP parsers could interpret differently are refused: a bare line feed, a folded
+//! field, a space before the colon and a repeated field. tungstenite's handshake does not check all
+//! of these, and rejects lists in `Upgrade`.
 
 use data_encoding::BASE64;
+use httparse::{EMPTY_HEADER, Header, Request, Status};
+use ring::digest;
 use thiserror::Error;
 
-use super::accept_key::accept_key;
-use super::http_head::{Head, HeadError, is_token};
 use super::request_target::matches_path;
 use super::subprotocol::Subprotocol;
 
+/// An upgrade request needs about a tenth of this; the rest leaves space for cookies.
+const MAX_HEAD_BYTES: usize = 8 * 1024;
+/// A browser behind several proxies sends about 30 header fields.
+const MAX_FIELDS: usize = 128;
+/// The constant that RFC 6455 appends to the client's key. It is not a secret.
+const WEBSOCKET_GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Length of `Sec-WebSocket-Key` after base64 decoding.
 const KEY_BYTES: usize = 16;
 /// The only supported `Sec-WebSocket-Version`.
@@ -44,8 +52,14 @@ pub enum Handshake {
 /// echoes the client's input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum HandshakeError {
-    #[error(transparent)]
-    Head(#[from] HeadError),
+    #[error("HTTP head exceeds {MAX_HEAD_BYTES} bytes")]
+    TooLong,
+    #[error("malformed HTTP request: {0}")]
+    Syntax(httparse::Error),
+    #[error("missing header field {0}")]
+    Missing(&'static str),
+    #[error("duplicate header field {0}")]
+    Duplicate(&'static str),
     #[error("invalid request line; expected `GET /path HTTP/1.1`")]
     RequestLine,
     #[error("unsupported HTTP version; WebSocket requires HTTP/1.1")]
@@ -73,18 +87,22 @@ pub enum HandshakeError {
 /// Validates an upgrade request, given all bytes received so far. `path` is the listener's
 /// configured path, without percent-encoding.
 pub fn accept(input: &[u8], path: &str) -> Handshake {
-    match Head::parse(input) {
-        Ok(None) => Handshake::NeedMore,
-        Ok(Some(head)) => match check_request(head, path) {
-            Ok((key, protocol)) => Handshake::Accepted {
-                consumed: head.len,
-                response: upgrade_response(key, protocol),
-                protocol,
-            },
-            Err(error) => refuse(error),
-        },
-        Err(error) => refuse(error.into()),
-    }
+    try_accept(input, path).unwrap_or_else(refuse)
+}
+
+fn try_accept(input: &[u8], path: &str) -> Result<Handshake, HandshakeError> {
+    let mut fields = [EMPTY_HEADER; MAX_FIELDS];
+    let mut request = Request::new(&mut fields);
+    let Some(consumed) = parse_head(&mut request, input)? else {
+        return Ok(Handshake::NeedMore);
+    };
+    check_request_line(&request, path)?;
+    let (key, protocol) = check_fields(Fields(request.headers))?;
+    Ok(Handshake::Accepted {
+        consumed,
+        response: upgrade_response(key, protocol),
+        protocol,
+    })
 }
 
 impl HandshakeError {
@@ -94,7 +112,10 @@ impl HandshakeError {
             Self::Path => "404 Not Found",
             Self::Method => "405 Method Not Allowed",
             Self::NoUpgrade | Self::WebSocketVersion => "426 Upgrade Required",
-            Self::Head(_)
+            Self::TooLong
+            | Self::Syntax(_)
+            | Self::Missing(_)
+            | Self::Duplicate(_)
             | Self::RequestLine
             | Self::HttpVersion
             | Self::Target
@@ -117,62 +138,75 @@ impl HandshakeError {
     }
 }
 
-/// Validates the request, and returns the client's key and the selected subprotocol.
-fn check_request<'a>(
-    head: Head<'a>,
-    path: &str,
-) -> Result<(&'a [u8], Subprotocol), HandshakeError> {
-    check_request_line(head.start_line, path)?;
-    head.required("Host")?;
-    check_no_body(head)?;
-    if !head.list_contains("Upgrade", "websocket") {
-        return Err(HandshakeError::NoUpgrade);
+/// Parses the request line and header fields, and returns their length, or `None` if they are
+/// incomplete. Invalid bytes are rejected immediately, so that other protocols such as TLS or plain
+/// MQTT fail without a timeout.
+fn parse_head<'a>(
+    request: &mut Request<'_, 'a>,
+    input: &'a [u8],
+) -> Result<Option<usize>, HandshakeError> {
+    // httparse would skip empty lines before the request line.
+    if matches!(input, [b'\r' | b'\n', ..]) {
+        return Err(HandshakeError::RequestLine);
     }
-    if !head.list_contains("Connection", "upgrade") {
-        return Err(HandshakeError::NoConnectionUpgrade);
+    let window = &input[..input.len().min(MAX_HEAD_BYTES)];
+    // httparse accepts a bare line feed as a line end, so it is given only the bytes before one.
+    let bare_line_feed = (1..window.len()).find(|&i| window[i] == b'\n' && window[i - 1] != b'\r');
+    match request.parse(&window[..bare_line_feed.unwrap_or(window.len())]) {
+        Ok(Status::Complete(length)) => Ok(Some(length)),
+        Ok(Status::Partial) if bare_line_feed.is_some() => {
+            Err(HandshakeError::Syntax(httparse::Error::NewLine))
+        }
+        Ok(Status::Partial) if window.len() == MAX_HEAD_BYTES => Err(HandshakeError::TooLong),
+        Ok(Status::Partial) => Ok(None),
+        Err(httparse::Error::Token | httparse::Error::Version) => Err(HandshakeError::RequestLine),
+        Err(error) => Err(HandshakeError::Syntax(error)),
     }
-    let version = head.optional("Sec-WebSocket-Version")?;
-    if version != Some(VERSION.as_bytes()) {
-        return Err(HandshakeError::WebSocketVersion);
-    }
-    let key = head.required("Sec-WebSocket-Key")?;
-    match BASE64.decode(key) {
-        Ok(bytes) if bytes.len() == KEY_BYTES => {}
-        _ => return Err(HandshakeError::Key),
-    }
-    let protocol = choose_protocol(head).ok_or(HandshakeError::Subprotocol)?;
-    Ok((key, protocol))
 }
 
-fn check_request_line(line: &[u8], path: &str) -> Result<(), HandshakeError> {
-    let mut parts = line.split(|byte| *byte == b' ');
-    let (Some(method), Some(target), Some(version), None) =
-        (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
-        return Err(HandshakeError::RequestLine);
-    };
-    if !is_token(method) || !version.starts_with(b"HTTP/") {
-        return Err(HandshakeError::RequestLine);
-    }
-    if version != b"HTTP/1.1" {
+fn check_request_line(request: &Request<'_, '_>, path: &str) -> Result<(), HandshakeError> {
+    // httparse reports only the minor version of HTTP/1.
+    if request.version != Some(1) {
         return Err(HandshakeError::HttpVersion);
     }
-    if method != b"GET" {
+    if request.method != Some("GET") {
         return Err(HandshakeError::Method);
     }
-    // `matches_path` returns `None` if the target is malformed.
-    match matches_path(target, path) {
+    match request.path.and_then(|target| matches_path(target, path)) {
         None => Err(HandshakeError::Target),
         Some(false) => Err(HandshakeError::Path),
         Some(true) => Ok(()),
     }
 }
 
+/// Validates the header fields, and returns the client's key and the selected subprotocol.
+fn check_fields(fields: Fields<'_>) -> Result<(&[u8], Subprotocol), HandshakeError> {
+    fields.required("Host")?;
+    check_no_body(fields)?;
+    if !fields.list_contains("Upgrade", "websocket") {
+        return Err(HandshakeError::NoUpgrade);
+    }
+    if !fields.list_contains("Connection", "upgrade") {
+        return Err(HandshakeError::NoConnectionUpgrade);
+    }
+    let version = fields.optional("Sec-WebSocket-Version")?;
+    if version != Some(VERSION.as_bytes()) {
+        return Err(HandshakeError::WebSocketVersion);
+    }
+    let key = fields.required("Sec-WebSocket-Key")?;
+    match BASE64.decode(key) {
+        Ok(bytes) if bytes.len() == KEY_BYTES => {}
+        _ => return Err(HandshakeError::Key),
+    }
+    let protocol = choose_protocol(fields).ok_or(HandshakeError::Subprotocol)?;
+    Ok((key, protocol))
+}
+
 /// Rejects a request with a body. The broker would parse the body as WebSocket frames while a proxy
 /// might treat it as HTTP, which would allow request smuggling.
-fn check_no_body(head: Head<'_>) -> Result<(), HandshakeError> {
-    let length = head.optional("Content-Length")?;
-    let transfer_encoding = head.values("Transfer-Encoding").next();
+fn check_no_body(fields: Fields<'_>) -> Result<(), HandshakeError> {
+    let length = fields.optional("Content-Length")?;
+    let transfer_encoding = fields.values("Transfer-Encoding").next();
     if transfer_encoding.is_some() || length.is_some_and(|length| length != b"0") {
         return Err(HandshakeError::Body);
     }
@@ -180,15 +214,60 @@ fn check_no_body(head: Head<'_>) -> Result<(), HandshakeError> {
 }
 
 /// Returns the first subprotocol, in the broker's order of preference, that the client offers.
-fn choose_protocol(head: Head<'_>) -> Option<Subprotocol> {
+fn choose_protocol(fields: Fields<'_>) -> Option<Subprotocol> {
     Subprotocol::ALL.into_iter().find(|protocol| {
-        head.elements("Sec-WebSocket-Protocol")
+        fields
+            .elements("Sec-WebSocket-Protocol")
             .any(|offered| offered == protocol.as_str().as_bytes())
     })
 }
 
+/// The header fields of a request. Names are matched case-insensitively.
+#[derive(Clone, Copy)]
+struct Fields<'a>(&'a [Header<'a>]);
+
+impl<'a> Fields<'a> {
+    fn values(self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+        self.0
+            .iter()
+            .filter(move |field| field.name.eq_ignore_ascii_case(name))
+            .map(|field| field.value)
+    }
+
+    /// The value of a field that may appear at most once.
+    fn optional(self, name: &'static str) -> Result<Option<&'a [u8]>, HandshakeError> {
+        let mut values = self.values(name);
+        let value = values.next();
+        match values.next() {
+            Some(_) => Err(HandshakeError::Duplicate(name)),
+            None => Ok(value),
+        }
+    }
+
+    /// The value of a field that must appear exactly once.
+    fn required(self, name: &'static str) -> Result<&'a [u8], HandshakeError> {
+        self.optional(name)?.ok_or(HandshakeError::Missing(name))
+    }
+
+    /// The elements of a comma-separated list field, across all its occurrences.
+    fn elements(self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+        self.values(name)
+            .flat_map(|value| value.split(|byte| *byte == b','))
+            .map(<[u8]>::trim_ascii)
+    }
+
+    /// Whether a list field contains `element`, ignoring case.
+    fn list_contains(self, name: &'static str, element: &str) -> bool {
+        self.elements(name)
+            .any(|candidate| candidate.eq_ignore_ascii_case(element.as_bytes()))
+    }
+}
+
 fn upgrade_response(key: &[u8], protocol: Subprotocol) -> Vec<u8> {
-    let accept = accept_key(key);
+    // SHA-1 provides no security here: it only rules out another protocol responding correctly by
+    // chance (RFC 6455, 4.2.2).
+    let input = [key, WEBSOCKET_GUID].concat();
+    let accept = BASE64.encode(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &input).as_ref());
     format!(
         "HTTP/1.1 101 Switching Protocols\r\n\
          Upgrade: websocket\r\n\

@@ -2,6 +2,7 @@
 //!
 //! `accept` takes the bytes received so far and the path that the listener serves.
 
+use httparse::Error::{HeaderName, HeaderValue, NewLine, TooManyHeaders};
 use proptest::prelude::*;
 
 use super::*;
@@ -123,6 +124,7 @@ fn accepts_browser_and_proxy_variations() {
         "Content-Length: 0",
         "Cookie: a=b",
         "Cookie: c=d",
+        "User-Agent: naïve:\t1",
     ]));
     expect_accepted(&request("GET /%6Dqtt?user=1 HTTP/1.1", &FIELDS));
     expect_accepted(&request("GET http://proxy/mqtt HTTP/1.1", &FIELDS));
@@ -149,14 +151,15 @@ fn refuses_invalid_request_lines() {
         ("GET mqtt HTTP/1.1", E::Target, "400"),
         ("GET /%zz HTTP/1.1", E::Target, "400"),
         ("GET /mqtt HTTP/1.0", E::HttpVersion, "400"),
-        ("GET /mqtt HTTP/2", E::HttpVersion, "400"),
+        ("GET /mqtt HTTP/2", E::RequestLine, "400"),
         ("GET /mqtt http/1.1", E::RequestLine, "400"),
         ("GET /mqtt", E::RequestLine, "400"),
         ("GET  /mqtt HTTP/1.1", E::RequestLine, "400"),
-        ("GET /mqtt HTTP/1.1 ", E::RequestLine, "400"),
+        ("GET /mqtt HTTP/1.1 ", E::Syntax(NewLine), "400"),
         ("GET /m qtt HTTP/1.1", E::RequestLine, "400"),
         ("G(T /mqtt HTTP/1.1", E::RequestLine, "400"),
         ("", E::RequestLine, "400"),
+        ("\r\nGET /mqtt HTTP/1.1", E::RequestLine, "400"),
     ];
     for (line, expected, status) in cases {
         let (error, response) = expect_refused(&request(line, &FIELDS));
@@ -168,7 +171,7 @@ fn refuses_invalid_request_lines() {
 #[test]
 fn refuses_missing_or_invalid_upgrade_fields() {
     use HandshakeError as E;
-    let missing = |name| E::Head(HeadError::Missing(name));
+    let missing = E::Missing;
     let key = "Sec-WebSocket-Key";
     let version = "Sec-WebSocket-Version";
     let protocol = "Sec-WebSocket-Protocol";
@@ -254,7 +257,7 @@ fn refuses_missing_or_invalid_upgrade_fields() {
 
 #[test]
 fn refuses_ambiguous_requests() {
-    let duplicate = |name| HandshakeError::Head(HeadError::Duplicate(name));
+    let duplicate = HandshakeError::Duplicate;
     let cases = [
         ("Host: other", duplicate("Host")),
         (FIELDS[3], duplicate("Sec-WebSocket-Key")),
@@ -262,8 +265,12 @@ fn refuses_ambiguous_requests() {
         ("Content-Length: 1", HandshakeError::Body),
         ("Content-Length: 00", HandshakeError::Body),
         ("Transfer-Encoding: chunked", HandshakeError::Body),
-        (" folded", HandshakeError::Head(HeadError::FoldedField)),
-        ("Space : x", HandshakeError::Head(HeadError::MalformedField)),
+        (" folded", HandshakeError::Syntax(HeaderName)),
+        ("\tfolded: more", HandshakeError::Syntax(HeaderName)),
+        ("Space : x", HandshakeError::Syntax(HeaderName)),
+        ("no colon", HandshakeError::Syntax(HeaderName)),
+        (": no name", HandshakeError::Syntax(HeaderName)),
+        ("Naïve: x", HandshakeError::Syntax(HeaderName)),
     ];
     for (line, expected) in cases {
         let (error, response) = expect_refused(&request_adding(&[line]));
@@ -272,9 +279,45 @@ fn refuses_ambiguous_requests() {
     }
     let duplicated = request_adding(&["Content-Length: 0", "content-length: 0"]);
     assert_eq!(expect_refused(&duplicated).0, duplicate("Content-Length"));
-    let (error, _) = expect_refused(b"GET /mqtt HTTP/1.1\nHost: a\n\n");
-    // The first line ends at byte 18 with a bare LF instead of CRLF.
-    assert_eq!(error, HeadError::BrokenLineEnd { offset: 18 }.into());
+}
+
+/// None of these inputs reaches the end of a request.
+#[test]
+fn refuses_invalid_bytes_immediately() {
+    use HandshakeError as E;
+    let cases: [(&[u8], HandshakeError); 9] = [
+        (b"GET /mqtt HTTP/1.1\n", E::Syntax(NewLine)),
+        (b"GET /mqtt HTTP/1.1\rHost", E::Syntax(NewLine)),
+        (b"GET /mqtt HTTP/1.1\r\n\n", E::Syntax(NewLine)),
+        (b"GET /mqtt HTTP/1.1\r\nA: b\n", E::Syntax(NewLine)),
+        (b"GET /mqtt HTTP/1.1\r\nA: \x7f", E::Syntax(HeaderValue)),
+        (b"GET /\x00", E::RequestLine),
+        (b"\n", E::RequestLine),
+        // The first bytes of a TLS handshake and of an MQTT CONNECT.
+        (b"\x16\x03\x01", E::RequestLine),
+        (b"\x10\x20\x00\x04MQTT", E::RequestLine),
+    ];
+    for (input, error) in cases {
+        assert_eq!(expect_refused(input).0, error, "{input:?}");
+    }
+}
+
+#[test]
+fn size_limits_are_exact() {
+    let padding = MAX_HEAD_BYTES - request_adding(&["A: "]).len();
+    let padded = |length| request_adding(&[&format!("A: {}", "x".repeat(length))]);
+    expect_accepted(&[padded(padding).as_slice(), b"frames\n"].concat());
+    let too_long = padded(padding + 1);
+    let almost_too_long = &too_long[..MAX_HEAD_BYTES - 1];
+    assert_eq!(accept(almost_too_long, "/mqtt"), Handshake::NeedMore);
+    for input in [&too_long[..MAX_HEAD_BYTES], too_long.as_slice()] {
+        assert_eq!(expect_refused(input).0, HandshakeError::TooLong);
+    }
+
+    let extra = ["A: b"; MAX_FIELDS - FIELDS.len() + 1];
+    expect_accepted(&request_adding(&extra[1..]));
+    let (error, _) = expect_refused(&request_adding(&extra));
+    assert_eq!(error, HandshakeError::Syntax(TooManyHeaders));
 }
 
 #[test]
@@ -303,7 +346,7 @@ proptest! {
     #[test]
     fn further_input_never_changes_a_result(
         dropped_index in 0_usize..8,
-        extra_field in "[A-Za-z -]{0,6}:? ?[a-z]{0,3}",
+        extra_field in "[A-Za-z -]{0,6}:? ?[a-z\\x00\\t\\r\\n]{0,3}",
         suffix in proptest::collection::vec(any::<u8>(), 0..20),
     ) {
         let mut fields = FIELDS.to_vec();

@@ -1,83 +1,37 @@
-//! Percent-encoding of the HTTP request target in a WebSocket handshake, and matching it against
-//! the listener's configured path.
+//! Matches the HTTP request target of a WebSocket handshake against the listener's configured path.
+
+use percent_encoding::percent_decode_str;
 
 /// Whether the percent-decoded path of `target` equals `path`, ignoring any query. Returns `None`
 /// for a malformed target.
-pub(super) fn matches_path(target: &[u8], path: &str) -> Option<bool> {
-    let decoded = decode(extract_path(target)?)?;
-    Some(decoded == path.as_bytes())
-}
-
-/// Percent-encodes a path for a request, leaving only unreserved characters and `/` unchanged.
-pub(super) fn encode(path: &str) -> String {
-    let mut encoded = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"/-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
+pub(super) fn matches_path(target: &str, path: &str) -> Option<bool> {
+    let encoded = extract_path(target)?;
+    // `percent_decode_str` would pass an invalid escape through unchanged.
+    let has_valid_escapes = encoded.split('%').skip(1).all(|rest| {
+        matches!(rest.as_bytes(), [a, b, ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit())
+    });
+    has_valid_escapes.then(|| percent_decode_str(encoded).eq(path.bytes()))
 }
 
 /// Extracts the path from a target, which proxies may send as an absolute URI.
-fn extract_path(target: &[u8]) -> Option<&[u8]> {
-    if target
-        .iter()
-        .any(|byte| !byte.is_ascii_graphic() || *byte == b'#')
-    {
+fn extract_path(target: &str) -> Option<&str> {
+    if target.contains(|c: char| !c.is_ascii_graphic() || c == '#') {
         return None;
     }
-    let path_and_query = match strip_scheme(target) {
-        Some(rest) => {
-            let end = rest.iter().position(|byte| matches!(byte, b'/' | b'?'));
-            &rest[end.unwrap_or(rest.len())..]
-        }
-        None if target.starts_with(b"/") => target,
-        None => return None,
-    };
-    let path = path_and_query.split(|byte| *byte == b'?').next()?;
-    Some(if path.is_empty() { b"/" } else { path })
-}
-
-fn strip_scheme(target: &[u8]) -> Option<&[u8]> {
-    ["http://", "https://", "ws://", "wss://"]
-        .into_iter()
-        .find_map(|scheme| {
-            let (start, rest) = target.split_at_checked(scheme.len())?;
-            start
-                .eq_ignore_ascii_case(scheme.as_bytes())
-                .then_some(rest)
-        })
-}
-
-fn decode(path: &[u8]) -> Option<Vec<u8>> {
-    let mut decoded = Vec::with_capacity(path.len());
-    let mut rest = path;
-    loop {
-        rest = match rest {
-            [] => return Some(decoded),
-            [b'%', high, low, rest @ ..] => {
-                decoded.push(hex_digit(*high)? << 4 | hex_digit(*low)?);
-                rest
-            }
-            [b'%', ..] => return None,
-            [byte, rest @ ..] => {
-                decoded.push(*byte);
-                rest
-            }
-        };
+    let target = target.split('?').next()?;
+    if target.starts_with('/') {
+        return Some(target);
     }
-}
-
-fn hex_digit(character: u8) -> Option<u8> {
-    // The cast is lossless: a hex digit is less than 16.
-    char::from(character).to_digit(16).map(|digit| digit as u8)
+    let (scheme, rest) = target.split_once("://")?;
+    ["http", "https", "ws", "wss"]
+        .iter()
+        .any(|known| scheme.eq_ignore_ascii_case(known))
+        .then(|| rest.find('/').map_or("/", |start| &rest[start..]))
 }
 
 #[cfg(test)]
 mod tests {
+    use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
     use proptest::prelude::*;
 
     use super::*;
@@ -119,20 +73,20 @@ mod tests {
             ("/m qtt", "/m qtt", None),
         ];
         for (target, path, expected) in cases {
-            assert_eq!(matches_path(target.as_bytes(), path), expected, "{target}");
+            assert_eq!(matches_path(target, path), expected, "{target}");
         }
     }
 
     proptest! {
         #[test]
         fn encoded_path_matches_only_the_original(path in "/[ -~é✓\\x00]{0,20}", other in "/[a%?]{0,3}") {
-            let encoded = encode(&path);
-            prop_assert_eq!(matches_path(encoded.as_bytes(), &path), Some(true));
-            prop_assert_eq!(matches_path(encoded.as_bytes(), &other), Some(other == path));
+            let encoded = format!("/{}", utf8_percent_encode(&path[1..], NON_ALPHANUMERIC));
+            prop_assert_eq!(matches_path(&encoded, &path), Some(true));
+            prop_assert_eq!(matches_path(&encoded, &other), Some(other == path));
         }
 
         #[test]
-        fn arbitrary_target_does_not_panic(target in proptest::collection::vec(any::<u8>(), 0..30)) {
+        fn arbitrary_target_does_not_panic(target in "(/|ws://)?[ -~é%]{0,30}") {
             let _ = matches_path(&target, "/mqtt");
         }
     }

@@ -6,7 +6,6 @@
 use arbitrary::Arbitrary;
 use libfuzzer_sys::fuzz_target;
 use quorate_broker::proxy_protocol;
-use quorate_broker::websocket::client;
 use quorate_broker::websocket::frame::{FrameError, Role};
 use quorate_broker::websocket::handshake::{self, Handshake};
 use quorate_broker::websocket::reader::{Event, Reader};
@@ -17,10 +16,6 @@ const MAX_MESSAGE_BYTES: u64 = 512;
 const REQUEST_PREFIX: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: a\r\nUpgrade: websocket\r\n\
     Connection: upgrade\r\nSec-WebSocket-Version: 13\r\n\
     Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-const RESPONSE_PREFIX: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\
-    Connection: upgrade\r\nSec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n";
-/// The example nonce of RFC 6455, from which the key and accept headers above are derived.
-const NONCE: [u8; 16] = *b"the sample nonce";
 const PROXY_V1_PREFIX: &[u8] = b"PROXY TCP4 ";
 const PROXY_V2_PREFIX: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x21";
 
@@ -44,11 +39,6 @@ fuzz_target!(|chunked: ChunkedInput| {
     let ChunkedInput { chunk_sizes, bytes } = chunked;
     for input in [bytes.clone(), [REQUEST_PREFIX, bytes.as_slice()].concat()] {
         check_upgrade(&input, &chunk_sizes);
-    }
-    for input in [bytes.clone(), [RESPONSE_PREFIX, bytes.as_slice()].concat()] {
-        if let Ok(Some(consumed)) = client::check_response(&input, NONCE) {
-            assert!(consumed <= input.len());
-        }
     }
     for prefix in [b"".as_slice(), PROXY_V1_PREFIX, PROXY_V2_PREFIX] {
         check_proxy_header(&[prefix, &bytes].concat(), &chunk_sizes);

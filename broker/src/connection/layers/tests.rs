@@ -10,12 +10,14 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use super::*;
 use crate::proxy_protocol::ProxyError;
-use crate::websocket::client::{check_response, request};
 use crate::websocket::frame::Opcode;
 use crate::websocket::mask::Mask;
 use crate::websocket::writer::client_header;
 
 const PROXY_HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 192.0.2.1 50123 1883\r\n";
+const UPGRADE_REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: broker\r\nUpgrade: websocket\r\n\
+    Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\
+    Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 const MASK_KEY: [u8; 4] = [5, 6, 7, 8];
 
 /// The socket's own peer address, which applies until a PROXY header replaces it.
@@ -34,10 +36,9 @@ fn build_layers(builder: LayersBuilder) -> Layers {
     *builder.build().unwrap().unwrap()
 }
 
-/// An upgrade request, with `[1; 16]` as its Sec-WebSocket-Key, followed by `data` in many small
-/// masked frames, interleaved with pings.
+/// An upgrade request, followed by `data` in many small masked frames, interleaved with pings.
 fn websocket_input(data: &[u8]) -> Vec<u8> {
-    let mut bytes = request("broker", "/mqtt", [1; 16]).unwrap();
+    let mut bytes = UPGRADE_REQUEST.to_vec();
     for (index, chunk) in data.chunks(3).enumerate() {
         for (opcode, payload) in [(Opcode::Binary, chunk), (Opcode::Ping, &[][..])] {
             if opcode == Opcode::Ping && index % 2 == 0 {
@@ -278,9 +279,9 @@ fn websocket_works_over_tls() {
     client.writer().write_all(&websocket_input(&data)).unwrap();
     let (decoded, response) = pump(&mut layers, &mut client, 50);
     assert_eq!(decoded, data);
-    let head_len = check_response(&response, [1; 16]).unwrap().unwrap();
+    assert!(response.starts_with(b"HTTP/1.1 101 "));
     // At least the last ping is answered with a pong.
-    assert!(response[head_len..].ends_with(&[0x8a, 0]));
+    assert!(response.ends_with(&[0x8a, 0]));
     layers.close();
     let (_, close_frame) = pump(&mut layers, &mut client, 50);
     // A close frame with code 1000, normal closure.

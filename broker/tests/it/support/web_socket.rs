@@ -3,13 +3,12 @@
 
 use std::io::{self, Read, Write};
 
-use quorate_broker::websocket::client::{check_response, request};
 use quorate_broker::websocket::close_code::CloseCode;
 use quorate_broker::websocket::frame::{Header, Opcode, Role};
 use quorate_broker::websocket::mask::Mask;
+use tungstenite::ClientRequestBuilder;
 
 const MASK_KEY: [u8; 4] = [0x17, 0x2a, 0x99, 0xf0];
-const HANDSHAKE_NONCE: [u8; 16] = [3; 16];
 
 pub(crate) struct WebSocket<S> {
     pub(crate) stream: S,
@@ -23,25 +22,16 @@ pub(crate) struct WebSocket<S> {
 
 impl<S: Read + Write> WebSocket<S> {
     pub(crate) fn open(mut stream: S, path: &str) -> Self {
-        let request = request("broker", path, HANDSHAKE_NONCE).unwrap();
-        stream.write_all(&request).unwrap();
-        let mut web_socket = Self {
+        let uri = format!("ws://broker{path}").parse().unwrap();
+        let request = ClientRequestBuilder::new(uri).with_sub_protocol("mqtt");
+        // The broker sends no frame before the client does, so tungstenite reads only the response.
+        tungstenite::client(request, &mut stream).unwrap();
+        Self {
             stream,
             input: Vec::new(),
             payload: Vec::new(),
             max_frame_bytes: usize::MAX,
-        };
-        let response_len = loop {
-            if let Some(length) = check_response(&web_socket.input, HANDSHAKE_NONCE).unwrap() {
-                break length;
-            }
-            assert!(
-                web_socket.fill_input().unwrap() > 0,
-                "connection closed during the handshake"
-            );
-        };
-        web_socket.input.drain(..response_len);
-        web_socket
+        }
     }
 
     /// Sends one masked frame.
