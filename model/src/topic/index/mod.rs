@@ -10,13 +10,11 @@
 //! as much and slow down every match.
 //!
 //! `cache`, `exact` and `trie` are the three parts above. The other submodules are their building
-//! blocks: string interning (`segments`, `compact_text`), hash tables (`hashing`, `sharded`,
-//! `shrink`), node storage (`slab`) and traversal state (`frontier`).
+//! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`, `shrink`) and node
+//! storage (`slab`).
 
 mod cache;
-mod compact_text;
 mod exact;
-mod frontier;
 mod hashing;
 mod segments;
 mod sharded;

@@ -1,7 +1,8 @@
 //! Interns the topic levels (segments) used in the trie that indexes wildcard topic filters. Each
 //! distinct string is stored once, reference-counted and identified by a `u32`.
 
-use super::compact_text::CompactText;
+use compact_str::CompactString;
+
 use super::hashing::Hashing;
 use super::sharded::ShardedTable;
 use super::slab::Slab;
@@ -15,13 +16,17 @@ pub(super) struct Segments {
 }
 
 struct Segment {
-    text: CompactText,
+    /// Topic levels are usually short. Storing them inline avoids an allocation, and a second cache
+    /// line when comparing them.
+    text: CompactString,
     /// The low 32 bits of the text's hash, cached so that resizing the table need not read the
     /// text.
     hash: u32,
     /// The number of trie edges labelled with this segment.
     references: u32,
 }
+
+const _: () = assert!(size_of::<Segment>() <= 32);
 
 impl Segments {
     pub(super) fn new(hashing: Hashing) -> Self {
@@ -52,7 +57,7 @@ impl Segments {
         }
         let hash = self.hash(text.as_bytes());
         let id = self.slots.insert(Segment {
-            text: CompactText::new(text),
+            text: CompactString::new(text),
             hash,
             references: 1,
         });
@@ -121,7 +126,7 @@ impl Segment {
     /// The placeholder left in a freed slot.
     fn vacant() -> Self {
         Self {
-            text: CompactText::EMPTY,
+            text: CompactString::const_new(""),
             hash: 0,
             references: 0,
         }

@@ -15,7 +15,8 @@
 
 use std::mem;
 
-use super::frontier::Frontier;
+use smallvec::SmallVec;
+
 use super::hashing::Hashing;
 use super::segments::Segments;
 use super::sharded::ShardedTable;
@@ -25,6 +26,9 @@ use super::slab::Slab;
 const ROOT: u32 = 0;
 /// The null handle.
 const NONE: u32 = u32::MAX;
+
+/// The nodes that match a topic's levels so far. Allocates only when there are unusually many.
+type Frontier = SmallVec<[u32; 24]>;
 
 pub(super) struct WildcardTrie<V> {
     /// The seeded hash functions for edges and segments.
@@ -149,7 +153,6 @@ impl<V> WildcardTrie<V> {
     /// Calls `on_match` for each value whose filter matches `topic`. The order depends only on the
     /// filters, not on the hash seed.
     pub(super) fn for_each_match(&self, topic: &str, mut on_match: impl FnMut(&V)) {
-        // A frontier holds the nodes that match the topic's levels so far.
         let mut current = Frontier::new();
         let mut next = Frontier::new();
         self.match_first_level(topic, &mut next, &mut on_match);
@@ -162,7 +165,7 @@ impl<V> WildcardTrie<V> {
             self.match_next_level(&current, level, &mut next, &mut on_match);
         }
         // All levels of the topic have matched, so report the filters that end at these nodes.
-        for node in next.iter() {
+        for &node in &next {
             let node = self.nodes.get(node);
             self.visit_value(node.value, &mut on_match);
             // `a/#` matches `a`.
@@ -199,7 +202,7 @@ impl<V> WildcardTrie<V> {
     ) {
         // The segment of `level` is looked up only if a node needs it, and at most once.
         let mut segment = None;
-        for handle in current.iter() {
+        for &handle in current {
             let node = self.nodes.get(handle);
             self.visit_value(node.multi_level_value, on_match);
             if node.plus_child != NONE {
