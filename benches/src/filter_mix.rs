@@ -3,6 +3,9 @@
 
 use std::collections::HashSet;
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 const TENANTS: u64 = 100;
 const SITES_PER_TENANT: u64 = 100;
 const DEVICES_PER_SITE: u64 = 100;
@@ -39,12 +42,14 @@ const METRICS: [&str; 16] = [
 /// - 10 % `tenant/site/device/#`
 #[derive(Debug)]
 pub struct FilterMix {
-    rng_state: u64,
+    rng: SplitMix64,
 }
 
 impl FilterMix {
     pub fn new(seed: u64) -> Self {
-        Self { rng_state: seed }
+        Self {
+            rng: SplitMix64::seed_from_u64(seed),
+        }
     }
 
     /// Returns `count` distinct filters in random order.
@@ -107,10 +112,6 @@ impl FilterMix {
     }
 
     fn random_below(&mut self, limit: u64) -> u64 {
-        // splitmix64: short, and produces the same filters on every machine.
-        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.rng_state ^ self.rng_state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ mixed >> 31) % limit
+        self.rng.next_u64() % limit
     }
 }

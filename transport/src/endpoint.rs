@@ -22,6 +22,8 @@ use futures::future::BoxFuture;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, VarInt};
 use quorate_model::ids::{Incarnation, NodeId};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use ring::hmac;
 use tokio::sync::watch;
 
@@ -30,7 +32,6 @@ use crate::connection::accept::PendingPeers;
 use crate::connection::directory::PeerDirectory;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
-use crate::connection::jitter::Jitter;
 use crate::connection::null_socket::release_port;
 use crate::connection::peer_link::{DialFailure, PeerLink};
 use crate::connection::refusal_log::RefusalLog;
@@ -79,7 +80,7 @@ pub(crate) struct TransportInner {
     /// Set when a core (Raft member) reports that this node was removed or its incarnation was
     /// superseded.
     eviction: watch::Sender<Option<Refusal>>,
-    jitter: Mutex<Jitter>,
+    jitter: Mutex<SplitMix64>,
 }
 
 /// Why a transport could not be started or could not load new credentials.
@@ -129,7 +130,7 @@ impl Transport {
         )?;
         let inner = Arc::new(TransportInner {
             tasks: TaskGroup::new(Arc::clone(&environment.runtime)),
-            jitter: Mutex::new(Jitter::new(environment.seed)),
+            jitter: Mutex::new(SplitMix64::seed_from_u64(environment.seed)),
             config,
             environment,
             directory,
@@ -319,10 +320,9 @@ impl TransportInner {
 
     /// A pseudo-random number in `0..1` for spreading out retries.
     pub(crate) fn next_jitter(&self) -> f64 {
-        self.jitter
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .next_f64()
+        let mut jitter = self.jitter.lock().unwrap_or_else(PoisonError::into_inner);
+        // Keep the top 53 bits, which is the precision of an `f64`.
+        (jitter.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// Makes one attempt to connect to `node`, trying all its addresses.

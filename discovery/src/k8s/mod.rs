@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -134,7 +135,10 @@ impl K8s {
         for _ in 0..MAX_PAGES {
             let page_path = match continue_token.as_str() {
                 "" => path.clone(),
-                continue_token => format!("{path}&continue={}", percent_encode(continue_token)),
+                continue_token => {
+                    let token = utf8_percent_encode(continue_token, NON_ALPHANUMERIC);
+                    format!("{path}&continue={token}")
+                }
             };
             let response = self.send(Method::GET, &page_path, Vec::new()).await?;
             if response.status == StatusCode::GONE {
@@ -368,17 +372,6 @@ fn status_message_suffix(response: &HttpResponse) -> String {
         "" => String::new(),
         message => format!(", {message}"),
     }
-}
-
-/// Percent-encodes the value of a query parameter.
-fn percent_encode(text: &str) -> String {
-    let escape = |byte: u8| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-            char::from(byte).to_string()
-        }
-        other => format!("%{other:02X}"),
-    };
-    text.bytes().map(escape).collect()
 }
 
 impl Strategy for K8s {

@@ -7,7 +7,7 @@
 //!
 //! - `accept`, `dial`: incoming and outgoing connection attempts.
 //! - `hello`, `handshake`: the identity exchange that follows the TLS handshake.
-//! - `peer_link`: all connections to one node, and redialling with `backoff` and `jitter`.
+//! - `peer_link`: all connections to one node, and redialling with `backoff`.
 //! - `directory`, `rediscovery`: the addresses of nodes, and finding members that have moved.
 //! - `refusal_log`: rate-limited logging of refused connections and requests.
 //! - `null_socket`: releasing the UDP port at shutdown.
@@ -18,7 +18,6 @@ pub(crate) mod dial;
 pub(crate) mod directory;
 pub(crate) mod handshake;
 pub(crate) mod hello;
-pub(crate) mod jitter;
 pub(crate) mod null_socket;
 pub(crate) mod peer_link;
 pub(crate) mod rediscovery;
