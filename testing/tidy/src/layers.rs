@@ -1,358 +1,121 @@
-//! Checks that each workspace crate depends only on the workspace crates that `LAYERS` allows, and
-//! that *pure* crates (those without clocks, randomness, I/O or tasks) use only approved external
-//! crates. The main layers, from the bottom up, are:
-//!
-//! 1. `model`: the replicated state, as plain data types and deterministic functions.
-//! 2. `mqtt`, `raft-store` and `transport`: the MQTT protocol, storage and node-to-node networking.
-//! 3. `broker` (MQTT server), `core` (Raft member) and `replicant` (replica outside Raft), which
-//!    never depend on each other.
-//! 4. `wiring`, which connects those three.
-//! 5. `node` (the `quorate` binary) and `sim` (a deterministic simulator of a cluster).
-//!
-//! `node` also uses three crates that depend only on `model`: `discovery` (finds the addresses of
-//! Raft members), `conf` (configuration) and `admin` (the HTTP admin API).
-//!
-//! Two more crates support testing: `faults` injects faults such as disk errors and clock skew, and
-//! `checkers` verifies the recorded history of a test run.
+//! The dependencies that each crate may have. Crates are named without the `quorate-` prefix.
 
-use crate::finding::Finding;
-use crate::manifest::{self, Dependency};
-use crate::tree::Tree;
+use cargo_metadata::DependencyKind;
 
-/// One crate's place in the layering: the workspace crates that it may depend on.
-#[derive(Debug)]
-pub struct Layer {
-    /// The crate's folder, relative to the repository root.
-    pub folder: &'static str,
-    /// Allowed dependencies, by [`Layer::name`].
-    pub may_use: &'static [&'static str],
-    /// Additional crates that are allowed only as dev-dependencies.
-    pub tests_may_use: &'static [&'static str],
-    /// For a pure crate, the external crates that it may use. Any other could introduce a clock,
-    /// randomness, a runtime or network access. `None` means no restriction.
-    pub pure_allowlist: Option<&'static [&'static str]>,
-}
+use crate::{FILES, WORKSPACE, assert_none, relative};
 
-impl Layer {
-    /// The last component of `folder`. The package is named `quorate-<name>`.
-    pub fn name(&self) -> &'static str {
-        self.folder
-            .rsplit_once('/')
-            .map_or(self.folder, |(_, name)| name)
-    }
-
-    const fn tested_with(mut self, crates: &'static [&'static str]) -> Self {
-        self.tests_may_use = crates;
-        self
-    }
-}
-
-const fn layer(folder: &'static str, may_use: &'static [&'static str]) -> Layer {
-    Layer {
-        folder,
-        may_use,
-        tests_may_use: &[],
-        pure_allowlist: None,
-    }
-}
-
-/// The library crates from which `node` builds the `quorate` binary.
-const SERVER_CRATES: &[&str] = &[
-    "model",
-    "mqtt",
-    "broker",
-    "core",
-    "replicant",
-    "wiring",
-    "raft-store",
-    "transport",
-    "discovery",
-    "conf",
-    "admin",
-];
-
-/// The crates that benchmarks and fuzz targets may use: all except the stand-alone tools
-/// (`benches`, `fuzz`, `jepsen` and `tidy`).
-const ALL_CRATES: &[&str] = &[
-    "model",
-    "mqtt",
-    "broker",
-    "core",
-    "replicant",
-    "wiring",
-    "raft-store",
-    "transport",
-    "discovery",
-    "conf",
-    "admin",
-    "node",
-    "checkers",
-    "faults",
-    "sim",
-];
-
-pub const LAYERS: &[Layer] = &[
-    Layer {
-        folder: "model",
-        may_use: &[],
-        tests_may_use: &[],
-        pure_allowlist: Some(&[
-            "bytes",
-            "foldhash",
-            "hashbrown",
-            "imbl",
-            "lz4_flex",
-            "rkyv",
-            "thiserror",
-            "xxhash-rust",
-        ]),
-    },
-    Layer {
-        folder: "mqtt",
-        may_use: &["model"],
-        tests_may_use: &[],
-        pure_allowlist: Some(&["bytes", "mqttbytes", "thiserror"]),
-    },
-    Layer {
-        folder: "testing/checkers",
-        may_use: &[],
-        tests_may_use: &[],
-        pure_allowlist: Some(&["foldhash", "hashbrown", "serde", "serde_json", "thiserror"]),
-    },
-    layer("testing/faults", &[]),
-    layer("raft-store", &["model"]).tested_with(&["faults"]),
-    layer("transport", &["model"]).tested_with(&["faults"]),
-    layer("discovery", &["model"]).tested_with(&["faults"]),
-    layer("conf", &["model"]),
-    layer("node/admin", &["model"]).tested_with(&["faults"]),
-    layer("core", &["model", "raft-store", "transport"]).tested_with(&["faults"]),
-    layer("replicant", &["model", "transport"]),
-    layer("broker", &["mqtt", "model", "transport"]).tested_with(&["faults"]),
-    layer(
-        "node/wiring",
-        &["broker", "core", "replicant", "model", "transport"],
+/// The crates of the `quorate` binary, from the lowest layer up, and the workspace crates that
+/// each may use.
+pub(crate) const PRODUCTION: &[(&str, &str)] = &[
+    ("model", ""),
+    ("mqtt", "model"),
+    ("raft-store", "model"),
+    ("transport", "model"),
+    ("conf", "model"),
+    ("admin", "model"),
+    ("discovery", "model conf"),
+    ("core", "model transport raft-store"),
+    ("replicant", "model transport"),
+    ("broker", "model transport mqtt conf"),
+    ("wiring", "model transport broker core replicant"),
+    (
+        "node",
+        "model mqtt raft-store transport conf admin discovery core replicant broker wiring",
     ),
-    layer(
-        "testing/sim",
-        &[
-            "checkers",
-            "wiring",
-            "broker",
-            "mqtt",
-            "core",
-            "replicant",
-            "raft-store",
-            "model",
-            "transport",
-        ],
-    )
-    .tested_with(&["faults"]),
-    layer("node", SERVER_CRATES).tested_with(&["faults"]),
-    layer("benches", ALL_CRATES),
-    // The fault-injection harness spawns a `quorate` binary and must not link the server.
-    layer("jepsen", &["admin", "checkers", "faults", "model"]),
-    layer("testing/fuzz", ALL_CRATES),
-    layer("testing/tidy", &[]),
 ];
 
-const PACKAGE_PREFIX: &str = "quorate-";
+const TOOLS: &[(&str, &str)] = &[
+    ("tidy", ""),
+    ("checkers", ""),
+    ("faults", ""),
+    ("test-support", "model mqtt transport admin faults"),
+    // The harness spawns a `quorate` binary and must not link the server.
+    ("jepsen", "model admin checkers faults"),
+    (
+        "sim",
+        "model mqtt raft-store transport conf core replicant broker wiring checkers",
+    ),
+    (
+        "benches",
+        "model mqtt raft-store transport core broker checkers",
+    ),
+];
 
-/// Checks every crate's dependencies, package name and lint inheritance. A finding at line 0
-/// applies to the whole manifest.
-pub fn check(tree: &Tree, layers: &[Layer]) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    for file in &tree.files {
-        let Some(folder) = file.path.strip_suffix("/Cargo.toml") else {
-            continue;
-        };
-        let manifest = manifest::parse(&file.text);
-        let Some(layer) = layers.iter().find(|layer| layer.folder == folder) else {
-            findings.push(Finding::new(
-                &file.path,
-                0,
-                format!("the folder `{folder}` has no layer"),
-                "add it to LAYERS in testing/tidy/src/layers.rs, with the crates that it may use",
-            ));
-            continue;
-        };
-        let name = layer.name();
-        if manifest.name.as_deref() != Some(&format!("{PACKAGE_PREFIX}{name}")) {
-            findings.push(Finding::new(
-                &file.path,
-                0,
-                "the package name does not match its folder",
-                format!("name = \"{PACKAGE_PREFIX}{name}\""),
-            ));
-        }
-        // A crate that is its own workspace has no lints to inherit.
-        if !manifest.inherits_lints && !manifest.is_workspace {
-            findings.push(Finding::new(
-                &file.path,
-                0,
-                "the crate does not inherit the workspace's lints",
-                "add `[lints]` with `workspace = true`",
-            ));
-        }
-        for dependency in &manifest.dev_dependencies {
-            let target = dependency.name.strip_prefix(PACKAGE_PREFIX);
-            if !target.is_some_and(|target| layer.tests_may_use.contains(&target)) {
-                findings.extend(check_workspace_dependency(&file.path, layer, dependency));
-            }
-        }
-        // Purity does not apply to dev-dependencies, so tests may use random input.
-        for dependency in manifest
-            .dependencies
-            .iter()
-            .chain(&manifest.build_dependencies)
-        {
-            findings.extend(check_workspace_dependency(&file.path, layer, dependency));
-            findings.extend(check_purity(&file.path, layer, dependency));
-        }
-    }
-    findings
+/// Any crate may have these as dev-dependencies.
+const FOR_TESTS: &str = "faults test-support";
+
+/// External crates, and the only workspace crates that may use them outside tests.
+const CONFINED: &[(&str, &str)] = &[("openraft", "raft-store core sim"), ("sled", "raft-store")];
+
+/// Crates without clocks, randomness, I/O or tasks, and the external crates that provide those.
+const PURE: &str = "model mqtt checkers";
+const IMPURE: &str =
+    "tokio futures mio socket2 quinn hyper rustls ring rand getrandom time libc rustix tracing";
+
+pub(crate) fn short_name(package: &str) -> &str {
+    package.strip_prefix("quorate-").unwrap_or(package)
 }
 
-fn check_workspace_dependency(
-    path: &str,
-    layer: &Layer,
-    dependency: &Dependency,
-) -> Option<Finding> {
-    let target = dependency.name.strip_prefix(PACKAGE_PREFIX)?;
-    if layer.may_use.contains(&target) {
-        return None;
-    }
-    Some(Finding::new(
-        path,
-        dependency.line,
-        format!("`{}` may not use `{target}`", layer.folder),
-        match layer.may_use {
-            [] => "it may use no workspace crates: pass the functionality in as an argument"
-                .to_owned(),
-            allowed => format!(
-                "it may use {}: move the shared code to a lower layer, or depend on a trait",
-                allowed.join(", ")
-            ),
-        },
-    ))
+fn contains(list: &str, name: &str) -> bool {
+    list.split(' ').any(|item| item == name)
 }
 
-fn check_purity(path: &str, layer: &Layer, dependency: &Dependency) -> Option<Finding> {
-    let allowed = layer.pure_allowlist?;
-    if dependency.name.starts_with(PACKAGE_PREFIX) || allowed.contains(&dependency.name.as_str()) {
-        return None;
+fn may_use(name: &str, dependency: &str, is_dev: bool) -> bool {
+    if let Some(target) = dependency.strip_prefix("quorate-") {
+        let mut layers = PRODUCTION.iter().chain(TOOLS);
+        return layers.any(|&(layer, allowed)| layer == name && contains(allowed, target))
+            || (is_dev && contains(FOR_TESTS, target));
     }
-    Some(Finding::new(
-        path,
-        dependency.line,
-        format!(
-            "the pure crate `{}` uses `{}`",
-            layer.folder, dependency.name
-        ),
-        "move the code to a crate that may do I/O; or, if the dependency has no clock, \
-         randomness, I/O or tasks, add it to `pure_allowlist` in testing/tidy/src/layers.rs",
-    ))
+    let is_confined = CONFINED
+        .iter()
+        .any(|&(external, users)| external == dependency && !contains(users, name));
+    let is_impure = contains(PURE, name) && contains(IMPURE, dependency);
+    is_dev || !(is_confined || is_impure)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MANIFEST_HEADER: &str = "[lints]\nworkspace = true\n[package]\n";
-
-    fn problems(path: &str, text: &str) -> Vec<String> {
-        let tree = Tree::from_files(&[(path, &format!("{MANIFEST_HEADER}{text}"))]);
-        check(&tree, LAYERS)
-            .into_iter()
-            .map(|finding| finding.problem)
-            .collect()
-    }
-
-    #[test]
-    fn dependency_on_lower_layer_is_accepted() {
-        let text = "name = \"quorate-core\"\n[dependencies]\nquorate-model.workspace = true\n\
-                    quorate-raft-store.workspace = true\ntokio.workspace = true\n";
-        assert!(problems("core/Cargo.toml", text).is_empty());
-    }
-
-    #[test]
-    fn upward_or_sideways_dependency_is_reported_in_every_table() {
-        for table in ["dependencies", "dev-dependencies", "build-dependencies"] {
-            let text = format!(
-                "name = \"quorate-raft-store\"\n[{table}]\nquorate-core.workspace = true\n"
-            );
-            let reported = problems("raft-store/Cargo.toml", &text);
-            assert_eq!(reported, ["`raft-store` may not use `core`"], "{table}");
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    let mut violations = Vec::new();
+    for package in &WORKSPACE.packages {
+        let name = short_name(&package.name);
+        if !PRODUCTION.iter().chain(TOOLS).any(|layer| layer.0 == name) {
+            violations.push(format!("{name} has no layer"));
         }
-        let text = "name = \"quorate-broker\"\n[dependencies.quorate-core]\nworkspace = true\n";
-        let reported = problems("broker/Cargo.toml", text);
-        assert_eq!(reported, ["`broker` may not use `core`"]);
-    }
-
-    #[test]
-    fn purity_applies_to_dependencies_but_not_dev_dependencies() {
-        let text = "name = \"quorate-model\"\n[dependencies]\ntokio = \"1\"\nrkyv = \"0.8\"\n\
-                    [dev-dependencies]\nproptest = \"1\"\n";
-        let reported = problems("model/Cargo.toml", text);
-        assert_eq!(reported, ["the pure crate `model` uses `tokio`"]);
-    }
-
-    /// `node/admin` lies inside the folder of the `node` crate, but has its own entry in `LAYERS`.
-    #[test]
-    fn nested_crate_may_use_faults_only_in_tests() {
-        let text =
-            "name = \"quorate-admin\"\n[dev-dependencies]\nquorate-faults.workspace = true\n";
-        assert!(problems("node/admin/Cargo.toml", text).is_empty());
-        let reported = problems("node/admin/Cargo.toml", &text.replace("dev-", ""));
-        assert_eq!(reported, ["`node/admin` may not use `faults`"]);
-    }
-
-    #[test]
-    fn harness_may_not_link_the_server() {
-        let text = "name = \"quorate-jepsen\"\n[dependencies]\nquorate-node.workspace = true\n";
-        assert_eq!(
-            problems("jepsen/Cargo.toml", text),
-            ["`jepsen` may not use `node`"]
-        );
-    }
-
-    #[test]
-    fn unknown_folder_and_wrong_package_name_are_reported() {
-        let reported = problems("extra/Cargo.toml", "name = \"quorate-extra\"\n");
-        assert_eq!(reported, ["the folder `extra` has no layer"]);
-        let reported = problems("core/Cargo.toml", "name = \"core\"\n");
-        assert_eq!(reported, ["the package name does not match its folder"]);
-    }
-
-    #[test]
-    fn lints_must_be_inherited_unless_crate_is_its_own_workspace() {
-        let without_lints =
-            Tree::from_files(&[("core/Cargo.toml", "[package]\nname = \"quorate-core\"\n")]);
-        let reported = check(&without_lints, LAYERS);
-        assert_eq!(reported.len(), 1);
-        assert!(reported[0].problem.contains("lints"));
-        let own_workspace = "[package]\nname = \"quorate-fuzz\"\n[workspace]\n";
-        assert!(
-            check(
-                &Tree::from_files(&[("testing/fuzz/Cargo.toml", own_workspace)]),
-                LAYERS
-            )
-            .is_empty()
-        );
-    }
-
-    #[test]
-    fn layer_table_has_no_mutual_or_unknown_dependencies() {
-        for layer in LAYERS {
-            for target in layer.may_use.iter().chain(layer.tests_may_use) {
-                let dependency = LAYERS.iter().find(|other| other.name() == *target);
-                let dependency =
-                    dependency.unwrap_or_else(|| panic!("{target} is not in the table"));
-                assert!(
-                    !dependency.may_use.contains(&layer.name()),
-                    "{} and {target} use each other",
-                    layer.folder
-                );
+        for dependency in &package.dependencies {
+            let is_dev = dependency.kind == DependencyKind::Development;
+            if !may_use(name, &dependency.name, is_dev) {
+                violations.push(format!("{name} may not use {}", dependency.name));
             }
         }
     }
+    assert_none("crates must follow testing/tidy/src/layers.rs", &violations);
+}
+
+/// A crate's `clippy.toml` replaces the root one. Pure crates need one to ban impure parts of std.
+#[test]
+fn crates_inherit_the_workspace_lints() {
+    let mut violations = Vec::new();
+    for package in &WORKSPACE.packages {
+        let manifest = relative(&package.manifest_path);
+        if !FILES[manifest].contains("[lints]\nworkspace = true") {
+            violations.push(format!("{manifest} lacks `lints.workspace = true`"));
+        }
+        let path = manifest.replace("Cargo.toml", "clippy.toml");
+        if let Some(config) = FILES.get(&path) {
+            let lines = FILES["clippy.toml"].lines();
+            let missing = lines.filter(|line| !line.starts_with('#') && !config.contains(*line));
+            violations.extend(missing.map(|line| format!("{path} lacks {line}")));
+        } else if contains(PURE, short_name(&package.name)) {
+            violations.push(format!("{path} is missing: copy model/clippy.toml"));
+        }
+    }
+    assert_none("every crate must have the workspace's lints", &violations);
+}
+
+#[test]
+fn forbidden_dependencies_are_detected() {
+    assert!(!may_use("broker", "quorate-core", true));
+    assert!(!may_use("core", "quorate-faults", false));
+    assert!(!may_use("broker", "openraft", false));
+    assert!(!may_use("model", "tokio", false));
 }

@@ -1,34 +1,58 @@
-//! Repository style rules that neither rustc nor clippy can check.
-//!
-//! `tests/tidy.rs` loads the repository into a [`tree::Tree`] and runs one test per rule. A rule is
-//! a pure function from file contents to [`Finding`]s, with unit tests that show it failing.
-//! Only the standard library is used. The rules are:
-//!
-//! - `clippy_config`: each crate's `clippy.toml` repeats the entries of the root one.
-//! - `dead_files`: every Rust file is compiled as part of some target.
-//! - `ignored_tests`: every `#[ignore]`d test states a reason and is run by a CI script.
-//! - `layers`: each crate has only the dependencies that are allowed for it.
-//! - `leftovers`: no to-do markers without an issue number, `dbg!` calls or commented-out code.
-//! - `lengths`: no Rust file exceeds the length limit.
-//! - `links`: relative links in Markdown files point to something that exists.
-//! - `paths`: no file contains a machine-specific absolute path.
-//!
-//! The other modules support the rules. [`tree`] holds the repository's files in memory,
-//! [`finding`] describes a violation, and [`manifest`] and [`rust_text`] are minimal parsers for
-//! `Cargo.toml` and Rust source.
+//! Repository rules that rustc, clippy and cargo-deny cannot check. Each rule is a test.
 
-pub mod clippy_config;
-pub mod dead_files;
-pub mod finding;
-pub mod ignored_tests;
-pub mod layers;
-pub mod leftovers;
-pub mod lengths;
-pub mod links;
-pub mod manifest;
-pub mod paths;
-pub mod rust_text;
-pub mod tree;
+#![cfg(test)]
+#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-pub use finding::Finding;
-pub use tree::Tree;
+mod files;
+mod ignored_tests;
+mod layers;
+mod modules;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+use std::sync::LazyLock;
+
+use cargo_metadata::camino::Utf8Path;
+use cargo_metadata::{Metadata, MetadataCommand};
+
+/// File contents by path relative to the repository root. A binary file is empty.
+type Files = BTreeMap<String, String>;
+
+static WORKSPACE: LazyLock<Metadata> =
+    LazyLock::new(|| MetadataCommand::new().no_deps().exec().unwrap());
+
+/// Includes untracked files, so that the rules apply before a commit.
+static FILES: LazyLock<Files> = LazyLock::new(|| {
+    let root = &WORKSPACE.workspace_root;
+    let output = Command::new("git")
+        .args(["ls-files", "--cached", "--others", "--exclude-standard"])
+        .current_dir(root)
+        .output()
+        .expect("cannot run git");
+    assert!(output.status.success(), "{output:?}");
+    let files: Files = String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .filter_map(|path| {
+            let text = String::from_utf8(fs::read(root.join(path)).ok()?);
+            Some((path.to_owned(), text.unwrap_or_default()))
+        })
+        .collect();
+    assert!(files.contains_key(".ci/run"), "the repository is missing");
+    files
+});
+
+fn files_ending_with(suffix: &str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let files = FILES.iter().filter(move |(path, _)| path.ends_with(suffix));
+    files.map(|(path, text)| (path.as_str(), text.as_str()))
+}
+
+fn relative(path: &Utf8Path) -> &str {
+    let root = &WORKSPACE.workspace_root;
+    path.strip_prefix(root).unwrap().as_str()
+}
+
+#[track_caller]
+fn assert_none(rule: &str, violations: &[String]) {
+    assert!(violations.is_empty(), "{rule}:\n{}", violations.join("\n"));
+}
