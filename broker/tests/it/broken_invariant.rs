@@ -12,7 +12,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker};
+use crate::support::{TestBroker, open_client};
 
 /// The result of a proposal that was committed at Raft index 1, but without any replies.
 const NO_REPLIES: Committed = Committed {
@@ -56,7 +56,7 @@ fn missing_replies_stop_the_broker_with_a_panic() {
 fn assert_broker_panics(control_plane: FaultyControlPlane) {
     let broker = Broker::start(TestBroker::default_config(), Arc::new(control_plane)).unwrap();
     assert!(broker.is_serving());
-    let mut client = Client::open(broker.addresses()[0], Version::V5);
+    let mut client = open_client(broker.addresses()[0], Version::V5);
     // A CONNECT makes the broker propose a command, to take ownership of the client ID.
     client.send(&Packet::Connect(Connect::new(Version::V5, "client")));
     let deadline = Instant::now() + Duration::from_secs(20);

@@ -22,7 +22,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, QuicClient, TestBroker, TestCa, listener, message, to_packet_id,
+    Client, Connector, QuicClient, TestBroker, TestCa, listener, message, open_client,
+    server_config, to_packet_id,
 };
 
 /// Distinct from the packet IDs of the publishes.
@@ -232,7 +233,7 @@ fn disconnect_keeps_waiting_publish_and_discards_will() {
 #[test]
 fn disconnect_keeps_waiting_publish_over_quic() {
     let ca = TestCa::generate();
-    let mut tls = ca.server_config();
+    let mut tls = server_config(&ca);
     tls.min_version = TlsVersion::V1_3;
     let broker = broker_on(ListenerTransport::Quic { tls });
     let tls = ca.client_config_with(&[&rustls::version::TLS13], None, &["mqtt"]);
@@ -405,7 +406,7 @@ fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
     limited.max_messages_rate = NonZeroU32::new(10);
     let broker = TestBroker::with_listeners(vec![listener(ListenerTransport::TCP), limited]);
     let mut responder = connect_responder(&broker);
-    let mut client = Client::open(broker.broker().addresses()[1], Version::V5);
+    let mut client = open_client(broker.broker().addresses()[1], Version::V5);
     client.connect(&requester_connect(false));
     // At 10 messages per second, reading these 1,000 publishes takes about 100 s, far longer than
     // the test waits for the will.

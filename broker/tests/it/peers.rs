@@ -7,9 +7,6 @@
 //! stand-in for Raft, which commits to the cluster state and holds the message log, where messages
 //! for persistent sessions are stored.
 
-#[path = "../../../transport/tests/it/support/mod.rs"]
-mod network;
-
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +14,6 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use network::{NodeBuilder, SECOND, new_ca, node_name};
 use quorate_broker::{Broker, ControlPlane, Peers, ServingLease, VisibilityWait};
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::ids::{Incarnation, NodeId};
@@ -29,13 +25,16 @@ use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
+use quorate_test_support::transport::{Node, NodeBuilder, SECOND, new_ca, node_name};
 use quorate_transport::{
     Caller, CertificateAuthority, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve,
     Service, dispatch_forwarded,
 };
 use tokio::time::Instant;
 
-use crate::support::{Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, message, to_packet_id};
+use crate::support::{
+    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, message, open_client, to_packet_id,
+};
 
 /// Passes incoming one-way streams from the cluster transport to the broker.
 struct BrokerService(Peers);
@@ -113,7 +112,7 @@ fn expired_lease_withholds_acks() {
     let broker =
         Broker::start_with_peers(TestBroker::default_config(), control_plane, peers.clone())
             .unwrap();
-    let mut client = Client::open(broker.addresses()[0], Version::V5);
+    let mut client = open_client(broker.addresses()[0], Version::V5);
     client.connect(&Connect::new(Version::V5, "c"));
     let publish = message("t", QoS::AtLeastOnce, b"x");
     peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
@@ -138,7 +137,7 @@ fn expired_lease_withholds_logged_messages() {
     let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
     control_plane.enable_message_log();
     let [mut subscriber, mut publisher] = ["subscriber", "publisher"].map(|id| {
-        let mut client = Client::open(broker.addresses()[0], Version::V5);
+        let mut client = open_client(broker.addresses()[0], Version::V5);
         let mut connect = Connect::new(Version::V5, id);
         connect.session_expiry_s = Some(60);
         client.connect(&connect);
@@ -166,7 +165,7 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     let config = TestBroker::default_config();
     let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
     let [mut first, mut second] = ["first", "second"].map(|id| {
-        let mut client = Client::open(broker.addresses()[0], Version::V5);
+        let mut client = open_client(broker.addresses()[0], Version::V5);
         client.connect(&Connect::new(Version::V5, id));
         client
     });
@@ -210,7 +209,7 @@ async fn persistent_subscription_waits_until_visible_on_all_nodes() {
     cluster.control_plane.enable_message_log();
     let mut connect = Connect::new(Version::V5, "persistent");
     connect.session_expiry_s = Some(60);
-    let mut client = Client::open(cluster.broker.addresses()[0], Version::V5);
+    let mut client = open_client(cluster.broker.addresses()[0], Version::V5);
     client.connect(&connect);
     // Discard the waits recorded so far. Each is a cluster state revision and how long to wait for
     // other nodes to see it.
@@ -233,7 +232,7 @@ struct TestCluster {
     broker: Broker,
     control_plane: Arc<LocalControlPlane>,
     ca: CertificateAuthority,
-    node: network::Node,
+    node: Node,
 }
 
 impl TestCluster {
@@ -261,7 +260,7 @@ impl TestCluster {
         }
     }
 
-    fn start_peer(&self, id: u64, incarnation: u64) -> network::Node {
+    fn start_peer(&self, id: u64, incarnation: u64) -> Node {
         let peer = NodeBuilder {
             roles: Roles::Replicant,
             incarnation,
@@ -275,7 +274,7 @@ impl TestCluster {
     async fn subscriber(&self, id: &'static str) -> Client {
         let address = self.broker.addresses()[0];
         let subscribing = tokio::task::spawn_blocking(move || {
-            let mut client = Client::open(address, Version::V5);
+            let mut client = open_client(address, Version::V5);
             client.connect(&Connect::new(Version::V5, id));
             client.subscribe_to("t", QoS::AtMostOnce);
             client
@@ -284,7 +283,7 @@ impl TestCluster {
     }
 }
 
-async fn open_forward_stream(peer: &network::Node) -> OneWaySender {
+async fn open_forward_stream(peer: &Node) -> OneWaySender {
     let stream = peer
         .transport
         .open_one_way(NodeId::new(1), Service::Messages, TEST_TIMEOUT);

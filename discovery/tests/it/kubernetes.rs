@@ -10,9 +10,8 @@ use hyper::StatusCode;
 use quorate_discovery::{
     AddressType, ClientTlsFiles, DiscoveryError, K8s, K8sConfig, Server, Strategy,
 };
+use quorate_test_support::servers::api_server::{ApiServer, endpoint_slice};
 use serde_json::json;
-
-use crate::servers::api_server::{ApiServer, endpoint_slice};
 
 fn strategy_with(server: &ApiServer, customize: impl FnOnce(&mut K8sConfig)) -> K8s {
     let mut config = K8sConfig {

@@ -4,11 +4,9 @@
 //! - `kubernetes`: the `k8s` strategy, against a fake API server.
 //! - `multicast`: the `mcast` strategy, on the loopback interface.
 //! - `real_servers`: the `dns` and `etcd` strategies, against real BIND and etcd processes.
-//! - `servers`: fixtures that run the Kubernetes, DNS and etcd servers.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod kubernetes;
 mod multicast;
 mod real_servers;
-mod servers;

@@ -9,10 +9,9 @@ use quorate_discovery::{
     ClientTlsFiles, Dns, DnsConfig, Etcd, EtcdConfig, LocalCore, RecordType, Server, Strategy,
 };
 use quorate_model::cluster::node_name::NodeName;
-
-use crate::servers::authority;
-use crate::servers::etcd_cluster::{EtcdCluster, TlsFiles};
-use crate::servers::name_server::NameServer;
+use quorate_test_support::ca::TestCa;
+use quorate_test_support::servers::etcd_cluster::{EtcdCluster, TlsFiles};
+use quorate_test_support::servers::name_server::NameServer;
 
 /// TTL of the etcd lease under which a core registers.
 const TTL: Duration = Duration::from_secs(5);
@@ -248,8 +247,8 @@ async fn etcd_registration_survives_failover_and_full_outage() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_with_tls_and_password_authentication() {
-    let dir = tempfile::tempdir().unwrap();
-    let [ca, cert, key] = authority::write_certificates(dir.path());
+    let test_ca = TestCa::generate();
+    let [ca, cert, key] = test_ca.files();
     let files = ClientTlsFiles {
         ca: Some(ca.clone()),
         identity: None,
@@ -326,8 +325,8 @@ async fn etcd_with_tls_and_password_authentication() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_with_client_certificate_authentication() {
-    let dir = tempfile::tempdir().unwrap();
-    let [ca, cert, key] = authority::write_certificates(dir.path());
+    let test_ca = TestCa::generate();
+    let [ca, cert, key] = test_ca.files();
     let server = EtcdCluster::start(
         1,
         Some(TlsFiles {

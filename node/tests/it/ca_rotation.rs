@@ -43,14 +43,14 @@ fn issuer_serial(node: &Node) -> u32 {
 }
 
 fn issuer_serials(cluster: &Cluster) -> Vec<u32> {
-    cluster.nodes.iter().map(issuer_serial).collect()
+    cluster.cores.iter().map(issuer_serial).collect()
 }
 
 #[test]
 fn rotation_waits_for_a_core_that_is_down() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
-    let output = cluster.nodes[0].run_cli(&FINISH_ROTATION);
+    let output = cluster.cores[0].run_cli(&FINISH_ROTATION);
     let error = ["no CA rotation is in progress"];
     assert_refused(
         &output,
@@ -59,14 +59,14 @@ fn rotation_waits_for_a_core_that_is_down() {
         "quorate cluster rotate-ca",
     );
     // A join token is the credential that admits a new node. This one predates the rotation.
-    let old_token = cluster.nodes[0].create_core_token();
+    let old_token = cluster.cores[0].create_core_token();
     let stopped = cluster.follower_index();
-    cluster.nodes[stopped].kill();
+    cluster.cores[stopped].kill();
     let running = (stopped + 1) % 3;
 
-    let output = cluster.nodes[running].run_cli(&START_ROTATION);
+    let output = cluster.cores[running].run_cli(&START_ROTATION);
     assert_eq!(output.code, 0, "{output:?}");
-    let output = cluster.nodes[running].run_cli(&START_ROTATION);
+    let output = cluster.cores[running].run_cli(&START_ROTATION);
     let error = ["two certificate authorities are trusted already"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "rotate-ca --finish");
     // The stopped core does not trust the new CA yet, so the others must keep their certificates.
@@ -81,12 +81,12 @@ fn rotation_waits_for_a_core_that_is_down() {
             );
         }
     });
-    let output = cluster.nodes[running].run_cli(&FINISH_ROTATION);
-    let name = cluster.nodes[stopped].name.clone();
+    let output = cluster.cores[running].run_cli(&FINISH_ROTATION);
+    let name = cluster.cores[stopped].name.clone();
     let error = ["the old certificate authority is still needed by", &name];
     assert_refused(&output, EXIT_TRY_AGAIN, &error, "start any that are down");
 
-    cluster.nodes[stopped].start();
+    cluster.cores[stopped].start();
     cluster.wait_healthy();
     wait_until("all nodes have certificates from the new CA", || {
         let serials = issuer_serials(&cluster);
@@ -95,7 +95,7 @@ fn rotation_waits_for_a_core_that_is_down() {
             .ok_or(format!("{serials:?}"))
     });
     let finish_stdout = wait_until("the rotation finishes", || {
-        let output = cluster.nodes[running].run_cli(&FINISH_ROTATION);
+        let output = cluster.cores[running].run_cli(&FINISH_ROTATION);
         (output.code == 0)
             .then_some(output.stdout)
             .ok_or(output.stderr)
@@ -106,13 +106,13 @@ fn rotation_waits_for_a_core_that_is_down() {
     );
 
     // Restart all nodes, so that every connection has to use the new certificates.
-    cluster.nodes.iter_mut().for_each(Node::kill);
-    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.cores.iter_mut().for_each(Node::kill);
+    cluster.cores.iter_mut().for_each(Node::start);
     cluster.wait_healthy();
     assert_eq!(issuer_serials(&cluster), [2, 2, 2]);
     // A join token is tied to the CA, so one created before the rotation no longer works.
     let node = Node::start_standalone(base_dir.path(), "core4");
-    let output = node.join(&cluster.nodes[0].core_address(), &old_token);
+    let output = node.join(&cluster.cores[0].core_address(), &old_token);
     let error = ["does not belong to the cluster that the token names"];
     assert_refused(
         &output,

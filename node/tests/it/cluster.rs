@@ -62,10 +62,10 @@ fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
 
     let ledger = writer.stop();
     cluster.wait_healthy();
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         ledger.verify(node);
     }
-    for node in &mut cluster.nodes {
+    for node in &mut cluster.cores {
         assert!(node.terminate().success(), "{}", node.name);
     }
     println!("{} writes were acknowledged", ledger.write_count());
@@ -79,14 +79,14 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     for _ in 0..quick_or_full(3, 20) {
         let leader = cluster.leader_index();
         let lost_at = Instant::now();
-        cluster.nodes[leader].kill();
+        cluster.cores[leader].kill();
         failovers.push(wait_for_failover(cluster, leader, lost_at, writer));
-        let killed_node = &mut cluster.nodes[leader];
+        let killed_node = &mut cluster.cores[leader];
         *restarts.entry(killed_node.name.clone()).or_default() += 1;
         killed_node.start();
     }
     cluster.wait_healthy();
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         writer.ledger.verify(node);
     }
     let election_times = sorted_durations(&failovers, |failover| failover.new_leader);
@@ -116,7 +116,7 @@ fn wait_for_failover(
     lost_at: Instant,
     writer: &Writer,
 ) -> FailoverTimes {
-    let name = &cluster.nodes[old_leader].name;
+    let name = &cluster.cores[old_leader].name;
     measure_failover(lost_at, name, &cluster.others(old_leader), &writer.ledger)
 }
 
@@ -131,9 +131,9 @@ fn sorted_durations(
 
 fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
     let leader = cluster.leader_index();
-    let name = cluster.nodes[leader].name.clone();
+    let name = cluster.cores[leader].name.clone();
     let lost_at = Instant::now();
-    cluster.nodes[leader].pause();
+    cluster.cores[leader].pause();
     let failover = wait_for_failover(cluster, leader, lost_at, writer);
     println!("failover after pausing the leader: {failover:?}");
     for node in cluster.others(leader) {
@@ -145,20 +145,20 @@ fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
                 .ok_or(format!("{status:?}"))
         });
     }
-    cluster.nodes[leader].resume();
+    cluster.cores[leader].resume();
     let status = cluster.wait_healthy();
     assert_ne!(status.leader.as_deref(), Some(name.as_str()));
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         writer.ledger.verify(node);
     }
 }
 
 fn restart_all(cluster: &mut Cluster, writer: &Writer) {
-    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.cores.iter_mut().for_each(Node::kill);
     let writes_before = writer.ledger.write_count();
-    cluster.nodes.iter_mut().rev().for_each(Node::start);
+    cluster.cores.iter_mut().rev().for_each(Node::start);
     cluster.wait_healthy();
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         writer.ledger.verify(node);
     }
     wait_until("writes resume", || {
@@ -196,7 +196,7 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
         assert!(node.terminate().success(), "{}", node.name);
         departed.push(node.name.clone());
     }
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         writer.ledger.verify(node);
     }
     let history = check_history(cluster);
@@ -214,14 +214,14 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
 /// again under the same name.
 fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     let index = cluster.follower_index();
-    let name = cluster.nodes[index].name.clone();
-    let old_id = node_id(&cluster.nodes[index], &name);
+    let name = cluster.cores[index].name.clone();
+    let old_id = node_id(&cluster.cores[index], &name);
     let mut wiped_node = cluster.remove(index);
     wiped_node.kill();
     fs::remove_dir_all(&wiped_node.dir).unwrap();
 
-    let removed_before = count_events(&cluster.nodes[0].history(), &format!("{name} was removed"));
-    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", &name]);
+    let removed_before = count_events(&cluster.cores[0].history(), &format!("{name} was removed"));
+    let output = cluster.cores[0].run_cli(&["cluster", "force-leave", &name]);
     let expected = format!("removed {name} from the cluster\n");
     assert_eq!((output.code, &output.stdout), (0, &expected), "{output:?}");
     cluster.wait_healthy();
@@ -230,9 +230,9 @@ fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     wiped_node.start();
     wiped_node.wait_until_member();
     cluster.add(wiped_node);
-    let new_id = node_id(&cluster.nodes[0], &name);
+    let new_id = node_id(&cluster.cores[0], &name);
     assert_ne!(old_id, new_id, "{name} must rejoin with a new node ID");
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         writer.ledger.verify(node);
     }
     let history = check_history(cluster);
@@ -240,7 +240,7 @@ fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     assert_eq!(removed, removed_before + 1);
     assert_eq!(
         leave_requester(&history, &name),
-        Some(&cluster.nodes[0].name)
+        Some(&cluster.cores[0].name)
     );
 }
 
@@ -270,7 +270,7 @@ fn leave_requester<'a>(history: &'a [HistoryEvent], name: &str) -> Option<&'a St
 /// incarnations never decrease. The "was formed" event may be missing, because old events are
 /// discarded.
 fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
-    let history = cluster.nodes[0].history();
+    let history = cluster.cores[0].history();
     assert!(!history.is_empty());
     assert!(history.is_sorted_by_key(|event| event.revision));
     assert!(count_events(&history, "cluster quorate was formed") <= 1);
@@ -289,7 +289,7 @@ fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
             "{name}: {incarnation}"
         );
     }
-    for node in &cluster.nodes[1..] {
+    for node in &cluster.cores[1..] {
         // The histories are read at different times, so compare only the revisions that both cover.
         // Skip the oldest such revision, since some of its events may have been discarded.
         let other = node.history();

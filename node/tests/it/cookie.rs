@@ -35,25 +35,25 @@ fn join_without_token(node: &Node, target: &Node) -> CommandOutput {
 #[test]
 fn node_with_matching_cookie_joins() {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster {
-        nodes: vec![start_node(base_dir.path(), "core1", &[COOKIE_SETTING])],
-        // `targets` lists the nodes for a background write load, which this test does not run.
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![start_node(
+        base_dir.path(),
+        "core1",
+        &[COOKIE_SETTING],
+    )]);
     // core3 reads the same cookie from a file with a trailing newline.
     let file = base_dir.path().join("cookie");
     fs::write(&file, COOKIE_SETTING.replace("node.cookie=", "") + "\n").unwrap();
     let from_file = format!("node.cookie=file://{}", file.display());
     for (short_name, cookie) in [("core2", COOKIE_SETTING), ("core3", &from_file)] {
         let node = start_node(base_dir.path(), short_name, &[cookie]);
-        let output = join_without_token(&node, &cluster.nodes[0]);
+        let output = join_without_token(&node, &cluster.cores[0]);
         assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
-        cluster.nodes.push(node);
+        cluster.cores.push(node);
         cluster.wait_healthy();
     }
     // Joining with a cookie leaves no join token behind.
-    assert_eq!(cluster.nodes[0].token_ids().unwrap(), Vec::<String>::new());
-    for node in &cluster.nodes {
+    assert_eq!(cluster.cores[0].token_ids().unwrap(), Vec::<String>::new());
+    for node in &cluster.cores {
         assert!(
             !node.full_log().contains("5f2d0c1b"),
             "the cookie leaked into the log"

@@ -2,7 +2,7 @@
 //! following the advice in its error message restores the cluster. The advice is to remove the core
 //! with `force-leave`, then start it again with an empty data directory.
 //!
-//! `TwoTierCluster::start` takes the number of cores, then of replicants (the nodes that serve MQTT
+//! `Cluster::start` takes the number of cores, then of replicants (the nodes that serve MQTT
 //! clients). `cluster.address(n)` is the MQTT address of replicant `n`.
 
 use std::collections::BTreeSet;
@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_model::retained::QoS;
 
-use crate::client::message;
 use crate::support::assertions::{EXIT_CONFIG, assert_refused};
+use crate::support::client::{connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const MESSAGE_COUNT: usize = 200;
 const ADVICE: &str = "quorate cluster force-leave";
@@ -70,9 +70,9 @@ fn assert_refuses_twice(node: &Node, error: &str) {
 #[test]
 fn single_core_refuses_to_start_after_a_flipped_byte() {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut cluster = TwoTierCluster::start(base_dir.path(), 1, 1);
+    let mut cluster = Cluster::start(base_dir.path(), 1, 1);
     publish_retained(cluster.address(0));
-    let core = &mut cluster.cores.nodes[0];
+    let core = &mut cluster.cores[0];
     core.terminate();
     flip_byte(core);
     assert_refuses_twice(core, "db is corrupt");
@@ -117,19 +117,19 @@ fn deleted_message_log_is_not_recreated() {
 #[test]
 fn following_the_advice_replaces_a_corrupt_core_without_loss() {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut cluster = TwoTierCluster::start(base_dir.path(), 3, 1);
+    let mut cluster = Cluster::start(base_dir.path(), 3, 1);
     // The last core misses the writes, so only the other two hold them.
     let (lagging, intact) = (2, 0);
-    cluster.cores.nodes[lagging].terminate();
-    cluster.cores.nodes[intact].wait_until_member();
+    cluster.cores[lagging].terminate();
+    cluster.cores[intact].wait_until_member();
     cluster.replicants[0].wait_ready();
     publish_retained(cluster.address(0));
-    cluster.replicants[0].node.terminate();
-    cluster.cores.nodes[intact].kill();
-    cluster.cores.nodes[1].kill();
-    cluster.cores.nodes[lagging].start();
+    cluster.replicants[0].terminate();
+    cluster.cores[intact].kill();
+    cluster.cores[1].kill();
+    cluster.cores[lagging].start();
     // `remove` only takes the node out of the test's list; it remains a member of the cluster.
-    let mut corrupt = cluster.cores.remove(1);
+    let mut corrupt = cluster.remove(1);
     let old_store = raft_store_dir(&corrupt);
     flip_byte(&corrupt);
     assert_refuses_twice(&corrupt, "db is corrupt");
@@ -138,27 +138,27 @@ fn following_the_advice_replaces_a_corrupt_core_without_loss() {
     // (`force-leave`) is refused.
     let force_leave = ["cluster", "force-leave", corrupt.name.as_str()];
     // The lagging core is at index 1 now that the corrupt one has been taken out of the list.
-    let survivor = &cluster.cores.nodes[1];
+    let survivor = &cluster.cores[1];
     wait_until("the lagging core responds", || survivor.status());
     assert_ne!(survivor.run_cli(&force_leave).code, 0);
 
-    cluster.cores.nodes[intact].start();
+    cluster.cores[intact].start();
     wait_until("the corrupt core is removed", || {
-        let output = cluster.cores.nodes[intact].run_cli(&force_leave);
+        let output = cluster.cores[intact].run_cli(&force_leave);
         (output.code == 0).then_some(()).ok_or(output.stderr)
     });
-    cluster.cores.wait_healthy();
+    cluster.wait_healthy();
     // Second step: start the core with an empty data directory. It forms a cluster of its own, and
     // `add` then joins it to the original one.
     fs::rename(&corrupt.dir, base_dir.path().join("corrupt")).unwrap();
     corrupt.start();
     corrupt.wait_until_member();
-    cluster.cores.add(corrupt);
+    cluster.add(corrupt);
     assert!(!old_store.exists(), "the old node ID was reused");
 
     // A new replicant has no state of its own, so it can get the messages only from the cores.
     let replicant = cluster.new_replicant(base_dir.path(), "rep2");
-    cluster.add(replicant);
+    cluster.add_replicant(replicant);
     let mut subscriber = connect_v5(cluster.address(1), "subscriber");
     subscriber.subscribe_to("retained/#", QoS::AtLeastOnce);
     let mut topics = BTreeSet::new();

@@ -42,12 +42,7 @@ fn join_with_crash(crash_joiner: bool, point: &'static str) {
     victim.crash_at = None;
     victim.start();
     join_thread.join().unwrap();
-    let mut cluster = Cluster {
-        nodes: vec![admitting_core, joiner],
-        // `targets` holds admin API clients for tests that write in the background. This test does
-        // not.
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![admitting_core, joiner]);
     let status = cluster.wait_healthy();
     assert_eq!(status.nodes.len(), 2, "{point}: {status:?}");
     assert_eq!(status.quorum.voters, 2, "{point}: {status:?}");
@@ -60,13 +55,13 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     let mut cluster = Cluster::form(base_dir.path(), 3);
     // Setting the crash point requires a restart, after which any node may be the leader, so set it
     // on every node.
-    for node in &mut cluster.nodes {
+    for node in &mut cluster.cores {
         node.crash_at = Some(point);
     }
-    for node in &mut cluster.nodes {
+    for node in &mut cluster.cores {
         node.terminate();
     }
-    for node in &mut cluster.nodes {
+    for node in &mut cluster.cores {
         node.start();
     }
     cluster.wait_healthy();
@@ -75,18 +70,18 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     } else {
         cluster.follower_index()
     };
-    let leaver_name = cluster.nodes[leaver_index].name.clone();
+    let leaver_name = cluster.cores[leaver_index].name.clone();
     // The result is ignored, because the crash may make the command fail.
-    cluster.nodes[leaver_index].run_cli(&["node", "leave"]);
+    cluster.cores[leaver_index].run_cli(&["node", "leave"]);
     wait_until("a node exits at the crash point", || {
         let exited = cluster
-            .nodes
+            .cores
             .iter_mut()
             .find_map(|node| (!node.is_running()).then_some(()));
         exited.ok_or_else(|| String::from("all nodes are still running"))
     });
     // Restart all nodes without the crash point, so that no other node crashes later.
-    for node in &mut cluster.nodes {
+    for node in &mut cluster.cores {
         node.crash_at = None;
         if !node.is_running() {
             node.wait_for_exit();
@@ -98,7 +93,7 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     }
     wait_until("all nodes agree on the membership", || {
         let mut member_counts = Vec::new();
-        for node in &cluster.nodes {
+        for node in &cluster.cores {
             let status = node.status()?;
             // If the leave took effect, the leaving node is `Removed` and has no member count to
             // compare. If it is neither that nor still a `Member`, keep waiting.

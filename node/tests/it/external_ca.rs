@@ -138,15 +138,11 @@ fn set_mode(file: &Path, mode: u32) {
 fn cluster_forms_and_restarts_with_renewed_certificates() {
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
-    let mut cluster = Cluster {
-        nodes: vec![ca.start_node(base_dir.path(), "core1")],
-        // Only tests that write to the cluster in the background use `targets`.
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![ca.start_node(base_dir.path(), "core1")]);
     for short_name in ["core2", "core3"] {
         cluster.add(ca.start_node(base_dir.path(), short_name));
     }
-    let rotate_output = cluster.nodes[0].run_cli(&["cluster", "rotate-ca"]);
+    let rotate_output = cluster.cores[0].run_cli(&["cluster", "rotate-ca"]);
     assert_refused(
         &rotate_output,
         EXIT_NOT_ALLOWED,
@@ -155,7 +151,7 @@ fn cluster_forms_and_restarts_with_renewed_certificates() {
     );
     // Renew the certificates one node at a time.
     for index in 0..3 {
-        let node = &mut cluster.nodes[index];
+        let node = &mut cluster.cores[index];
         assert!(node.terminate().success(), "{}", node.name);
         let short_name = node.name.strip_suffix("@127.0.0.1").unwrap().to_owned();
         ca.issue(&short_name, &format!("quorate://pki/core/{}", node.name));
@@ -353,10 +349,7 @@ fn join_requires_mutually_trusted_certificates() {
     node.wait_until_member();
     let output = node.join(&core, &token);
     assert_eq!(output.code, 0, "{output:?}");
-    let mut cluster = Cluster {
-        nodes: vec![target, node],
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![target, node]);
     cluster.wait_healthy();
 }
 
@@ -384,10 +377,7 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
         .push(format!("transport.ca={}", root_pem_path.display()));
     target.start();
     target.wait_until_member();
-    let mut cluster = Cluster {
-        nodes: vec![target],
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![target]);
     cluster.add(intermediate_ca.start_node(base_dir.path(), "core2"));
 }
 
@@ -402,10 +392,7 @@ fn node_joins_during_ca_replacement() {
     );
     let old_ca_pem = fs::read(old_ca.file("ca", "pem")).unwrap();
     old_ca.trust_also(&new_ca);
-    let mut cluster = Cluster {
-        nodes: vec![old_ca.start_node(base_dir.path(), "core1")],
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![old_ca.start_node(base_dir.path(), "core1")]);
     cluster.add(old_ca.start_node(base_dir.path(), "core2"));
     // Restore the original file, so that the next bundle lists each CA once, in the opposite order.
     fs::write(old_ca.file("ca", "pem"), old_ca_pem).unwrap();
@@ -420,15 +407,12 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
-    let mut cluster = Cluster {
-        nodes: vec![ca.start_node(base_dir.path(), "core1")],
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![ca.start_node(base_dir.path(), "core1")]);
     ca.trust_also(&other_ca);
     cluster.add(ca.start_node(base_dir.path(), "core2"));
     other_ca.trust_also(&ca);
     let node = other_ca.start_node(base_dir.path(), "core3");
-    let target = &cluster.nodes[1];
+    let target = &cluster.cores[1];
     let (core, token) = (target.core_address(), target.create_core_token());
     let mut join = quorate(&["node", "join", "--core", &core, "--token", &token]);
     join.arg("--dir").arg(&node.dir);
@@ -450,16 +434,13 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
 fn clusters_sharing_a_ca_stay_separate() {
     let base_dir = tempfile::tempdir().unwrap();
     let ca = TestCa::new_root(base_dir.path().join("pki"));
-    let mut cluster = Cluster {
-        nodes: vec![ca.start_node(base_dir.path(), "core1")],
-        targets: Default::default(),
-    };
+    let mut cluster = Cluster::new(vec![ca.start_node(base_dir.path(), "core1")]);
     cluster.add(ca.start_node(base_dir.path(), "core2"));
     let mut outsider = ca.start_node(base_dir.path(), "other1");
     // The certificate alone does not admit the outsider: it offers a token from its own cluster.
     // `--wipe` lets a join discard the data that the node stored as a single-node cluster.
     let (core, token) = (
-        cluster.nodes[0].core_address(),
+        cluster.cores[0].core_address(),
         outsider.create_core_token(),
     );
     let output = outsider.run_cli(&["node", "join", "--core", &core, "--token", &token, "--wipe"]);
@@ -469,12 +450,12 @@ fn clusters_sharing_a_ca_stay_separate() {
     assert!(outsider.terminate().success());
 
     // Restart the outsider on a stopped member's port, so that the cluster connects to it.
-    let stopped_member = &mut cluster.nodes[1];
+    let stopped_member = &mut cluster.cores[1];
     assert!(stopped_member.terminate().success());
     outsider.transport_port = stopped_member.transport_port;
     outsider.start();
     outsider.wait_until_member();
-    let target = &cluster.nodes[0];
+    let target = &cluster.cores[0];
     let mismatch_message = "; clusters cannot be merged";
     wait_until("the node logs the cluster ID mismatch", || {
         let log = target.log_tail();
@@ -490,6 +471,6 @@ fn clusters_sharing_a_ca_stay_separate() {
             .count();
         assert!((1..=2).contains(&line_count), "{line_count} in {log}");
     }
-    cluster.nodes[1].start();
+    cluster.cores[1].start();
     cluster.wait_healthy();
 }

@@ -41,9 +41,7 @@
 //! Shared code:
 //!
 //! - `support`: starts and controls real node processes and clusters.
-//! - `common`: runs CLI commands, and provides a scripted admin API server.
-//! - `client`: a blocking MQTT client, shared with the broker's tests.
-//! - `connector`: opens the TCP connections for `client`.
+//! - `common`: a scripted admin API server.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
@@ -51,16 +49,12 @@ mod abuse;
 mod book;
 mod bootstrap;
 mod ca_rotation;
-#[path = "../../../broker/tests/it/support/client.rs"]
-#[allow(dead_code)]
-mod client;
 mod client_commands;
 mod clients;
 mod cluster;
 mod cluster_commands;
 mod common;
 mod config;
-mod connector;
 mod cookie;
 mod corruption;
 mod crash_points;

@@ -1,31 +1,21 @@
 //! Tests what a real node reports about itself: client counts in the cluster status, readiness
 //! during shutdown, and metrics.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::Path;
+use std::net::SocketAddr;
 
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
+use crate::support::client::{Client, tcp_connect};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::ports::free_port;
-use crate::support::wait::{WAIT_TIMEOUT, wait_until};
+use crate::support::wait::wait_until;
 
-/// Connects an MQTT 3.1.1 client and checks the CONNACK.
-fn connect_client(port: u16, client_id: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    let mut bytes = Vec::new();
-    let connect = Connect::new(Version::V3_1_1, client_id);
-    encode(Version::V3_1_1, &Packet::Connect(connect), &mut bytes);
-    stream.write_all(&bytes).unwrap();
-    let mut connack = [0; 4];
-    stream.read_exact(&mut connack).unwrap();
-    assert_eq!(connack, [0x20, 2, 0, 0]);
-    stream
+fn connect_client(address: SocketAddr, client_id: &str) -> Client {
+    let mut client = Client::open(address, Version::V3_1_1);
+    let connack = client.connect(&Connect::new(Version::V3_1_1, client_id));
+    assert_eq!(connack.body, [0, 0]);
+    client
 }
 
 /// Every node's status gives the client count of each node in the cluster. For a node that does not
@@ -35,15 +25,12 @@ fn status_reports_client_count_per_node() {
     let base_dir = tempfile::tempdir().unwrap();
     // The first node is only a Raft member and serves no MQTT. The second one serves clients.
     let mut cluster = Cluster::form(base_dir.path(), 1);
-    let port = free_port();
-    let mut broker = Node::new(base_dir.path(), "serving");
-    broker.settings = vec![format!("listeners.tcp.default.bind=127.0.0.1:{port}")];
     // `broker` starts as a single-node cluster of its own, and `add` joins it to the first node.
-    broker.start();
-    broker.wait_until_member();
+    let broker = Node::start_serving(base_dir.path(), "serving", Vec::new());
+    let address = broker.mqtt_address();
     cluster.add(broker);
     let wait_for_count = |clients: u64| {
-        for node in &cluster.nodes {
+        for node in &cluster.cores {
             wait_until("the status shows the expected client count", || {
                 let status = node.status()?;
                 let counts = status.nodes.iter();
@@ -56,12 +43,12 @@ fn status_reports_client_count_per_node() {
     };
     wait_for_count(0);
     // A socket that has not sent CONNECT does not count as a client.
-    let without_connect = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    let first = connect_client(port, "one");
-    let second = connect_client(port, "other");
+    let without_connect = tcp_connect(address);
+    let first = connect_client(address, "one");
+    let second = connect_client(address, "other");
     wait_for_count(2);
     // Reusing the client ID takes over the first connection, so the count stays the same.
-    let replacement = connect_client(port, "one");
+    let replacement = connect_client(address, "one");
     wait_for_count(2);
     drop((without_connect, first, replacement));
     wait_for_count(1);
@@ -69,38 +56,23 @@ fn status_reports_client_count_per_node() {
     wait_for_count(0);
 }
 
-/// Starts a single-node cluster that serves MQTT, and returns the node and its MQTT port.
-fn start_single_node(base_dir: &Path) -> (Node, u16) {
-    let port = free_port();
-    let mut node = Node::new(base_dir, "single");
-    node.settings = vec![format!("listeners.tcp.default.bind=127.0.0.1:{port}")];
-    node.start();
-    node.wait_until_member();
-    wait_until("the MQTT port accepts connections", || {
-        let stream = TcpStream::connect(("127.0.0.1", port));
-        stream.map(drop).map_err(|error| error.to_string())
-    });
-    (node, port)
-}
-
 /// Shutdown waits for clients to read their pending output, so the node must report that it is not
 /// ready in the meantime.
 #[test]
 fn node_is_not_ready_while_shutting_down() {
     let base_dir = tempfile::tempdir().unwrap();
-    let (mut node, port) = start_single_node(base_dir.path());
-    let mut stalled_subscriber = connect_client(port, "stalled-subscriber");
+    let mut node = Node::start_serving(base_dir.path(), "single", Vec::new());
+    let address = node.mqtt_address();
+    let mut stalled_subscriber = connect_client(address, "stalled-subscriber");
     // SUBSCRIBE to topic `t` with QoS 0.
-    stalled_subscriber
-        .write_all(b"\x82\x06\x00\x01\x00\x01t\x00")
-        .unwrap();
+    stalled_subscriber.send_bytes(b"\x82\x06\x00\x01\x00\x01t\x00");
     let mut suback = [0; 5];
-    stalled_subscriber.read_exact(&mut suback).unwrap();
-    let mut publisher = connect_client(port, "publisher");
+    stalled_subscriber.read_exact(&mut suback);
+    let mut publisher = connect_client(address, "publisher");
     // QoS 0 PUBLISH packets on topic `t`. They total 16 MiB, which is more than the socket buffers
     // hold, so the node is left with pending output for the subscriber.
     let publish = [&b"\x30\x83\x80\x10\x00\x01t"[..], &[0; 256 * 1024]].concat();
-    (0..64).for_each(|_| publisher.write_all(&publish).unwrap());
+    (0..64).for_each(|_| publisher.send_bytes(&publish));
     let readiness = |node: &Node| {
         node.http_get("/readyz?verbose")
             .ok_or("no response".to_owned())
@@ -130,15 +102,16 @@ fn node_is_not_ready_while_shutting_down() {
 #[test]
 fn metrics_reflect_client_activity() {
     let base_dir = tempfile::tempdir().unwrap();
-    let (node, port) = start_single_node(base_dir.path());
-    let mut client = connect_client(port, "one");
+    let node = Node::start_serving(base_dir.path(), "single", Vec::new());
+    let address = node.mqtt_address();
+    let mut client = connect_client(address, "one");
     let subscribe = b"\x82\x06\x00\x01\x00\x01t\x00";
     let publish = b"\x31\x05\x00\x01tHi";
-    client.write_all(subscribe).unwrap();
-    client.write_all(publish).unwrap();
+    client.send_bytes(subscribe);
+    client.send_bytes(publish);
     // A SUBACK of 5 bytes, then a PUBLISH of 7.
     let mut responses = [0; 5 + 7];
-    client.read_exact(&mut responses).unwrap();
+    client.read_exact(&mut responses);
     assert_eq!(responses[..5], *b"\x90\x03\x00\x01\x00");
     assert_eq!(responses[5..], *b"\x30\x05\x00\x01tHi");
 

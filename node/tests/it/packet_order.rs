@@ -1,20 +1,17 @@
 //! Checks, on real node processes, that a client's packets take effect in the order in which it
 //! sent them.
 //!
-//! `TwoTierCluster::start` takes the number of cores (Raft members), then of replicants (the nodes
+//! `Cluster::start` takes the number of cores (Raft members), then of replicants (the nodes
 //! that serve MQTT clients). `address(n)` is the MQTT address of replicant `n`.
-
-use std::net::SocketAddr;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::client::{Client, message, to_packet_id};
+use crate::support::client::{Client, connect_v5, message, to_packet_id};
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const ROUNDS: u16 = 20;
 
@@ -38,7 +35,7 @@ fn request_and_reply(requester: &mut Client, responder: &mut Client) {
 #[test]
 fn pipelined_request_gets_reply_from_another_node() {
     let base_dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(base_dir.path(), 1, 2);
+    let cluster = Cluster::start(base_dir.path(), 1, 2);
     let mut requester = connect_v5(cluster.address(0), "requester");
     request_and_reply(
         &mut requester,
@@ -49,16 +46,11 @@ fn pipelined_request_gets_reply_from_another_node() {
 #[test]
 fn pipelined_request_gets_reply_with_persistent_session_on_one_node() {
     let base_dir = tempfile::tempdir().unwrap();
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut node = Node::new(base_dir.path(), "single");
-    // Replacing the settings restores the default roles, so the node is both core and replicant.
-    node.settings = vec![format!("listeners.tcp.default.bind={address}")];
-    node.start();
-    node.wait_until_member();
+    let node = Node::start_serving(base_dir.path(), "single", Vec::new());
+    let address = node.mqtt_address();
     let mut connect = Connect::new(Version::V5, "requester");
     connect.session_expiry_s = Some(60);
     let mut requester = wait_until("the node accepts clients", || {
-        std::net::TcpStream::connect(address).map_err(|error| error.to_string())?;
         let mut requester = Client::open(address, Version::V5);
         match requester.try_connect(&connect) {
             0 => Ok(requester),
@@ -71,7 +63,7 @@ fn pipelined_request_gets_reply_with_persistent_session_on_one_node() {
 #[test]
 fn pubacks_follow_publish_order() {
     let base_dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(base_dir.path(), 1, 2);
+    let cluster = Cluster::start(base_dir.path(), 1, 2);
     let mut subscriber = connect_v5(cluster.address(1), "subscriber");
     subscriber.subscribe_to("remote", QoS::AtLeastOnce);
     let mut publisher = connect_v5(cluster.address(0), "publisher");
@@ -96,7 +88,7 @@ fn pubacks_follow_publish_order() {
 #[test]
 fn unsubscribe_does_not_overtake_own_publish_in_a_persistent_session() {
     let base_dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(base_dir.path(), 1, 1);
+    let cluster = Cluster::start(base_dir.path(), 1, 1);
     let mut client = Client::open(cluster.address(0), Version::V5);
     let mut connect = Connect::new(Version::V5, "echo");
     connect.session_expiry_s = Some(60);

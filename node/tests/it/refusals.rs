@@ -244,10 +244,10 @@ fn join_without_token_is_refused() {
 fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
     let base_dir = temp_dir();
     let mut cluster = Cluster::form(base_dir.path(), 2);
-    let token = cluster.nodes[0].create_core_token();
+    let token = cluster.cores[0].create_core_token();
     let node = Node::start_standalone(base_dir.path(), "core3");
-    cluster.nodes[1].kill();
-    let core = cluster.nodes[0].core_address();
+    cluster.cores[1].kill();
+    let core = cluster.cores[0].core_address();
     let spawn_join = |arguments: &[&str]| {
         let mut command = quorate(&["node", "join"]);
         command.args(arguments).arg("--dir").arg(&node.dir);
@@ -269,7 +269,7 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
         has_tried.then_some(()).ok_or(detail)
     });
     assert!(!first_join.is_finished());
-    cluster.nodes[1].start();
+    cluster.cores[1].start();
     for join_thread in [first_join, second_join] {
         let output = join_thread.join().unwrap();
         assert_eq!(output.code, 0, "{output:?}");
@@ -281,7 +281,7 @@ fn join_without_quorum_reports_the_cause_and_keeps_retrying() {
             .any(|line| line.starts_with("requesting admission: ") && line.contains("127.0.0.1:"));
         assert!(is_reported, "{output:?}");
     }
-    cluster.nodes.push(node);
+    cluster.cores.push(node);
     cluster.wait_healthy();
 }
 
@@ -293,15 +293,15 @@ fn timed_out_token_creation_reports_the_token_id() {
     let mut cluster = Cluster::form(base_dir.path(), 2);
     let leader = cluster.leader_index();
     let follower = 1 - leader;
-    cluster.nodes[follower].kill();
-    let output = cluster.nodes[leader].run_cli(&["token", "create", "--role", "core"]);
+    cluster.cores[follower].kill();
+    let output = cluster.cores[leader].run_cli(&["token", "create", "--role", "core"]);
     let error = ["the token ", "may have been created"];
     assert_refused(&output, EXIT_TRY_AGAIN, &error, "quorate token revoke");
     let (_, id) = output.stderr.split_once("the token ").unwrap();
     let id = id.split(',').next().unwrap();
-    cluster.nodes[follower].start();
+    cluster.cores[follower].start();
     cluster.wait_healthy();
-    let revoke_output = cluster.nodes[leader].run_cli(&["token", "revoke", id]);
+    let revoke_output = cluster.cores[leader].run_cli(&["token", "revoke", id]);
     assert_eq!(revoke_output.code, 0, "{revoke_output:?}");
 }
 
@@ -337,7 +337,7 @@ fn member_of_multi_node_cluster_cannot_join_another() {
     let cluster = Cluster::form(base_dir.path(), 2);
     let target = Node::start_standalone(base_dir.path(), "other1");
     let token = target.create_core_token();
-    for node in &cluster.nodes {
+    for node in &cluster.cores {
         let output = node.join(&target.core_address(), &token);
         let error = ["must leave first"];
         assert_refused(&output, EXIT_NOT_ALLOWED, &error, "quorate node leave");
@@ -386,14 +386,14 @@ fn leave_that_would_lose_quorum_is_refused() {
     let base_dir = temp_dir();
     let mut cluster = Cluster::form(base_dir.path(), 3);
     let killed = cluster.follower_index();
-    cluster.nodes[killed].kill();
+    cluster.cores[killed].kill();
     let leaver = (killed + 1) % 3;
-    let output = cluster.nodes[leaver].run_cli(&["node", "leave"]);
+    let output = cluster.cores[leaver].run_cli(&["node", "leave"]);
     let error = ["1 of 2 cores would be responding and 2 are needed"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "");
-    let status = cluster.nodes[leaver].status().unwrap();
+    let status = cluster.cores[leaver].status().unwrap();
     assert_eq!(status.nodes.len(), 3, "{status:?}");
-    cluster.nodes[killed].start();
+    cluster.cores[killed].start();
     cluster.wait_healthy();
 }
 
@@ -401,12 +401,12 @@ fn leave_that_would_lose_quorum_is_refused() {
 fn force_leave_of_live_or_unknown_node_is_refused() {
     let base_dir = temp_dir();
     let cluster = Cluster::form(base_dir.path(), 2);
-    let name = &cluster.nodes[1].name;
-    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", name]);
+    let name = &cluster.cores[1].name;
+    let output = cluster.cores[0].run_cli(&["cluster", "force-leave", name]);
     let error = ["the node is still responding; ask it to leave instead"];
     let hint = "run `quorate node leave` on that node";
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, hint);
-    let output = cluster.nodes[0].run_cli(&["cluster", "force-leave", "core9@h"]);
+    let output = cluster.cores[0].run_cli(&["cluster", "force-leave", "core9@h"]);
     assert_refused(&output, EXIT_USAGE, &["core9@h"], "quorate cluster status");
 }
 

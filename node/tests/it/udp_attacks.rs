@@ -53,15 +53,15 @@ impl AttackFixture {
         let base_dir = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::form(base_dir.path(), 3);
         let leader = cluster.leader_index();
-        cluster.nodes.swap(0, leader);
+        cluster.cores.swap(0, leader);
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .unwrap();
         Self {
-            initial_rss_kb: cluster.nodes[0].rss_kb(),
-            initial_log_bytes: cluster.nodes[0].full_log().len(),
+            initial_rss_kb: cluster.cores[0].rss_kb(),
+            initial_log_bytes: cluster.cores[0].full_log().len(),
             base_dir,
             cluster,
             runtime,
@@ -69,7 +69,7 @@ impl AttackFixture {
     }
 
     fn target(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.cluster.nodes[0].transport_port).into()
+        (Ipv4Addr::LOCALHOST, self.cluster.cores[0].transport_port).into()
     }
 
     /// Checks that the cluster works during and after the attack, which lasts until the attacked
@@ -106,7 +106,7 @@ impl AttackFixture {
 
     /// Warnings, errors and refusals that the attacked node has logged since the attack began.
     fn warnings(&self) -> Vec<String> {
-        let log = self.cluster.nodes[0]
+        let log = self.cluster.cores[0]
             .full_log()
             .split_off(self.initial_log_bytes);
         // A refused connection is logged at info level, as "peer connection failed".
@@ -120,12 +120,12 @@ impl AttackFixture {
     fn assert_writes_and_admits(&mut self, joiner: &str) {
         self.assert_all_nodes_write();
         let node = Node::start_standalone(self.base_dir.path(), joiner);
-        let token = self.cluster.nodes[0].create_core_token();
+        let token = self.cluster.cores[0].create_core_token();
         let start = Instant::now();
-        let output = node.join(&self.cluster.nodes[0].core_address(), &token);
+        let output = node.join(&self.cluster.cores[0].core_address(), &token);
         assert_eq!(output.code, 0, "{joiner}: {output:?}");
         println!("{joiner} joined within {:.1?}", start.elapsed());
-        self.cluster.nodes.push(node);
+        self.cluster.cores.push(node);
         self.assert_all_nodes_write();
         self.assert_memory_bounded();
     }
@@ -133,7 +133,7 @@ impl AttackFixture {
     /// Creates a join token through each node, as an example of a write that Raft must commit.
     #[track_caller]
     fn assert_all_nodes_write(&self) {
-        for node in &self.cluster.nodes {
+        for node in &self.cluster.cores {
             let request = CreateTokenRequest {
                 role: TokenRole::Replicant,
                 ttl_s: 600,
@@ -147,7 +147,7 @@ impl AttackFixture {
 
     #[track_caller]
     fn assert_memory_bounded(&self) {
-        let rss_kb = self.cluster.nodes[0].rss_kb();
+        let rss_kb = self.cluster.cores[0].rss_kb();
         let growth_kb = rss_kb.saturating_sub(self.initial_rss_kb);
         assert!(
             growth_kb < MAX_RSS_GROWTH_KB,
@@ -207,7 +207,7 @@ fn withstands_four_gigabyte_frame() {
 fn withstands_certificate_from_foreign_ca() {
     let _cpu = exclusive_cpu_if_full();
     let fixture = AttackFixture::start();
-    let status = fixture.cluster.nodes[0].status().unwrap();
+    let status = fixture.cluster.cores[0].status().unwrap();
     let cluster_id = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
     let attack = fixture.runtime.block_on(async {
         // The client's certificate names this cluster, but an unrelated CA has signed it.

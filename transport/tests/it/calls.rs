@@ -16,9 +16,10 @@ use bytes::Bytes;
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId};
+use quorate_test_support::transport::{
+    HANG_TIMEOUT, NodeBuilder, SECOND, new_ca, node_name, test_config,
+};
 use quorate_transport::{LinkError, Service};
-
-use crate::support::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca, node_name, test_config};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_connection_carries_calls_in_both_directions() {

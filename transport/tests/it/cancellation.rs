@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use quorate_test_support::transport::{NodeBuilder, SECOND, new_ca};
 use quorate_transport::{Caller, Serve, Service};
 use tokio::sync::watch;
 use tokio::time::timeout;
-
-use crate::support::{NodeBuilder, SECOND, new_ca};
 
 /// Answers empty requests and hangs on all others. Counts the handlers that hang.
 struct HangingHandler(watch::Sender<usize>);

@@ -12,12 +12,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_test_support::transport::{
+    HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca, test_config,
+};
 use quorate_transport::{
     Caller, Environment, JoinConnection, JoinConnectionError, Serve, Service, Trust,
 };
 use tokio::sync::Notify;
-
-use crate::support::{HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca, test_config};
 
 /// A node under attack, and a peer that must still be able to call it.
 struct Pair {

@@ -6,7 +6,6 @@
 //! - `relay`: such streams between two nodes that can reach each other only through a third.
 //! - `refusals`: connections that must be refused or fail, and the reasons reported for them.
 //! - `hostile`: garbage, connection floods and protocol violations on a node's UDP port.
-//! - `support`: fixtures that run the transport of several nodes in one process.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -16,4 +15,3 @@ mod hostile;
 mod one_way;
 mod refusals;
 mod relay;
-mod support;

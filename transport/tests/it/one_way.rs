@@ -12,13 +12,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
+use quorate_test_support::transport::{HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca};
 use quorate_transport::{
     Caller, KnownPeer, LinkError, OneWayError, OneWayReceiver, OneWaySender, Serve, Service,
     TransportConfig,
 };
 use tokio::sync::{Semaphore, mpsc};
-
-use crate::support::{HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca};
 
 /// Reports what arrives on one-way streams as events. A test pauses it by taking the `read_permit`.
 struct RecordingHandler {

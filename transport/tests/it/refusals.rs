@@ -16,12 +16,13 @@ use bytes::Bytes;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{ClusterId, Incarnation};
+use quorate_test_support::transport::{
+    HANG_TIMEOUT, Node, NodeBuilder, new_ca, node_name, test_config,
+};
 use quorate_transport::{
     CaFingerprint, Environment, JoinConnection, JoinConnectionError, JoinToken, ProtocolRange,
     Service, TransportConfig, Trust,
 };
-
-use crate::support::{HANG_TIMEOUT, Node, NodeBuilder, new_ca, node_name, test_config};
 
 /// Starts a node modified by `customize`, checks that connections fail in both directions, and
 /// returns the error that the modified node sees.

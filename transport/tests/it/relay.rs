@@ -15,13 +15,12 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
+use quorate_test_support::transport::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca};
 use quorate_transport::{
     Caller, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve, Service, StreamRoute,
     Transport, dispatch_forwarded,
 };
 use tokio::sync::mpsc;
-
-use crate::support::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca};
 
 /// A core's handler that relays every incoming stream. It is given the core's transport once that
 /// has started.

@@ -22,7 +22,9 @@ use quorate_broker::{ListenerConfig, ListenerTransport, TlsVersion};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, QuicClient, TestBroker, TestCa, listener};
+use crate::support::{
+    Client, QuicClient, TestBroker, TestCa, listener, open_client, server_config,
+};
 
 /// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
 struct QuicFixture {
@@ -38,7 +40,7 @@ impl QuicFixture {
 
     fn with_listener_config(configure: impl FnOnce(&mut ListenerConfig)) -> Self {
         let ca = TestCa::generate();
-        let mut tls = ca.server_config();
+        let mut tls = server_config(&ca);
         tls.min_version = TlsVersion::V1_3;
         let mut quic_listener = listener(ListenerTransport::Quic { tls });
         configure(&mut quic_listener);
@@ -76,7 +78,7 @@ impl QuicFixture {
     fn tcp_client(&self, id: &str) -> Client {
         // The TCP listener is the second one.
         let address = self.broker.broker().addresses()[1];
-        let mut client = Client::open(address, Version::V5);
+        let mut client = open_client(address, Version::V5);
         client.connect(&Connect::new(Version::V5, id));
         client
     }

@@ -15,7 +15,7 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::QuicFixture;
-use crate::support::{Client, QuicClient, TestBroker, VERSIONS, listener, message};
+use crate::support::{Client, QuicClient, TestBroker, VERSIONS, listener, message, server_config};
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
@@ -131,7 +131,7 @@ fn certificate_reload_affects_only_new_connections() {
 fn required_client_certificate_is_enforced() {
     let test_ca = crate::support::TestCa::generate();
     let ca_path = test_ca.file_path("ca.pem");
-    let mut tls = test_ca.server_config();
+    let mut tls = server_config(&test_ca);
     tls.min_version = quorate_broker::TlsVersion::V1_3;
     tls.client_certificates = ClientCertificates::Required { ca: ca_path };
     let broker = TestBroker::with_config(|config| {

@@ -6,19 +6,19 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::{ListenerTransport, WebSocketConfig};
+use quorate_broker::{
+    ClientCertificates, ListenerTransport, TlsConfig, TlsVersion, WebSocketConfig,
+};
+use quorate_mqtt::version::Version;
+use quorate_test_support::ca::TestCa;
+use quorate_test_support::client::{Client, Stream, tcp_connect};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::TestCa;
 use super::web_socket::WebSocket;
 
 /// How long a test waits for something that should happen. Only a failing test reaches it.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const WEBSOCKET_PATH: &str = "/mqtt";
-
-pub(crate) trait Stream: Read + Write + Send {}
-
-impl<S: Read + Write + Send> Stream for S {}
 
 /// The protocol layers that a client stacks on top of TCP, outermost first.
 #[derive(Clone, Default)]
@@ -42,7 +42,7 @@ impl Connector {
             {
                 let transport = ListenerTransport::Stream {
                     proxy_protocol: proxy_header.is_some(),
-                    tls: has_tls.then(|| ca.server_config()),
+                    tls: has_tls.then(|| server_config(ca)),
                     websocket: has_websocket.then(websocket_config),
                 };
                 let connector = Self {
@@ -81,11 +81,27 @@ pub(crate) fn websocket_config() -> WebSocketConfig {
     }
 }
 
+pub(crate) fn server_config(ca: &TestCa) -> TlsConfig {
+    let [_, cert, key] = ca.files();
+    TlsConfig {
+        cert,
+        key,
+        min_version: TlsVersion::V1_2,
+        client_certificates: ClientCertificates::NotRequested,
+    }
+}
+
+/// Reads time out after `TEST_TIMEOUT`, so that a broker's own timeout is not mistaken for an
+/// expected close.
 pub(crate) fn connect(address: SocketAddr) -> TcpStream {
-    let stream = TcpStream::connect(address).unwrap();
-    stream.set_nodelay(true).unwrap();
+    let stream = tcp_connect(address);
     stream.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
     stream
+}
+
+/// Opens a plain TCP connection without sending CONNECT.
+pub(crate) fn open_client(address: SocketAddr, version: Version) -> Client {
+    Client::from_socket(connect(address), version)
 }
 
 pub(crate) fn wrap_tls<S: Read + Write>(

@@ -3,35 +3,30 @@
 //! `TestBroker` runs a real broker on a free loopback port, backed by an in-memory cluster. The
 //! submodules provide:
 //!
-//! - `client`: a blocking MQTT client that sends exactly the packets a test gives it.
-//! - `connector`, `web_socket`, `quic`: the client side of each listener transport.
+//! - `connector`, `web_socket`: the client side of each TCP-based listener transport.
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
-//! - `test_ca`, `users`, `scram_client`: certificates, user files and SCRAM authentication.
+//! - `users`, `scram_client`: user files and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
 
-mod client;
 mod connector;
 mod local_control_plane;
 mod local_log;
-mod quic;
 pub(crate) mod scram_client;
-mod test_ca;
 pub(crate) mod users;
 mod web_socket;
 
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-pub(crate) use client::{Client, ReceivedPacket, message, to_packet_id};
 pub(crate) use connector::{
-    Connector, TEST_TIMEOUT, WEBSOCKET_PATH, connect, proxy_v1_header, websocket_config, wrap_tls,
+    Connector, TEST_TIMEOUT, WEBSOCKET_PATH, connect, open_client, proxy_v1_header, server_config,
+    websocket_config, wrap_tls,
 };
 pub(crate) use local_control_plane::LocalControlPlane;
-pub(crate) use quic::{QuicClient, QuicStream};
 use quorate_broker::{
     AuthenticationConfig, Broker, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
 };
@@ -40,7 +35,10 @@ use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
-pub(crate) use test_ca::TestCa;
+pub(crate) use quorate_test_support::ca::TestCa;
+pub(crate) use quorate_test_support::client::{Client, ReceivedPacket, message, to_packet_id};
+pub(crate) use quorate_test_support::quic::{QuicClient, QuicStream};
+use quorate_test_support::wait::poll_until;
 pub(crate) use web_socket::WebSocket;
 
 pub(crate) const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
@@ -53,14 +51,17 @@ pub(crate) const SHORT_TIMEOUT_S: u32 = 3;
 /// Polls `condition` until it holds. Panics after [`TEST_TIMEOUT`].
 #[track_caller]
 pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TEST_TIMEOUT;
-    while !condition() {
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting for a condition"
-        );
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    let poll = || {
+        condition()
+            .then_some(())
+            .ok_or_else(|| "it does not".to_owned())
+    };
+    poll_until(
+        "a condition holds",
+        TEST_TIMEOUT,
+        Duration::from_millis(1),
+        poll,
+    );
 }
 
 /// A running broker that is drained (shut down gracefully) when dropped.
@@ -145,7 +146,7 @@ impl TestBroker {
 
     /// Opens a TCP connection to the first listener without sending CONNECT.
     pub(crate) fn open_socket(&self, version: Version) -> Client {
-        Client::open(self.address, version)
+        open_client(self.address, version)
     }
 
     /// Connects a client with a clean session.

@@ -14,7 +14,7 @@ use quorate_mqtt::version::Version;
 use rustls::version::{TLS12, TLS13};
 
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect, listener, wait_until, wrap_tls,
+    Client, Connector, TestBroker, TestCa, connect, listener, server_config, wait_until, wrap_tls,
 };
 
 fn tls_broker(tls: TlsConfig) -> TestBroker {
@@ -63,7 +63,7 @@ fn min_tls_version_and_alpn_are_enforced() {
     // The arguments are the TLS versions, the client certificate and the ALPN protocols.
     let tls_1_2 = tls_connector(ca.client_config_with(&[&TLS12], None, &[]));
     let tls_1_3 = tls_connector(ca.client_config_with(&[&TLS13], None, &["mqtt"]));
-    let mut tls = ca.server_config();
+    let mut tls = server_config(&ca);
     let broker = tls_broker(tls.clone());
     for connector in [&tls_1_2, &tls_1_3, &tls_1_2, &tls_1_3] {
         broker
@@ -89,7 +89,7 @@ fn client_certificates_are_verified_as_configured() {
     let connector_with =
         |identity| tls_connector(ca.client_config_with(rustls::DEFAULT_VERSIONS, identity, &[]));
     for version in [&TLS12, &TLS13] {
-        let mut tls = ca.server_config();
+        let mut tls = server_config(&ca);
         tls.client_certificates = ClientCertificates::Required {
             ca: ca_path.clone(),
         };
@@ -148,7 +148,7 @@ fn client_certificates_are_verified_as_configured() {
 #[test]
 fn certificate_reload_affects_only_new_connections() {
     let ca = TestCa::generate();
-    let broker = tls_broker(ca.server_config());
+    let broker = tls_broker(server_config(&ca));
     let server_certificate = |broker: &TestBroker| {
         let mut stream = wrap_tls(connect(broker.address), &ca.client_config());
         stream.flush().unwrap();
@@ -193,7 +193,7 @@ fn certificate_reload_affects_only_new_connections() {
 #[test]
 fn connection_closed_without_close_notify_is_removed() {
     let ca = TestCa::generate();
-    let broker = tls_broker(ca.server_config());
+    let broker = tls_broker(server_config(&ca));
     let mut client = Client::from_stream(
         tls_connector(ca.client_config()).open(broker.address),
         Version::V5,

@@ -11,8 +11,8 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, SHORT_TIMEOUT, TestBroker, TestCa, connect, listener, message,
-    proxy_v1_header, wait_until, websocket_config, wrap_tls,
+    Client, Connector, SHORT_TIMEOUT, TestBroker, TestCa, connect, listener, message, open_client,
+    proxy_v1_header, server_config, wait_until, websocket_config, wrap_tls,
 };
 
 const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
@@ -216,14 +216,14 @@ fn wrong_protocol_is_rejected_immediately() {
     let ca = TestCa::generate();
     let tls = |has_websocket: bool| ListenerTransport::Stream {
         proxy_protocol: false,
-        tls: Some(ca.server_config()),
+        tls: Some(server_config(&ca)),
         websocket: has_websocket.then(websocket_config),
     };
     let broker = TestBroker::with_listeners(vec![listener(tls(false)), listener(tls(true))]);
     let addresses = broker.broker().addresses();
     // MQTT without TLS gets a TLS alert (record type 21). On the WebSocket listener, an ordinary
     // HTTPS request for `/` gets a 404.
-    let mut client = Client::open(addresses[0], Version::V5);
+    let mut client = open_client(addresses[0], Version::V5);
     client.send(&Packet::Connect(Connect::new(Version::V5, "plain")));
     let mut alert = Vec::new();
     client.stream.read_to_end(&mut alert).unwrap();

@@ -8,7 +8,9 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, Connector, TestBroker, TestCa, listener, message, wait_until};
+use crate::support::{
+    Client, Connector, TestBroker, TestCa, listener, message, open_client, wait_until,
+};
 
 /// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
 /// which it has subscribed. Returns the shortest time that any client needed to receive its burst.
@@ -130,19 +132,19 @@ fn max_connections_applies_per_listener() {
     ]);
     let addresses = broker.broker().addresses();
     let open = |listener_index: usize, id: &str| {
-        let mut client = Client::open(addresses[listener_index], Version::V5);
+        let mut client = open_client(addresses[listener_index], Version::V5);
         client.connect(&Connect::new(Version::V5, id));
         client
     };
     let _first = open(0, "one");
     let second = open(0, "two");
-    Client::open(addresses[0], Version::V5).expect_closed();
+    open_client(addresses[0], Version::V5).expect_closed();
     open(1, "three").expect_nothing_pending();
     drop(second);
     // Once the broker notices the close, the listener accepts a connection again. Until then it
     // closes new connections, so either write may fail. 0x10 is the first byte of a CONNECT.
     wait_until(|| {
-        let mut client = Client::open(addresses[0], Version::V5);
+        let mut client = open_client(addresses[0], Version::V5);
         client.stream.write_all(&[0x10]).is_ok() && finish_connect(&mut client)
     });
 }

@@ -5,16 +5,16 @@
 //! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
 //! `quick_or_full` picks its second value only with `TEST_FULL=1`.
 //!
-//! `TargetNode::start` takes extra configuration settings. `expect_close` waits for the connection
+//! `TargetNode::start` takes extra configuration settings. `close_reason` waits for the connection
 //! to close, and returns the reason code of the last CONNACK or DISCONNECT, if there was one.
 
-use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use super::client::{Client, message};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::client::{Client, message};
+use crate::support::load::quick_or_full;
 
 const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
 /// The size in bytes of the largest CONNECT packet that the broker accepts.
@@ -84,13 +84,13 @@ fn connect_is_accepted_only_up_to_size_limit() {
                 && largest_allowed.len() <= MAX_CONNECT_BYTES
         );
         let mut client = Client::open(target.mqtt_address, Version::V5);
-        client.try_send(&largest_allowed).unwrap();
+        client.send_bytes(&largest_allowed);
         client.expect_accepted();
         for oversized_bytes in [MAX_CONNECT_BYTES + 100, 1024 * 1024, 16 * 1024 * 1024] {
             let mut client = Client::open(target.mqtt_address, Version::V5);
             // The write may fail, because the node can close the connection before it completes.
-            let _ = client.try_send(&connect_with_properties(oversized_bytes));
-            assert_eq!(client.expect_close(), None);
+            let _ = client.try_send_bytes(&connect_with_properties(oversized_bytes));
+            assert_eq!(client.close_reason(), None);
         }
     }
     target.assert_serves();
@@ -110,12 +110,10 @@ fn malformed_property_length_closes_connection() {
     for property_length in malformed_lengths {
         for _ in 0..quick_or_full(25, 250) {
             let mut client = Client::open(target.mqtt_address, Version::V5);
-            client
-                .try_send(&connect_packet(property_length, &[]))
-                .unwrap();
+            client.send_bytes(&connect_packet(property_length, &[]));
             // The CONNECT cannot be decoded, so the node closes the connection without a reason
             // code.
-            assert_eq!(client.expect_close(), None);
+            assert_eq!(client.close_reason(), None);
         }
     }
     target.assert_serves();
@@ -132,10 +130,10 @@ fn incomplete_connects_stay_within_partial_packet_limit() {
     let partial = &packet[..200 * 1024];
     let streams = target.open_connections(1_000).into_iter();
     let mut clients: Vec<Client> = streams
-        .map(|stream| Client::from_stream(stream, Version::V5))
+        .map(|stream| Client::from_socket(stream, Version::V5))
         .collect();
     for client in &mut clients {
-        let _ = client.try_send(partial);
+        let _ = client.try_send_bytes(partial);
     }
     target.assert_serves();
     target.assert_growth_below("partial CONNECT of 200 KB", BASE_GROWTH_MB + 2 * 64);
@@ -157,7 +155,7 @@ fn check_client_id(
     client.send(&Packet::Connect(Connect::new(version, client_id)));
     if let Some(code) = expected_refusal {
         assert_eq!(
-            client.expect_close(),
+            client.close_reason(),
             Some(code),
             "{version} {client_id:.20}"
         );
@@ -166,25 +164,22 @@ fn check_client_id(
     client.expect_accepted();
     client.subscribe_to("ids/+", QoS::AtLeastOnce);
     client.send(&Packet::Publish(message("ids/t", QoS::AtLeastOnce, b"x")));
-    let mut packet_types = [
-        client.expect_packet().first_byte,
-        client.expect_packet().first_byte,
-    ];
+    let mut packet_types = [client.receive().first_byte, client.receive().first_byte];
     packet_types.sort_unstable();
     // PUBLISH and PUBACK, in either order.
     assert_eq!(packet_types, [0x32, 0x40], "{version} {client_id:.20}");
     // A second connection with the same ID takes over exactly this client.
-    let mut successor = Client::connect(target.mqtt_address, version, client_id);
+    let mut successor = Client::connected(target.mqtt_address, version, client_id);
     // 0x8e is Session Taken Over.
     let takeover_code = version.is_v5().then_some(0x8e);
     assert_eq!(
-        client.expect_close(),
+        client.close_reason(),
         takeover_code,
         "{version} {client_id:.20}"
     );
     successor.send(&Packet::PingReq);
     // 0xd0 is PINGRESP.
-    assert_eq!(successor.expect_packet().first_byte, 0xd0);
+    assert_eq!(successor.receive().first_byte, 0xd0);
 }
 
 #[test]
@@ -193,7 +188,7 @@ fn client_ids_with_special_characters_are_opaque() {
     let longest = "x".repeat(65_535);
     let multi_byte = "é€😀".repeat(100);
     for version in VERSIONS {
-        let mut bystander = Client::connect(target.mqtt_address, version, "bystander");
+        let mut bystander = Client::connected(target.mqtt_address, version, "bystander");
         for client_id in [
             "#",
             "+",
@@ -221,7 +216,7 @@ fn client_ids_with_special_characters_are_opaque() {
         // This ID is reserved: the cluster stores the shared subscription's own session under it.
         check_client_id(&target, version, "$share/g/t", Some(invalid_id_code));
         bystander.send(&Packet::PingReq);
-        assert_eq!(bystander.expect_packet().first_byte, 0xd0);
+        assert_eq!(bystander.receive().first_byte, 0xd0);
     }
     target.assert_serves();
     target.assert_growth_below("client IDs with special characters", BASE_GROWTH_MB);
@@ -277,9 +272,9 @@ fn client_id_with_invalid_utf8_closes_connection() {
         .concat();
         let mut client = Client::open(target.mqtt_address, Version::V5);
         let bytes = [&[0x10][..], &variable_integer(body.len()), &body].concat();
-        client.try_send(&bytes).unwrap();
+        client.send_bytes(&bytes);
         assert_eq!(
-            client.expect_close(),
+            client.close_reason(),
             None,
             "{protocol_level} {client_id:?}"
         );

@@ -4,7 +4,6 @@
 //! `TargetNode` is the broker process under attack, started with a list of extra settings. Its
 //! `assert_serves` checks that well-behaved clients can still connect and exchange a message.
 
-use crate::support::load::quick_or_full;
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
@@ -12,8 +11,9 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 use socket2::SockRef;
 
-use super::client::{encode_packet, tcp_connect};
 use super::target_node::{BASE_GROWTH_MB, TargetNode, cap_connections};
+use crate::support::client::{encode_packet, tcp_connect};
+use crate::support::load::quick_or_full;
 
 /// The number of attacking connections. The larger number applies if `TEST_FULL=1` is set.
 fn connection_count() -> usize {

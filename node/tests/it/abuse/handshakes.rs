@@ -5,22 +5,20 @@
 //! `reset_baseline` is called. `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 //! `quick_or_full` returns its second, larger argument if `TEST_FULL=1` is set.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
-use rcgen::{CertifiedKey, generate_simple_self_signed};
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
-use super::client::{encode_packet, tcp_connect};
 use super::target_node::{BASE_GROWTH_MB, TargetNode, cap_connections, loopback};
+use crate::support::ca::TestCa;
+use crate::support::client::{Client, tcp_connect};
 use crate::support::load::quick_or_full;
 use crate::support::ports::free_port;
-use crate::support::wait::WAIT_TIMEOUT;
 
 const THREADS: usize = 4;
 
@@ -39,18 +37,14 @@ struct Fixture {
     ws: SocketAddr,
     wss: SocketAddr,
     tls_config: Arc<ClientConfig>,
+    _ca: TestCa,
 }
 
 impl Fixture {
     /// Starts the node with `first_packet_timeout` set on every listener. This is the time that a
     /// client has to complete its handshakes and send CONNECT.
     fn start(first_packet_timeout: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let CertifiedKey { cert, signing_key } =
-            generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let (cert_file, key_file) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
-        fs::write(&cert_file, cert.pem()).unwrap();
-        fs::write(&key_file, signing_key.serialize_pem()).unwrap();
+        let ca = TestCa::generate();
         let [tls, ws, wss] = [(); 3].map(|()| loopback(free_port()));
         let mut settings = vec![format!(
             "listeners.tcp.default.first_packet_timeout={first_packet_timeout}"
@@ -61,24 +55,17 @@ impl Fixture {
                 "listeners.{kind}.default.first_packet_timeout={first_packet_timeout}"
             ));
             if kind != "ws" {
-                settings.push(format!(
-                    "listeners.{kind}.default.cert={}",
-                    cert_file.display()
-                ));
-                settings.push(format!(
-                    "listeners.{kind}.default.key={}",
-                    key_file.display()
-                ));
+                settings.extend(ca.listener_settings(&format!("{kind}.default")));
             }
         }
-        let tls_config = client_config(cert.der());
-        let target = TargetNode::start_in(dir, settings);
+        let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         let mut fixture = Self {
-            target,
+            target: TargetNode::start(&settings),
             tls,
             ws,
             wss,
-            tls_config,
+            tls_config: ca.client_config(),
+            _ca: ca,
         };
         fixture.assert_serves();
         fixture.target.reset_baseline();
@@ -89,15 +76,9 @@ impl Fixture {
     fn assert_serves(&mut self) {
         // This covers the plain TCP listener.
         self.target.assert_serves();
-        let mut stream = self.tls_connect(self.tls).unwrap();
-        let connect = Connect::new(Version::V5, "by-tls");
-        stream
-            .write_all(&encode_packet(Version::V5, &Packet::Connect(connect)))
-            .unwrap();
-        let mut connack = [0; 4];
-        stream.read_exact(&mut connack).unwrap();
-        // A CONNACK with the reason code Success.
-        assert_eq!((connack[0], connack[3]), (0x20, 0));
+        let stream = self.tls_connect(self.tls).unwrap();
+        let mut client = Client::from_stream(Box::new(stream), Version::V5);
+        client.connect(&Connect::new(Version::V5, "by-tls"));
         for address in [self.ws, self.wss] {
             let mut response = [0; 12];
             if address == self.wss {
@@ -105,7 +86,7 @@ impl Fixture {
                 stream.write_all(&upgrade_request("")).unwrap();
                 stream.read_exact(&mut response).unwrap();
             } else {
-                let mut stream = connect_to(address);
+                let mut stream = tcp_connect(address);
                 stream.write_all(&upgrade_request("")).unwrap();
                 stream.read_exact(&mut response).unwrap();
             }
@@ -119,7 +100,7 @@ impl Fixture {
         address: SocketAddr,
     ) -> std::io::Result<StreamOwned<ClientConnection, TcpStream>> {
         let mut stream =
-            StreamOwned::new(new_tls_connection(&self.tls_config), connect_to(address));
+            StreamOwned::new(new_tls_connection(&self.tls_config), tcp_connect(address));
         while stream.conn.is_handshaking() {
             stream.conn.complete_io(&mut stream.sock)?;
         }
@@ -138,7 +119,7 @@ impl Fixture {
         // `cap_connections` keeps the count within this test's share of the open file limit.
         let streams: Vec<TcpStream> = (0..cap_connections(stalled_connection_count()))
             .map(|_| {
-                let mut stream = connect_to(address);
+                let mut stream = tcp_connect(address);
                 stream.write_all(initial_bytes).unwrap();
                 stream
             })
@@ -151,19 +132,6 @@ impl Fixture {
         self.target.assert_growth_below(attack, limit_mb);
         drop(streams);
     }
-}
-
-fn connect_to(address: SocketAddr) -> TcpStream {
-    let stream = tcp_connect(address);
-    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
-    stream
-}
-
-fn client_config(trusted_cert: &CertificateDer<'_>) -> Arc<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    roots.add(trusted_cert.clone().into_owned()).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots);
-    Arc::new(config.with_no_client_auth())
 }
 
 fn new_tls_connection(config: &Arc<ClientConfig>) -> ClientConnection {
@@ -225,7 +193,7 @@ fn endless_http_headers_are_rejected() {
     let header_lines = "X-Endless: and on\r\n".repeat(1_000);
     let request = upgrade_request("");
     for _ in 0..quick_or_full(10, 50) {
-        let mut stream = connect_to(fixture.ws);
+        let mut stream = tcp_connect(fixture.ws);
         // Leave out the blank line that would end the headers.
         let _ = stream.write_all(&request[..request.len() - 2]);
         let _ = (0..200).all(|_| stream.write_all(header_lines.as_bytes()).is_ok());

@@ -15,8 +15,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use super::client::{Client, message};
 use super::target_node::TargetNode;
+use crate::support::client::{Client, message};
 use crate::support::wait::wait_until;
 
 const VERSION: Version = Version::V3_1_1;
@@ -48,10 +48,10 @@ fn operator_can_find_and_drop_largest_backlog() {
     // A shared subscription with a persistent member is listed as a session of its own, in the
     // state `group`.
     let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
-    let mut publisher = Client::connect(target.mqtt_address, VERSION, "publisher");
+    let mut publisher = Client::connected(target.mqtt_address, VERSION, "publisher");
     publisher.send(&Packet::Publish(message("news/x", QoS::AtLeastOnce, b"x")));
     // 0x40 is PUBACK.
-    assert_eq!(publisher.expect_packet().first_byte, 0x40);
+    assert_eq!(publisher.receive().first_byte, 0x40);
     let list_sessions = |arguments: &[&str]| {
         let output = target
             .node
@@ -90,16 +90,15 @@ fn persistent_connect(id: &str) -> Connect<'_> {
 
 fn persistent_subscriber(target: &TargetNode, id: &str, filter: &str) -> Client {
     let mut client = Client::open(target.mqtt_address, VERSION);
-    client.send(&Packet::Connect(persistent_connect(id)));
-    client.expect_accepted();
+    client.connect(&persistent_connect(id));
     client.subscribe_to(filter, QoS::AtLeastOnce);
     client
 }
 
 /// Sends DISCONNECT and waits for the node to close the connection.
 fn disconnect(mut client: Client) {
-    client.try_send(&[0xe0, 0]).unwrap();
-    assert!(client.receive().is_none());
+    client.send_bytes(&[0xe0, 0]);
+    assert!(client.try_receive().is_none());
 }
 
 /// Checks that the quota drops the oldest messages first, across several publishers.
@@ -110,7 +109,7 @@ fn check_backlog_quota(quota_setting: &str) {
 
     let publishers = (0..PUBLISHERS).map(|number| {
         let id = format!("publisher-{number}");
-        Client::connect(target.mqtt_address, VERSION, &id)
+        Client::connected(target.mqtt_address, VERSION, &id)
     });
     let mut publishers: Vec<Client> = publishers.collect();
     let mut publish = |number: usize| {
@@ -121,7 +120,7 @@ fn check_backlog_quota(quota_setting: &str) {
         let article = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());
         let publisher = &mut publishers[number % PUBLISHERS];
         publisher.send(&Packet::Publish(article));
-        assert_eq!(publisher.expect_packet().first_byte, 0x40);
+        assert_eq!(publisher.receive().first_byte, 0x40);
     };
     (0..MESSAGES).for_each(&mut publish);
     let expected_drops = (MESSAGES - BACKLOG_LIMIT) as u64;
@@ -134,7 +133,7 @@ fn check_backlog_quota(quota_setting: &str) {
 
     let mut resumed = Client::open(target.mqtt_address, VERSION);
     resumed.send(&Packet::Connect(persistent_connect("offline")));
-    let connack = resumed.expect_packet();
+    let connack = resumed.receive();
     // CONNACK with Session Present set.
     assert_eq!((connack.first_byte, &connack.body[..]), (0x20, &[1, 0][..]));
     // Publish one more message. Before the reconnect, it would have pushed another one out of the
@@ -143,8 +142,8 @@ fn check_backlog_quota(quota_setting: &str) {
     // Each publisher's messages arrive in order, so an old message that survived the quota would be
     // among the first `BACKLOG_LIMIT + 1` messages received.
     let received_numbers = (0..=BACKLOG_LIMIT).map(|_| {
-        let received = resumed.expect_packet();
-        let Packet::Publish(publish) = received.packet(VERSION) else {
+        let received = resumed.receive();
+        let Packet::Publish(publish) = received.packet() else {
             panic!("expected a PUBLISH, got {received:?}");
         };
         let number = std::str::from_utf8(publish.payload).unwrap();

@@ -8,12 +8,12 @@
 //! Packets are identified by their first byte: 0x10 is CONNECT, 0x30 PUBLISH, 0xc0 PINGREQ, 0xd0
 //! PINGRESP and 0xe0 DISCONNECT.
 
-use crate::support::load::quick_or_full;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use super::client::{Client, encode_packet};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::client::{Client, encode_packet};
+use crate::support::load::quick_or_full;
 
 /// The number of bytes sent of each packet.
 const SENT_BYTES: usize = 4 * 1024;
@@ -41,7 +41,7 @@ fn partial_packet(first_byte: u8, remaining_length: &[u8], body_start: &[u8]) ->
 fn connect_clients(target: &TargetNode, count: usize) -> Vec<Client> {
     let streams = target.open_connections(count).into_iter();
     let mut clients: Vec<Client> = streams
-        .map(|stream| Client::from_stream(stream, Version::V5))
+        .map(|stream| Client::from_socket(stream, Version::V5))
         .collect();
     for (client, number) in clients.iter_mut().zip(0..) {
         let id = format!("partial-{number}");
@@ -64,15 +64,15 @@ fn connect_declaring_256_mb_is_rejected() {
     let bytes = partial_packet(0x10, &MAX_REMAINING_LENGTH, &connect[2..]);
     let streams = target.open_connections(connection_count());
     let clients = streams.into_iter().map(|stream| {
-        let mut client = Client::from_stream(stream, Version::V5);
+        let mut client = Client::from_socket(stream, Version::V5);
         // The write may fail, because the node can close the connection after the fixed header.
-        let _ = client.try_send(&bytes);
+        let _ = client.try_send_bytes(&bytes);
         client
     });
     let mut clients: Vec<Client> = clients.collect();
     for client in &mut clients {
         // The node closes the connection without sending a reason code.
-        assert_eq!(client.expect_close(), None);
+        assert_eq!(client.close_reason(), None);
     }
     target.assert_serves();
     target.assert_growth_below("CONNECT declaring 256 MB", 64);
@@ -88,10 +88,10 @@ fn publish_declaring_256_mb_is_rejected() {
     // The body starts with the topic `t` and an empty property list.
     let bytes = partial_packet(0x30, &MAX_REMAINING_LENGTH, &[0, 1, b't', 0]);
     for client in &mut clients {
-        let _ = client.try_send(&bytes);
+        let _ = client.try_send_bytes(&bytes);
     }
     for client in &mut clients {
-        assert_eq!(client.expect_close(), Some(PACKET_TOO_LARGE));
+        assert_eq!(client.close_reason(), Some(PACKET_TOO_LARGE));
     }
     target.assert_serves();
     target.assert_growth_below("PUBLISH declaring 256 MB", BASE_GROWTH_MB + 20);
@@ -105,7 +105,7 @@ fn partial_publish_costs_only_the_bytes_received() {
     let mut clients = connect_clients(&target, connection_count());
     let bytes = partial_packet(0x30, &REMAINING_LENGTH_1_MB, &[0, 1, b't', 0]);
     for client in &mut clients {
-        client.try_send(&bytes).unwrap();
+        client.send_bytes(&bytes);
     }
     target.assert_serves();
     let sent_mb = (clients.len() * SENT_BYTES) as u64 / (1024 * 1024);
@@ -130,7 +130,7 @@ fn partial_packet_limit_disconnects_largest_holders() {
     let mut bytes = partial_packet(0x30, &REMAINING_LENGTH_1_MB, &[0, 1, b't', 0]);
     bytes.resize(SENT_KB * 1024, 0);
     for client in &mut clients {
-        let _ = client.try_send(&bytes);
+        let _ = client.try_send_bytes(&bytes);
     }
     // Wait until the node has read enough to disconnect the excess clients. A packet completed
     // before then would free its buffer, and so let more than `max_clients` clients survive.
@@ -142,8 +142,8 @@ fn partial_packet_limit_disconnects_largest_holders() {
     remainder.extend([0xc0, 0]);
     let mut served_count = 0;
     for client in &mut clients {
-        let _ = client.try_send(&remainder);
-        match client.receive() {
+        let _ = client.try_send_bytes(&remainder);
+        match client.try_receive() {
             Some(received) if received.first_byte == 0xd0 => served_count += 1,
             Some(received) => {
                 assert_eq!(

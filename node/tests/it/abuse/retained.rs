@@ -5,13 +5,13 @@
 //! checks that it still serves well-behaved clients. `assert_growth_below` checks how much its peak
 //! memory has grown since it started; `BASE_GROWTH_MB` is the allowance for ordinary overheads.
 
-use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, Publish};
 use quorate_mqtt::version::Version;
 
-use super::client::{Client, encode_packet, message, packet_id};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::client::{Client, encode_packet, message, to_packet_id};
+use crate::support::load::quick_or_full;
 
 const MAX_RETAINED: usize = 10_000;
 /// Messages sent before waiting for their PUBACKs; below the node's Receive Maximum.
@@ -33,14 +33,14 @@ fn publish_all(client: &mut Client, topics: usize) -> usize {
             let topic = format!("retained/{}", batch_start + number);
             let publish = Publish {
                 retain: true,
-                packet_id: Some(packet_id(1 + number as u16)),
+                packet_id: Some(to_packet_id(1 + number as u16)),
                 ..message(&topic, QoS::AtLeastOnce, b"kept")
             };
             bytes.extend(encode_packet(client.version, &Packet::Publish(publish)));
         }
-        client.try_send(&bytes).unwrap();
+        client.send_bytes(&bytes);
         for _ in 0..BATCH_SIZE {
-            let ack = client.expect_packet();
+            let ack = client.receive();
             // 0x40 is PUBACK. Its reason code follows the packet ID, and may be omitted on success.
             assert_eq!(ack.first_byte, 0x40);
             match ack.body.get(2).copied().unwrap_or_default() {
@@ -60,7 +60,7 @@ fn retained_topics_beyond_the_quota_use_no_memory() {
     let setting = format!("mqtt.max_retained_messages={MAX_RETAINED}");
     // The flood saturates a CPU, so this first waits until no other CPU-heavy test is running.
     let mut target = TargetNode::start_cpu_heavy(&[&setting]);
-    let mut client = Client::connect(target.mqtt_address, Version::V5, "hoarder");
+    let mut client = Client::connected(target.mqtt_address, Version::V5, "hoarder");
     assert_eq!(publish_all(&mut client, topic_count()), MAX_RETAINED);
     target.assert_serves();
     // Each stored message takes about 1 KB across the cluster state, the Raft log and the store.
@@ -76,7 +76,7 @@ fn retained_topics_beyond_the_quota_use_no_memory() {
         // The PUBACK must have no reason code, or one below 0x80, where the errors start.
         assert!(
             client
-                .expect_packet()
+                .receive()
                 .body
                 .get(2)
                 .is_none_or(|reason| *reason < 0x80)

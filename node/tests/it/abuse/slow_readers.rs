@@ -17,8 +17,8 @@ use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::version::Version;
 use socket2::{Domain, Socket, Type};
 
-use super::client::{Client, encode_packet, message, packet_id};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::client::{Client, encode_packet, message, to_packet_id};
 use crate::support::load::quick_or_full;
 use crate::support::wait::WAIT_TIMEOUT;
 
@@ -45,18 +45,14 @@ fn connect_with_small_buffer(address: SocketAddr) -> TcpStream {
 /// returns the bytes sent. The messages are as small as possible, to cause the most
 /// acknowledgements per byte.
 fn publish_without_reading(address: SocketAddr, qos: QoS) -> usize {
-    let mut client = Client::from_stream(connect_with_small_buffer(address), Version::V3_1_1);
-    client.send(&Packet::Connect(Connect::new(
-        Version::V3_1_1,
-        "non-reader",
-    )));
-    client.expect_accepted();
-    let stream = client.stream;
+    let mut client = Client::from_socket(connect_with_small_buffer(address), Version::V3_1_1);
+    client.connect(&Connect::new(Version::V3_1_1, "non-reader"));
+    let stream = client.socket.unwrap();
     stream.set_write_timeout(Some(WRITE_STALL_TIMEOUT)).unwrap();
     let mut chunk = Vec::new();
     for number in 1..=u16::MAX {
         let publish = Publish {
-            packet_id: Some(packet_id(number)),
+            packet_id: Some(to_packet_id(number)),
             ..message("t", qos, b"")
         };
         chunk.extend(encode_packet(Version::V3_1_1, &Packet::Publish(publish)));
@@ -64,7 +60,7 @@ fn publish_without_reading(address: SocketAddr, qos: QoS) -> usize {
     let mut sent = 0;
     while sent < FLOOD_MB * MB {
         let offset = sent % chunk.len();
-        match (&stream).write(&chunk[offset..]) {
+        match (&*stream).write(&chunk[offset..]) {
             Ok(written) => sent += written,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return sent,
             Err(error) => panic!("write failed after {sent} bytes: {error}"),
@@ -106,30 +102,29 @@ fn check_non_reading_subscribers(qos: QoS) {
         .map(|number| {
             let version = [Version::V3_1_1, Version::V5][number % 2];
             let mut client =
-                Client::from_stream(connect_with_small_buffer(target.mqtt_address), version);
+                Client::from_socket(connect_with_small_buffer(target.mqtt_address), version);
             let client_id = format!("non-reader-{number}");
             let mut connect = Connect::new(version, &client_id);
             // Cover both clean and persistent sessions.
             connect.clean_start = number % 4 < 2;
             connect.session_expiry_s = version.is_v5().then_some(60);
-            client.send(&Packet::Connect(connect));
-            client.expect_accepted();
+            client.connect(&connect);
             client.subscribe_to("flood", qos);
             client
         })
         .collect();
-    let mut publisher = Client::connect(target.mqtt_address, Version::V3_1_1, "publisher");
+    let mut publisher = Client::connected(target.mqtt_address, Version::V3_1_1, "publisher");
     // The larger number of messages applies if `TEST_FULL=1` is set.
     for _ in 0..quick_or_full(10_000, 30_000) / BATCH_SIZE {
         let mut bytes = Vec::new();
         for number in 1..=BATCH_SIZE {
             let mut publish = message("flood", qos, &PAYLOAD);
-            publish.packet_id = publish.packet_id.map(|_| packet_id(number as u16));
+            publish.packet_id = publish.packet_id.map(|_| to_packet_id(number as u16));
             bytes.extend(encode_packet(Version::V3_1_1, &Packet::Publish(publish)));
         }
         // The PINGRESP shows that the node has read the whole batch.
         bytes.extend(encode_packet(Version::V3_1_1, &Packet::PingReq));
-        publisher.try_send(&bytes).unwrap();
+        publisher.send_bytes(&bytes);
         let expected_acks = if qos == QoS::AtMostOnce {
             0
         } else {
@@ -137,7 +132,7 @@ fn check_non_reading_subscribers(qos: QoS) {
         };
         // Read the acknowledgements and one more packet, the PINGRESP.
         let received: Vec<u8> = (0..=expected_acks)
-            .map(|_| publisher.expect_packet().first_byte)
+            .map(|_| publisher.receive().first_byte)
             .collect();
         // 0x40 is PUBACK.
         let puback_count = received
@@ -179,14 +174,14 @@ fn topic_alias_amplification_uses_bounded_memory() {
     let mut subscribers: Vec<_> = (0..8)
         .map(|number| {
             let client_id = format!("subscriber-{number}");
-            let mut subscriber = Client::connect(target.mqtt_address, Version::V5, &client_id);
+            let mut subscriber = Client::connected(target.mqtt_address, Version::V5, &client_id);
             subscriber.subscribe_to(&long_topic, QoS::AtMostOnce);
             subscriber
         })
         .collect();
     // A QoS 0 PUBLISH, without and with the retain flag.
     for first_byte in [0x30, 0x31] {
-        let mut client = Client::connect(target.mqtt_address, Version::V5, "publisher");
+        let mut client = Client::connected(target.mqtt_address, Version::V5, "publisher");
         let define_alias = Publish {
             topic_alias: NonZeroU16::new(1),
             ..message(&long_topic, QoS::AtMostOnce, b"")
@@ -194,10 +189,10 @@ fn topic_alias_amplification_uses_bounded_memory() {
         client.send(&Packet::Publish(define_alias));
         // An empty PUBLISH that carries only topic alias 1.
         let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
-        client.try_send(&bytes).unwrap();
+        client.send_bytes(&bytes);
         client.send(&Packet::PingReq);
         // 0xd0 is PINGRESP.
-        assert_eq!(client.expect_packet().first_byte, 0xd0);
+        assert_eq!(client.receive().first_byte, 0xd0);
     }
     target.assert_serves();
     subscribers.clear();

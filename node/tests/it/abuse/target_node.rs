@@ -9,10 +9,9 @@ use quorate_mqtt::version::Version;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
-use super::client::{Client, message, tcp_connect};
+use crate::support::client::{Client, message, tcp_connect};
 use crate::support::load::{CpuGuard, exclusive_cpu, exclusive_cpu_if_full, quick_or_full};
 use crate::support::node::Node;
-use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
 
 /// The memory growth allowed whenever many clients connect and disconnect: it covers the node's
@@ -33,46 +32,24 @@ pub(crate) struct TargetNode {
 }
 
 impl TargetNode {
-    /// Starts a node with extra `--set` settings.
-    pub(crate) fn start(settings: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let settings = settings.iter().map(ToString::to_string);
-        Self::start_in(dir, settings.collect())
-    }
-
-    /// Like `start`, with the node's files in `dir`. With `TEST_FULL=1`, waits until no other
+    /// Starts a node with extra `--set` settings. With `TEST_FULL=1`, waits until no other
     /// CPU-heavy test is running.
-    pub(crate) fn start_in(dir: TempDir, settings: Vec<String>) -> Self {
-        Self::launch(dir, settings, exclusive_cpu_if_full())
+    pub(crate) fn start(settings: &[&str]) -> Self {
+        Self::launch(settings, exclusive_cpu_if_full())
     }
 
     /// Like `start`, but always waits until no other CPU-heavy test is running. Use it for an
     /// attack that saturates a CPU even at the reduced size used without `TEST_FULL=1`.
     pub(crate) fn start_cpu_heavy(settings: &[&str]) -> Self {
-        let settings = settings.iter().map(ToString::to_string).collect();
-        Self::launch(
-            tempfile::tempdir().unwrap(),
-            settings,
-            Some(exclusive_cpu()),
-        )
+        Self::launch(settings, Some(exclusive_cpu()))
     }
 
     /// Starts the node, waits until it serves clients, and records the baseline.
-    fn launch(dir: TempDir, settings: Vec<String>, cpu_guard: Option<CpuGuard>) -> Self {
-        let mut node = Node::new(dir.path(), "node");
-        let mqtt_address = loopback(free_port());
-        node.settings = vec![
-            "listeners.tcp.default.enabled=true".to_owned(),
-            format!("listeners.tcp.default.bind={mqtt_address}"),
-        ];
-        node.settings.extend(settings);
-        node.start();
-        // The node forms a single-node cluster.
-        node.wait_until_member();
-        wait_until("the MQTT listener is open", || {
-            let connection = std::net::TcpStream::connect(mqtt_address);
-            connection.map_err(|error| error.to_string())
-        });
+    fn launch(settings: &[&str], cpu_guard: Option<CpuGuard>) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = settings.iter().map(ToString::to_string).collect();
+        let node = Node::start_serving(dir.path(), "node", settings);
+        let mqtt_address = node.mqtt_address();
         let mut target = Self {
             node,
             mqtt_address,
@@ -102,18 +79,18 @@ impl TargetNode {
             self.node.log_tail()
         );
         for version in [Version::V3_1_1, Version::V5] {
-            let mut subscriber = Client::connect(self.mqtt_address, version, "good-subscriber");
+            let mut subscriber = Client::connected(self.mqtt_address, version, "good-subscriber");
             subscriber.subscribe_to("good/+", QoS::AtLeastOnce);
-            let mut publisher = Client::connect(self.mqtt_address, version, "good-publisher");
+            let mut publisher = Client::connected(self.mqtt_address, version, "good-publisher");
             publisher.send(&Packet::Publish(message(
                 "good/one",
                 QoS::AtLeastOnce,
                 b"x",
             )));
             // 0x40 is PUBACK.
-            assert_eq!(publisher.expect_packet().first_byte, 0x40);
-            let received = subscriber.expect_packet();
-            match received.packet(version) {
+            assert_eq!(publisher.receive().first_byte, 0x40);
+            let received = subscriber.receive();
+            match received.packet() {
                 Packet::Publish(publish) => assert_eq!(
                     (publish.topic, publish.payload, publish.qos),
                     ("good/one", &b"x"[..], QoS::AtLeastOnce)

@@ -3,19 +3,16 @@
 //!
 //! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
 //! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
-//! its peak memory. `BASE_GROWTH_MB` is the growth allowed for any test. `Client::expect_close`
+//! its peak memory. `BASE_GROWTH_MB` is the growth allowed for any test. `Client::close_reason`
 //! returns the reason code of the CONNACK or DISCONNECT sent before the close, if there was one.
 
-use crate::support::load::quick_or_full;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{
-    Connect, FilterRequest, LastWill, Packet, Publish, Subscribe, SubscribeRequests,
-    SubscriptionOptions,
-};
+use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use super::client::{Client, message, packet_id};
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
+use crate::support::client::{Client, message};
+use crate::support::load::quick_or_full;
 
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 
@@ -40,19 +37,19 @@ fn publish_with_too_many_levels_is_rejected() {
                     ..message(&topic, qos, b"x")
                 };
                 let mut v3_client =
-                    Client::connect(target.mqtt_address, Version::V3_1_1, "v3-client");
+                    Client::connected(target.mqtt_address, Version::V3_1_1, "v3-client");
                 v3_client.send(&Packet::Publish(publish.clone()));
                 // MQTT 3.1.1 cannot report the error, so the connection closes without a reason
                 // code.
-                assert_eq!(v3_client.expect_close(), None);
-                let mut client = Client::connect(target.mqtt_address, Version::V5, "client");
+                assert_eq!(v3_client.close_reason(), None);
+                let mut client = Client::connected(target.mqtt_address, Version::V5, "client");
                 client.send(&Packet::Publish(publish));
                 // 0x90 is Topic Name Invalid. At QoS 0 it comes in a DISCONNECT; otherwise it
                 // follows the packet ID in the PUBACK or PUBREC.
                 if qos == QoS::AtMostOnce {
-                    assert_eq!(client.expect_close(), Some(0x90));
+                    assert_eq!(client.close_reason(), Some(0x90));
                 } else {
-                    assert_eq!(client.expect_packet().body[2], 0x90);
+                    assert_eq!(client.receive().body[2], 0x90);
                 }
             }
         }
@@ -74,18 +71,10 @@ fn filter_with_too_many_levels_is_rejected() {
     ];
     for filter in (0..repetitions()).flat_map(|_| &filters) {
         for version in VERSIONS {
-            let mut client = Client::connect(target.mqtt_address, version, "client");
-            let mut bytes = Vec::new();
+            let mut client = Client::connected(target.mqtt_address, version, "client");
             let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-            let requests = [filter, "good"].map(|filter| FilterRequest { filter, options });
-            SubscribeRequests::write(requests, version, &mut bytes);
-            client.send(&Packet::Subscribe(Subscribe {
-                packet_id: packet_id(1),
-                subscription_id: None,
-                user_properties: Default::default(),
-                requests: SubscribeRequests::from_encoded(&bytes),
-            }));
-            let suback = client.expect_packet();
+            client.send_subscribe(1, &[(filter.as_str(), options), ("good", options)]);
+            let suback = client.receive();
             // The SUBACK (first byte 0x90) refuses the first filter, with Topic Filter Invalid in
             // MQTT 5.0 and Failure in 3.1.1. It grants QoS 1 for the second.
             let refusal_code = if version.is_v5() { 0x8f } else { 0x80 };
@@ -119,7 +108,7 @@ fn will_with_too_many_levels_is_rejected() {
         client.send(&Packet::Connect(connect));
         // MQTT 5.0 reports Topic Name Invalid. MQTT 3.1.1 has no return code for this.
         let refusal_code = version.is_v5().then_some(0x90);
-        assert_eq!(client.expect_close(), refusal_code);
+        assert_eq!(client.close_reason(), refusal_code);
     }
     target.assert_serves();
     target.assert_growth_below("wills of 65,536 levels", BASE_GROWTH_MB);

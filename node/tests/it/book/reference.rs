@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::page_path;
 use crate::common::run;
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::TwoTierCluster;
 
 const REGENERATE: &str = "QUORATE_WRITE_GOLDEN=1 cargo test --workspace book::reference";
 
@@ -168,11 +168,11 @@ fn wait_for_metrics(node: &Node, expected: &str) -> String {
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     // One node of each role: a core (Raft member) and a replicant, which serves MQTT clients.
-    let cluster = TwoTierCluster::start(dir.path(), 1, 1);
+    let cluster = Cluster::start(dir.path(), 1, 1);
     // Some metrics appear only once their component has started: wait for the per-shard metrics of
     // the core's message log, and for those of the replicant's MQTT broker.
-    let core_metrics = wait_for_metrics(&cluster.cores.nodes[0], "{shard=");
-    let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
+    let core_metrics = wait_for_metrics(&cluster.cores[0], "{shard=");
+    let replicant_metrics = wait_for_metrics(&cluster.replicants[0], "quorate_connections");
 
     let mut metrics = BTreeMap::<&str, MetricDescription>::new();
     for (role, text) in [("cores", &core_metrics), ("replicants", &replicant_metrics)] {

@@ -155,18 +155,14 @@ fn autoclean_removes_members_that_stay_down() {
     wait_for_members(&cores[0], 5);
     cores[3].kill();
     wait_for_members(&cores[0], 4);
-    // `Cluster` is used only for its health check, so it needs no targets for test writes.
-    let mut cluster = Cluster {
-        nodes: cores,
-        targets: crate::support::writer::Targets::default(),
-    };
-    let removed_core = cluster.nodes.pop().unwrap();
+    let mut cluster = Cluster::new(cores);
+    let removed_core = cluster.cores.pop().unwrap();
     cluster.wait_healthy();
     // Autoclean never leaves fewer than three voters, so it does not remove the next core that goes
     // down. The four members are the three cores and the replicant.
-    cluster.nodes[2].kill();
+    cluster.cores[2].kill();
     holds_for(Duration::from_secs(8), || {
-        assert_eq!(member_names(&cluster.nodes[0]).unwrap().len(), 4);
+        assert_eq!(member_names(&cluster.cores[0]).unwrap().len(), 4);
     });
     drop(removed_core);
 }

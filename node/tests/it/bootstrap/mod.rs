@@ -4,8 +4,6 @@
 //!
 //! - `concurrent_start`, `lan`: fixtures that start the nodes and simulate a network.
 //! - `bad_seeds`, `commands`, `leaving`, `multicast`: further tests of discovery.
-//! - `api_server`, `authority`, `etcd_cluster`, `name_server`: the discovery crate's test servers
-//!   and test CA.
 //!
 //! A `ConcurrentStart` is created with the name of a strategy. Its `run` starts three cores and
 //! three replicants with the given settings and waits for the cluster to form. That is one *round*;
@@ -20,30 +18,20 @@
 //! ROUNDS=50 cargo test -p quorate-node --test it bootstrap:: -- --include-ignored --show-output
 //! ```
 
-#[path = "../../../../discovery/tests/it/servers/api_server.rs"]
-#[allow(dead_code)]
-mod api_server;
-#[path = "../../../../discovery/tests/it/servers/authority.rs"]
-mod authority;
 mod bad_seeds;
 mod commands;
 mod concurrent_start;
-#[path = "../../../../discovery/tests/it/servers/etcd_cluster.rs"]
-#[allow(dead_code)]
-mod etcd_cluster;
 mod lan;
 mod leaving;
 mod multicast;
-#[path = "../../../../discovery/tests/it/servers/name_server.rs"]
-#[allow(dead_code)]
-mod name_server;
 
-use api_server::{ApiServer, endpoint_slice};
 use concurrent_start::{ConcurrentStart, NodeLocation};
-use etcd_cluster::{EtcdCluster, TlsFiles};
 use lan::Lan;
-use name_server::NameServer;
+use quorate_test_support::servers::api_server::{ApiServer, endpoint_slice};
+use quorate_test_support::servers::etcd_cluster::{EtcdCluster, TlsFiles};
+use quorate_test_support::servers::name_server::NameServer;
 
+use crate::support::ca::TestCa;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
 
@@ -143,8 +131,8 @@ fn cluster_forms_from_dns_srv_records() {
 #[test]
 #[ignore = "needs etcd"]
 fn cluster_forms_from_etcd_keys() {
-    let dir = tempfile::tempdir().unwrap();
-    let [ca, cert, key] = authority::write_certificates(dir.path());
+    let test_ca = TestCa::generate();
+    let [ca, cert, key] = test_ca.files();
     let settings = [("ca", &ca), ("cert", &cert), ("key", &key)]
         .map(|(name, file)| format!("cluster.etcd.{name}={}", file.display()));
     // A single etcd server that requires client certificates.

@@ -1,12 +1,12 @@
 //! Tests of two-way MQTT bridges between another broker and a Quorate cluster. A bridge must
 //! preserve QoS and the retain flag, and must not receive its own messages back.
 //!
-//! Each test starts a `TwoTierCluster` of one Raft node and two nodes that serve MQTT clients, at
+//! Each test starts a `Cluster` of one Raft node and two nodes that serve MQTT clients, at
 //! `cluster.address(0)` and `cluster.address(1)`. A test client's `expect_and_ack` asserts the
 //! topic and payload of the next message, and `expect_nothing_pending` that no packet is waiting.
 
 use std::fs;
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 
@@ -14,10 +14,10 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::client::{Client, message};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::ports::free_port;
-use crate::support::wait::wait_until;
-use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
+use crate::support::wait::wait_for_listener;
 
 /// The topic on which mosquitto tells the cluster that the bridge is up (`1`) or down (`0`).
 const BRIDGE_STATE_TOPIC: &str = "$SYS/broker/connection/edge/state";
@@ -52,9 +52,7 @@ impl Mosquitto {
             process: process.expect("mosquitto should be installed"),
             address: ([127, 0, 0, 1], port).into(),
         };
-        wait_until("mosquitto is listening", || {
-            TcpStream::connect(mosquitto.address).map_err(|error| error.to_string())
-        });
+        wait_for_listener(mosquitto.address);
         mosquitto
     }
 }
@@ -98,7 +96,7 @@ fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
 /// that each message reaches both sides exactly once.
 fn check_two_way_bridge(options: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(dir.path(), 1, 2);
+    let cluster = Cluster::start(dir.path(), 1, 2);
     let mut monitor = connect_v5(cluster.address(1), "monitor");
     monitor.publish(&retained_message("data/ready", b"ready"));
     monitor.subscribe_to(BRIDGE_STATE_TOPIC, QoS::AtLeastOnce);
@@ -151,7 +149,7 @@ fn clean_session_mqtt_3_1_mosquitto_bridge_does_not_loop() {
 #[test]
 fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = TwoTierCluster::start(dir.path(), 1, 2);
+    let cluster = Cluster::start(dir.path(), 1, 2);
     let connect = |node| {
         let mut bridge = Client::open(cluster.address(node), Version::V3_1_1);
         bridge.connect(&Connect {

@@ -1,78 +1,21 @@
-//! Helpers for running the `quorate` binary as a command-line client, and a scripted admin API
-//! server to run it against.
+//! A scripted admin API server to run the command line against.
 
 #[path = "../../../admin/tests/it/common/scripted_node.rs"]
 #[allow(dead_code)]
 pub(crate) mod scripted_node;
 
-use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 
 use futures::FutureExt;
 use quorate_admin::api::{Operation, OperationKind, OperationResult, Problem};
 use quorate_admin::{AdminSocket, serve_unix};
+pub(crate) use quorate_test_support::command::{CommandOutput, quorate, run, run_to_exit};
 use scripted_node::ScriptedNode;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
-
-/// The exit code and captured output of a finished command.
-#[derive(Debug)]
-pub(crate) struct CommandOutput {
-    pub(crate) code: i32,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
-}
-
-/// Builds a command for the `quorate` binary, with the environment variables that would affect it
-/// removed. `TEST_QUORATE_BINARY` (an absolute path) overrides the binary that Cargo built.
-pub(crate) fn quorate(arguments: &[&str]) -> Command {
-    let binary = std::env::var_os("TEST_QUORATE_BINARY")
-        .unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into());
-    let mut command = Command::new(binary);
-    command.args(arguments);
-    for name in [
-        "QUORATE_ADMIN",
-        "QUORATE_TOKEN",
-        "QUORATE_NODE__DATA_DIR",
-        "QUORATE_WRITE_GOLDEN",
-        "NO_COLOR",
-    ] {
-        command.env_remove(name);
-    }
-    command
-}
-
-/// Runs `command` with `input` on stdin and waits for it to exit.
-pub(crate) fn run_to_exit(mut command: Command, input: &str) -> CommandOutput {
-    command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    child
-        .stdin
-        .take()
-        .unwrap()
-        .write_all(input.as_bytes())
-        .unwrap();
-    let output = child.wait_with_output().unwrap();
-    CommandOutput {
-        code: output
-            .status
-            .code()
-            .expect("the command was killed by a signal"),
-        stdout: String::from_utf8(output.stdout).unwrap(),
-        stderr: String::from_utf8(output.stderr).unwrap(),
-    }
-}
-
-/// Runs `quorate` with `arguments` and an empty stdin.
-pub(crate) fn run(arguments: &[&str]) -> CommandOutput {
-    run_to_exit(quorate(arguments), "")
-}
 
 /// Serves the admin API of a fake node, which returns scripted responses and records each call. It
 /// listens on a Unix socket in a temporary data directory, where `quorate --dir` looks for it.

@@ -8,15 +8,15 @@ use std::time::Duration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{self, Frame, Split};
 use quorate_mqtt::codec::{decode, encode};
-use quorate_mqtt::packet::{
-    Connect, FilterRequest, Packet, Publish, Subscribe, SubscribeRequests, SubscriptionOptions,
-};
+use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::support::client::{encode_subscribe, message};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const SESSION_EXPIRY_S: u32 = 3_600;
@@ -70,18 +70,13 @@ impl Connection {
 
     /// Subscribes with QoS 1 and waits for the SUBACK.
     pub(super) async fn subscribe(&mut self, filters: &[String]) -> io::Result<()> {
-        let requests = filters.iter().map(|filter| FilterRequest {
-            filter,
-            options: SubscriptionOptions::from_qos(QoS::AtLeastOnce),
-        });
-        let mut bytes = Vec::new();
-        SubscribeRequests::write(requests, Version::V5, &mut bytes);
-        self.queue(&Packet::Subscribe(Subscribe {
-            packet_id: PacketId::FIRST,
-            subscription_id: None,
-            user_properties: Default::default(),
-            requests: SubscribeRequests::from_encoded(&bytes),
-        }));
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        let filters: Vec<_> = filters
+            .iter()
+            .map(|filter| (filter.as_str(), options))
+            .collect();
+        self.output
+            .extend(encode_subscribe(Version::V5, 1, &filters));
         let is_granted = |reason: ReasonCode| reason == ReasonCode::GrantedQoS1;
         match self.receive().await? {
             Packet::SubAck(ack) if ack.reasons.iter().all(is_granted) => Ok(()),
@@ -92,15 +87,8 @@ impl Connection {
     /// Queues a QoS 1 PUBLISH.
     pub(super) fn queue_publish(&mut self, packet_id: PacketId, topic: &str, payload: &[u8]) {
         self.queue(&Packet::Publish(Publish {
-            duplicate: false,
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            topic,
             packet_id: Some(packet_id),
-            topic_alias: None,
-            subscription_ids: Default::default(),
-            properties: Default::default(),
-            payload,
+            ..message(topic, QoS::AtLeastOnce, payload)
         }));
     }
 

@@ -18,9 +18,9 @@ use tokio::task::JoinSet;
 
 use super::ledger::Counts;
 use super::workload::{Fleet, PlannedMessage, Workload};
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::TwoTierCluster;
 
 /// The replicant that serves the publishers.
 const INGRESS: usize = 0;
@@ -50,7 +50,7 @@ pub(super) struct Scenario {
     started_at: Instant,
     // Dropped in this order: clients, nodes, data directories.
     runtime: Runtime,
-    cluster: TwoTierCluster,
+    cluster: Cluster,
     _base_dir: TempDir,
 }
 
@@ -61,15 +61,14 @@ impl Scenario {
         raise_file_limit(fleet.sessions + SPARE_FILE_DESCRIPTORS);
         let base_dir = tempfile::tempdir().unwrap();
         // Three cores and no replicants yet.
-        let mut cluster = TwoTierCluster::start(base_dir.path(), 3, 0);
+        let mut cluster = Cluster::start(base_dir.path(), 3, 0);
         for name in ["ingress", "standby", "primary"] {
             let mut replicant = cluster.new_replicant(base_dir.path(), name);
             // Drop the enlarged MQTT queue limit that other tests use.
             replicant
-                .node
                 .settings
                 .retain(|setting| !setting.starts_with("mqtt."));
-            cluster.add(replicant);
+            cluster.add_replicant(replicant);
         }
         // A single worker leaves the other CPUs to the cluster.
         let runtime = Builder::new_multi_thread()
@@ -168,21 +167,21 @@ impl Scenario {
     pub(super) fn kill_primary(&mut self) -> String {
         let mut primary = self.cluster.replicants.remove(PRIMARY);
         self.workload.redirect(self.cluster.address(STANDBY));
-        self.kill(&mut primary.node);
-        primary.node.name.clone()
+        self.kill(&mut primary);
+        primary.name.clone()
     }
 
     /// Kills the core from which the given replicant replicates the cluster state.
     pub(super) fn kill_upstream_core_of(&mut self, replicant: usize) {
-        let node = &self.cluster.replicants[replicant].node;
+        let node = &self.cluster.replicants[replicant];
         let index = wait_until("the replicant has an upstream core", || {
-            let upstream = self.cluster.cores.nodes.iter().position(|core| {
+            let upstream = self.cluster.cores.iter().position(|core| {
                 let name = &core.name;
                 node.metric(&format!("quorate_replicant_upstream{{core=\"{name}\"}}")) == 1
             });
             upstream.ok_or_else(|| "no upstream core".to_owned())
         });
-        let mut core = self.cluster.cores.remove(index);
+        let mut core = self.cluster.remove(index);
         self.kill(&mut core);
     }
 
@@ -268,12 +267,8 @@ impl Scenario {
 
     /// Asserts that no node has exited and, if stability is required, that no counter has changed.
     fn check_cluster(&mut self, phase: &str) {
-        let replicants = self
-            .cluster
-            .replicants
-            .iter_mut()
-            .map(|replicant| &mut replicant.node);
-        for node in self.cluster.cores.nodes.iter_mut().chain(replicants) {
+        let replicants = self.cluster.replicants.iter_mut();
+        for node in self.cluster.cores.iter_mut().chain(replicants) {
             assert!(node.is_running(), "{phase}: {} exited", node.name);
         }
         if let Some(baseline) = &self.baseline {
@@ -287,7 +282,7 @@ impl Scenario {
     /// snapshot of the cluster state if it falls too far behind its core.
     fn stability_counters(&self) -> BTreeMap<String, u64> {
         let mut counters = BTreeMap::new();
-        for node in &self.cluster.cores.nodes {
+        for node in &self.cluster.cores {
             let term = node.metric("quorate_raft_term");
             counters.insert(format!("Raft term of {}", node.name), term);
         }
@@ -303,7 +298,7 @@ impl Scenario {
     /// Counts the events about the node `name` in the cluster's history, which gains one whenever a
     /// node is marked down or rejoins.
     fn membership_events(&self, name: &str) -> u64 {
-        let history = self.cluster.cores.nodes[0].history();
+        let history = self.cluster.cores[0].history();
         history
             .iter()
             .filter(|event| event.event.contains(name))
@@ -335,7 +330,7 @@ impl Scenario {
             delivered,
             duplicates,
         } = self.counts();
-        let nodes = self.cluster.cores.nodes.iter().chain(self.replicants());
+        let nodes = self.cluster.cores.iter().chain(self.replicants());
         let cpu: Vec<String> = nodes.map(format_cpu_time).collect();
         self.log(&format!(
             "{phase}: connected={} acked={acked}/{planned} delivered={delivered} \
@@ -362,10 +357,7 @@ impl Scenario {
     }
 
     fn replicants(&self) -> impl Iterator<Item = &Node> {
-        self.cluster
-            .replicants
-            .iter()
-            .map(|replicant| &replicant.node)
+        self.cluster.replicants.iter()
     }
 }
 

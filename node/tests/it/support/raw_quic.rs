@@ -10,7 +10,8 @@ use std::time::Duration;
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, TransportConfig};
 use quorate_model::cluster::member::Roles;
-use quorate_model::ids::{ClusterId, NodeId, Timestamp};
+use quorate_model::ids::{ClusterId, NodeId};
+use quorate_test_support::transport::now;
 use quorate_transport::{CertificateAuthority, NodeKey, PeerIdentity, Subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::ring::default_provider;
@@ -43,12 +44,7 @@ impl RawQuicClient {
     /// A client whose certificate claims to be a core (Raft member) of `cluster`, but is signed by
     /// an unrelated CA.
     pub(crate) fn with_foreign_ca(cluster: ClusterId) -> Self {
-        let now = Timestamp::new(
-            std::time::SystemTime::UNIX_EPOCH
-                .elapsed()
-                .unwrap()
-                .as_millis() as u64,
-        );
+        let now = now();
         // 1 is the CA's serial number, as for the first CA of a real cluster.
         let ca = CertificateAuthority::generate(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();

@@ -8,25 +8,25 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::fixture::{TwoTierCluster, connect_v5};
-use crate::client::Client;
+use crate::support::client::{Client, connect_v5};
+use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
 
 /// Connects the client `op/N` to replicant N, checks the listings of a core and of a replicant, and
 /// then kicks and bans clients through a node that does not serve them. Needs three replicants.
-pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
+pub(crate) fn manage_clients_from_any_node(cluster: &Cluster) {
     let mut clients: Vec<Client> = (0..3)
         .map(|node| connect_v5(cluster.address(node), &format!("op/{node}")))
         .collect();
     clients[1].subscribe_to("op/+/x", QoS::AtLeastOnce);
     clients[2].subscribe_to("op/#", QoS::AtLeastOnce);
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let nodes = [&cluster.cores.nodes[0], &cluster.replicants[0].node];
+    let nodes = [&cluster.cores[0], &cluster.replicants[0]];
     for node in nodes {
         let admin = node.admin_client();
         runtime.block_on(check_listings(&admin, cluster));
     }
-    let admin = cluster.replicants[1].node.admin_client();
+    let admin = cluster.replicants[1].admin_client();
     runtime.block_on(admin.kick_client("op/2")).unwrap();
     clients[2].expect_disconnect(ReasonCode::AdministrativeAction);
     runtime.block_on(ban_and_unban(&admin, cluster, &mut clients));
@@ -34,8 +34,8 @@ pub(crate) fn manage_clients_from_any_node(cluster: &TwoTierCluster) {
 
 /// Checks the paginated listings of clients and routes that `admin` returns. A route is a topic
 /// filter with the nodes that have subscribers for it.
-async fn check_listings(admin: &AdminClient, cluster: &TwoTierCluster) {
-    let node_name = |replicant: usize| cluster.replicants[replicant].node.name.clone();
+async fn check_listings(admin: &AdminClient, cluster: &Cluster) {
+    let node_name = |replicant: usize| cluster.replicants[replicant].name.clone();
     // `from` is the key to start at; a page's `next` is the `from` of the following page.
     let page_request = |from: &str, limit| PageRequest {
         from: Some(from.to_owned()),
@@ -73,7 +73,7 @@ async fn check_listings(admin: &AdminClient, cluster: &TwoTierCluster) {
 }
 
 /// A ban made through one node disconnects the client on a second and refuses it on a third.
-async fn ban_and_unban(admin: &AdminClient, cluster: &TwoTierCluster, clients: &mut [Client]) {
+async fn ban_and_unban(admin: &AdminClient, cluster: &Cluster, clients: &mut [Client]) {
     let subject = "client:op/0".to_owned();
     let ban = BanRequest {
         subject: subject.clone(),

@@ -7,23 +7,18 @@
 //! messages.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::{ErrorKind, Read, Write};
+use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::frame::{Frame, Split, split};
-use quorate_mqtt::codec::{decode, encode};
-use quorate_mqtt::packet::{
-    Acknowledgement, Connect, FilterRequest, Packet, Subscribe, SubscribeRequests,
-    SubscriptionOptions,
-};
+use quorate_mqtt::packet::{Acknowledgement, Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::client::{message, to_packet_id};
+use crate::support::client::{Client, ReceivedPacket, message, to_packet_id};
 
 /// How long a client waits for a response before it tries the next node.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,19 +29,6 @@ const MAX_IN_FLIGHT: usize = 64;
 pub(crate) const SCENARIO_TIMEOUT: Duration = Duration::from_secs(120);
 /// The sequence number that marks the end of a publisher's messages.
 pub(crate) const END_MARKER: u32 = u32::MAX;
-
-struct Connection {
-    stream: TcpStream,
-    read_buffer: Vec<u8>,
-}
-
-struct ConnectionLost;
-
-/// A received packet that owns its bytes, which the decoded `Packet` only borrows.
-struct RawPacket {
-    first_byte: u8,
-    body: Vec<u8>,
-}
 
 /// Connects one client ID to a list of nodes, moving on to the next node after each failure.
 struct Reconnector<'a> {
@@ -74,55 +56,13 @@ pub(crate) struct SubscriberReport {
     pub(crate) connections: u32,
 }
 
-impl RawPacket {
-    fn packet(&self) -> Packet<'_> {
-        let frame = Frame {
-            first_byte: self.first_byte,
-            body: &self.body,
-        };
-        decode(Version::V5, frame).unwrap()
-    }
-}
-
-impl Connection {
-    fn send(&mut self, packet: &Packet<'_>) -> Result<(), ConnectionLost> {
-        let mut bytes = Vec::new();
-        encode(Version::V5, packet, &mut bytes);
-        self.stream.write_all(&bytes).map_err(|_| ConnectionLost)
-    }
-
-    /// Returns the next packet, or `None` if nothing arrives within `timeout`.
-    fn receive(&mut self, timeout: Duration) -> Result<Option<RawPacket>, ConnectionLost> {
-        loop {
-            if let Split::Complete {
-                frame,
-                bytes: packet_len,
-            } = split(&self.read_buffer, usize::MAX).unwrap()
-            {
-                let incoming = RawPacket {
-                    first_byte: frame.first_byte,
-                    body: frame.body.to_vec(),
-                };
-                self.read_buffer.drain(..packet_len);
-                return Ok(Some(incoming));
-            }
-            // `set_read_timeout` rejects a zero duration.
-            let timeout = timeout.max(Duration::from_millis(1));
-            self.stream.set_read_timeout(Some(timeout)).unwrap();
-            let mut bytes = [0; 4096];
-            match self.stream.read(&mut bytes) {
-                Ok(0) => return Err(ConnectionLost),
-                Ok(read_len) => self.read_buffer.extend_from_slice(&bytes[..read_len]),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
-                Err(_) => return Err(ConnectionLost),
-            }
-        }
-    }
+fn connection_lost() -> io::Error {
+    io::ErrorKind::ConnectionAborted.into()
 }
 
 impl Reconnector<'_> {
     /// Tries the nodes in turn until one accepts the connection.
-    fn connect(&mut self) -> Connection {
+    fn connect(&mut self) -> Client {
         let start = Instant::now();
         loop {
             assert!(
@@ -139,21 +79,17 @@ impl Reconnector<'_> {
         }
     }
 
-    fn try_connect(&mut self, node: SocketAddr) -> Option<Connection> {
+    fn try_connect(&mut self, node: SocketAddr) -> Option<Client> {
         let stream = TcpStream::connect_timeout(&node, FAILOVER_TIMEOUT).ok()?;
         stream.set_nodelay(true).unwrap();
-        let read_buffer = Vec::new();
-        let mut connection = Connection {
-            stream,
-            read_buffer,
-        };
+        let mut connection = Client::from_socket(stream, Version::V5);
         let connect = Connect {
             clean_start: false,
             session_expiry_s: Some(SESSION_EXPIRY_S),
             ..Connect::new(Version::V5, &self.client_id)
         };
-        connection.send(&Packet::Connect(connect)).ok()?;
-        let response = connection.receive(FAILOVER_TIMEOUT).ok()??;
+        connection.try_send(&Packet::Connect(connect)).ok()?;
+        let response = connection.receive_within(FAILOVER_TIMEOUT).ok()??;
         let Packet::ConnAck(connack) = response.packet() else {
             return None;
         };
@@ -227,11 +163,11 @@ pub(crate) fn publish_sequence(
                     true => next_send_at.saturating_duration_since(Instant::now()),
                     false => FAILOVER_TIMEOUT,
                 };
-                if let Some(response) = connection.receive(timeout)? {
+                if let Some(response) = connection.receive_within(timeout)? {
                     handle_ack(&response, &mut in_flight, &mut connection)?;
                 } else if timeout == FAILOVER_TIMEOUT {
                     // The node may have failed without closing the connection.
-                    return Err(ConnectionLost);
+                    return Err(connection_lost());
                 }
             }
             Ok(())
@@ -254,28 +190,28 @@ struct InFlightMessage {
 impl InFlightMessage {
     fn send(
         self,
-        connection: &mut Connection,
+        connection: &mut Client,
         topic: &str,
         qos: QoS,
         duplicate: bool,
-    ) -> Result<(), ConnectionLost> {
+    ) -> io::Result<()> {
         if self.is_released {
             let pubrel = Acknowledgement::new(self.packet_id, ReasonCode::Success);
-            return connection.send(&Packet::PubRel(pubrel));
+            return connection.try_send(&Packet::PubRel(pubrel));
         }
         let payload = self.number.to_be_bytes();
         let mut publish = message(topic, qos, &payload);
         publish.packet_id = Some(self.packet_id);
         publish.duplicate = duplicate;
-        connection.send(&Packet::Publish(publish))
+        connection.try_send(&Packet::Publish(publish))
     }
 }
 
 fn handle_ack(
-    response: &RawPacket,
+    response: &ReceivedPacket,
     in_flight: &mut VecDeque<InFlightMessage>,
-    connection: &mut Connection,
-) -> Result<(), ConnectionLost> {
+    connection: &mut Client,
+) -> io::Result<()> {
     match response.packet() {
         Packet::PubAck(ack) => {
             assert!(!ack.reason.is_error(), "{ack:?}");
@@ -288,10 +224,10 @@ fn handle_ack(
                 .find(|pending| pending.packet_id == ack.packet_id);
             acknowledged.unwrap().is_released = true;
             let pubrel = Acknowledgement::new(ack.packet_id, ReasonCode::Success);
-            connection.send(&Packet::PubRel(pubrel))?;
+            connection.try_send(&Packet::PubRel(pubrel))?;
         }
         Packet::PubComp(ack) => in_flight.retain(|pending| pending.packet_id != ack.packet_id),
-        Packet::Disconnect(_) => return Err(ConnectionLost),
+        Packet::Disconnect(_) => return Err(connection_lost()),
         other => panic!("publisher received unexpected {other:?}"),
     }
     Ok(())
@@ -299,7 +235,7 @@ fn handle_ack(
 
 pub(crate) struct Subscriber<'a> {
     reconnector: Reconnector<'a>,
-    connection: Connection,
+    connection: Client,
     report: SubscriberReport,
     /// Returns true once all expected messages have arrived.
     is_complete: fn(&ReceivedNumbers) -> bool,
@@ -352,21 +288,9 @@ impl<'a> Subscriber<'a> {
             has_session: false,
         };
         let mut connection = reconnector.connect();
-        let mut bytes = Vec::new();
-        let requests = [FilterRequest {
-            filter,
-            options: SubscriptionOptions::from_qos(QoS::ExactlyOnce),
-        }];
-        SubscribeRequests::write(requests, Version::V5, &mut bytes);
-        let subscribe = Packet::Subscribe(Subscribe {
-            packet_id: to_packet_id(1),
-            subscription_id: None,
-            user_properties: Default::default(),
-            requests: SubscribeRequests::from_encoded(&bytes),
-        });
-        let response = connection
-            .send(&subscribe)
-            .and_then(|()| connection.receive(SCENARIO_TIMEOUT));
+        let options = SubscriptionOptions::from_qos(QoS::ExactlyOnce);
+        connection.send_subscribe(1, &[(filter, options)]);
+        let response = connection.receive_within(SCENARIO_TIMEOUT);
         let response = response.ok().flatten().expect("no response to SUBSCRIBE");
         assert!(
             matches!(response.packet(), Packet::SubAck(_)),
@@ -402,7 +326,7 @@ impl<'a> Subscriber<'a> {
         &mut self,
         start: Instant,
         reconnect_interval: Option<Duration>,
-    ) -> Result<(), ConnectionLost> {
+    ) -> io::Result<()> {
         let connected_at = Instant::now();
         let mut has_received = false;
         loop {
@@ -421,16 +345,16 @@ impl<'a> Subscriber<'a> {
             if has_received
                 && reconnect_interval.is_some_and(|interval| connected_at.elapsed() > interval)
             {
-                return Err(ConnectionLost);
+                return Err(connection_lost());
             }
-            let incoming = match self.connection.receive(Duration::from_millis(100))? {
+            let incoming = match self.connection.receive_within(Duration::from_millis(100))? {
                 Some(incoming) => incoming,
                 None => {
                     // The connection is idle: check that the node is still alive.
-                    self.connection.send(&Packet::PingReq)?;
+                    self.connection.try_send(&Packet::PingReq)?;
                     self.connection
-                        .receive(FAILOVER_TIMEOUT)?
-                        .ok_or(ConnectionLost)?
+                        .receive_within(FAILOVER_TIMEOUT)?
+                        .ok_or_else(connection_lost)?
                 }
             };
             if matches!(incoming.packet(), Packet::Publish(_)) && !has_received {
@@ -442,7 +366,7 @@ impl<'a> Subscriber<'a> {
         }
     }
 
-    fn handle_packet(&mut self, incoming: &RawPacket) -> Result<(), ConnectionLost> {
+    fn handle_packet(&mut self, incoming: &ReceivedPacket) -> io::Result<()> {
         match incoming.packet() {
             Packet::Publish(publish) => {
                 let number = u32::from_be_bytes(publish.payload.try_into().unwrap());
@@ -455,17 +379,17 @@ impl<'a> Subscriber<'a> {
                     numbers[usize::from(publish.topic.ends_with('2'))].push(number);
                 }
                 match publish.qos {
-                    QoS::ExactlyOnce => self.connection.send(&Packet::PubRec(ack)),
-                    _ => self.connection.send(&Packet::PubAck(ack)),
+                    QoS::ExactlyOnce => self.connection.try_send(&Packet::PubRec(ack)),
+                    _ => self.connection.try_send(&Packet::PubAck(ack)),
                 }
             }
             Packet::PubRel(pubrel) => {
                 self.awaiting_rel.remove(&pubrel.packet_id);
                 let ack = Acknowledgement::new(pubrel.packet_id, ReasonCode::Success);
-                self.connection.send(&Packet::PubComp(ack))
+                self.connection.try_send(&Packet::PubComp(ack))
             }
             Packet::PingResp => Ok(()),
-            Packet::Disconnect(_) => Err(ConnectionLost),
+            Packet::Disconnect(_) => Err(connection_lost()),
             other => panic!("subscriber received unexpected {other:?}"),
         }
     }

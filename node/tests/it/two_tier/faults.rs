@@ -22,11 +22,11 @@ use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::fixture::{TwoTierCluster, connect_v5};
 use super::routing::ALL_QOS;
 use super::shim::Shim;
-use crate::client::{Client, message, to_packet_id};
 use crate::support::block_on_timeout;
+use crate::support::client::{Client, connect_v5, message, to_packet_id};
+use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
 use crate::support::wait::{WAIT_TIMEOUT, wait_until};
 
@@ -52,9 +52,9 @@ pub(crate) struct MaxWaits {
 /// Runs `fault` while publishing between every pair of the replicants in `nodes`, at every QoS.
 /// Asserts that each message arrives once and in order.
 pub(crate) fn under_traffic(
-    cluster: &mut TwoTierCluster,
+    cluster: &mut Cluster,
     nodes: &[usize],
-    fault: impl FnOnce(&mut TwoTierCluster),
+    fault: impl FnOnce(&mut Cluster),
 ) -> MaxWaits {
     let addresses: Vec<SocketAddr> = nodes.iter().map(|node| cluster.address(*node)).collect();
     let stop = &AtomicBool::new(false);
@@ -135,16 +135,13 @@ fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
 
 /// Kills the core that `choose_core` selects. No client is disconnected, publishing continues, and
 /// the replicants that had it as their upstream switch to another core without needing a snapshot.
-pub(crate) fn core_crash(
-    cluster: &mut TwoTierCluster,
-    choose_core: impl FnOnce(&mut TwoTierCluster) -> usize,
-) {
+pub(crate) fn core_crash(cluster: &mut Cluster, choose_core: impl FnOnce(&mut Cluster) -> usize) {
     let snapshots_before = snapshot_counts(cluster);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let victim = choose_core(cluster);
         let affected = replicants_with_upstream(cluster, victim);
         let revisions_before = applied_revisions(cluster, &affected);
-        cluster.cores.nodes[victim].kill();
+        cluster.cores[victim].kill();
         let start = Instant::now();
         // Connecting and subscribing write to the cluster state, which gives the affected
         // replicants something new to replicate.
@@ -164,28 +161,28 @@ pub(crate) fn core_crash(
         }
         let elapsed = start.elapsed();
         println!("with the core down, three clients connected and subscribed within {elapsed:?}");
-        cluster.cores.nodes[victim].start();
-        cluster.cores.wait_healthy();
+        cluster.cores[victim].start();
+        cluster.wait_healthy();
     });
     println!("a core was killed: {max_waits:?}");
     assert_eq!(snapshots_before, snapshot_counts(cluster));
 }
 
 /// Returns the indexes of the replicants that replicate from `core`.
-fn replicants_with_upstream(cluster: &TwoTierCluster, core: usize) -> Vec<usize> {
+fn replicants_with_upstream(cluster: &Cluster, core: usize) -> Vec<usize> {
     let metric = format!(
         "quorate_replicant_upstream{{core=\"{}\"}}",
-        cluster.cores.nodes[core].name
+        cluster.cores[core].name
     );
-    let uses_core = |index: &usize| cluster.replicants[*index].node.metric(&metric) == 1;
+    let uses_core = |index: &usize| cluster.replicants[*index].metric(&metric) == 1;
     (0..cluster.replicants.len()).filter(uses_core).collect()
 }
 
 /// Returns the index of the core that the first replicant replicates from.
-pub(crate) fn upstream_of_first_replicant(cluster: &mut TwoTierCluster) -> usize {
-    cluster.cores.wait_healthy();
+pub(crate) fn upstream_of_first_replicant(cluster: &mut Cluster) -> usize {
+    cluster.wait_healthy();
     wait_until("the replicant has an upstream core", || {
-        (0..cluster.cores.nodes.len())
+        (0..cluster.cores.len())
             .find(|core| replicants_with_upstream(cluster, *core).contains(&0))
             .ok_or("no upstream core".to_owned())
     })
@@ -193,11 +190,7 @@ pub(crate) fn upstream_of_first_replicant(cluster: &mut TwoTierCluster) -> usize
 
 /// Waits until each of `replicants` has applied a revision (Raft log index) beyond its entry in
 /// `revisions_before`.
-fn wait_replication_resumed(
-    cluster: &TwoTierCluster,
-    replicants: &[usize],
-    revisions_before: &[u64],
-) {
+fn wait_replication_resumed(cluster: &Cluster, replicants: &[usize], revisions_before: &[u64]) {
     wait_until("replication resumes", || {
         let revisions = applied_revisions(cluster, replicants);
         let all_advanced = revisions
@@ -210,26 +203,24 @@ fn wait_replication_resumed(
     });
 }
 
-fn applied_revisions(cluster: &TwoTierCluster, replicants: &[usize]) -> Vec<u64> {
-    let nodes = replicants
-        .iter()
-        .map(|index| &cluster.replicants[*index].node);
+fn applied_revisions(cluster: &Cluster, replicants: &[usize]) -> Vec<u64> {
+    let nodes = replicants.iter().map(|index| &cluster.replicants[*index]);
     let revisions = nodes.map(|node| node.metric("quorate_replicant_applied_revision"));
     revisions.collect()
 }
 
 /// Kills and restarts all cores. Publishing continues, and no replicant needs a snapshot.
-pub(crate) fn all_cores_crash(cluster: &mut TwoTierCluster) {
+pub(crate) fn all_cores_crash(cluster: &mut Cluster) {
     let snapshots_before = snapshot_counts(cluster);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let revisions_before = applied_revisions(cluster, &[0, 1, 2]);
-        for core in &mut cluster.cores.nodes {
+        for core in &mut cluster.cores {
             core.kill();
         }
-        for core in cluster.cores.nodes.iter_mut().rev() {
+        for core in cluster.cores.iter_mut().rev() {
             core.start();
         }
-        cluster.cores.wait_healthy();
+        cluster.wait_healthy();
         let start = Instant::now();
         cluster.replicants[0].wait_ready();
         // Write to the cluster state, so that the replicants have something new to replicate.
@@ -244,15 +235,15 @@ pub(crate) fn all_cores_crash(cluster: &mut TwoTierCluster) {
 }
 
 /// Injects I/O errors into one core. It logs the error and exits, and clients are unaffected.
-pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
+pub(crate) fn disk_failure(cluster: &mut Cluster) {
     // The shim is an `LD_PRELOAD` library that makes the process's disk I/O fail on demand.
     let shim = Shim::new();
-    let victim = cluster.cores.follower_index();
-    let core = &mut cluster.cores.nodes[victim];
+    let victim = cluster.follower_index();
+    let core = &mut cluster.cores[victim];
     core.environment = shim.environment(&core.dir).into();
     core.kill();
     core.start();
-    cluster.cores.wait_healthy();
+    cluster.wait_healthy();
     for (fault, expected_error) in [
         ("eio", "Input/output error"),
         ("enospc", "No space left on device"),
@@ -262,13 +253,13 @@ pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
             // Connecting and subscribing append to the Raft log, so the core writes to its disk.
             let mut new_client = connect_v5(cluster.address(0), "during-fault");
             new_client.subscribe_to("during-fault", QoS::AtLeastOnce);
-            let core = &mut cluster.cores.nodes[victim];
+            let core = &mut cluster.cores[victim];
             core.wait_for_exit();
             let log = core.log_tail();
             assert!(log.contains(expected_error), "{log}");
             shim.set_fault("none");
             core.start();
-            cluster.cores.wait_healthy();
+            cluster.wait_healthy();
         });
         println!("the disk of a core failed with {fault}: {max_waits:?}");
     }
@@ -277,9 +268,9 @@ pub(crate) fn disk_failure(cluster: &mut TwoTierCluster) {
 /// Kills two of the three cores. Replicants serve normally until their leases expire. They then
 /// withhold acknowledgements until the quorum returns, but lose nothing and keep delivering QoS 0
 /// messages.
-pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
+pub(crate) fn quorum_loss(cluster: &mut Cluster) {
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
-        let survivor = cluster.cores.follower_index();
+        let survivor = cluster.follower_index();
         let is_victim = |index: &usize| *index != survivor;
         let victims: Vec<usize> = (0..3).filter(is_victim).collect();
         let mut subscriber = connect_v5(cluster.address(1), "subscriber");
@@ -289,7 +280,7 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         let mut blocked_client = connect_v5(cluster.address(0), "held");
         let start = Instant::now();
         for victim in &victims {
-            cluster.cores.nodes[*victim].kill();
+            cluster.cores[*victim].kill();
         }
         wait_fenced(cluster);
         let elapsed = start.elapsed();
@@ -311,9 +302,9 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
         blocked_client.send_subscribe(2, &[("later", options)]);
         blocked_client.expect_nothing_pending();
         for victim in victims {
-            cluster.cores.nodes[victim].start();
+            cluster.cores[victim].start();
         }
-        cluster.cores.wait_healthy();
+        cluster.wait_healthy();
         for replicant in &cluster.replicants {
             replicant.wait_ready();
         }
@@ -330,11 +321,10 @@ pub(crate) fn quorum_loss(cluster: &mut TwoTierCluster) {
 }
 
 /// Waits until every replicant is fenced: its lease has run out and it reports itself not ready.
-pub(crate) fn wait_fenced(cluster: &TwoTierCluster) {
+pub(crate) fn wait_fenced(cluster: &Cluster) {
     wait_until("the replicants are fenced", || {
         let replicants = cluster.replicants.iter();
-        let ready_flags =
-            replicants.map(|replicant| replicant.node.metric("quorate_replicant_ready"));
+        let ready_flags = replicants.map(|replicant| replicant.metric("quorate_replicant_ready"));
         let ready_count = ready_flags.sum::<u64>();
         (ready_count == 0)
             .then_some(())
@@ -342,7 +332,6 @@ pub(crate) fn wait_fenced(cluster: &TwoTierCluster) {
     });
     for replicant in &cluster.replicants {
         let response = replicant
-            .node
             .http_get("/readyz")
             .expect("no response from the node");
         assert!(response.starts_with("HTTP/1.1 503"), "{response}");
@@ -350,21 +339,20 @@ pub(crate) fn wait_fenced(cluster: &TwoTierCluster) {
 }
 
 /// Returns how many snapshots of the cluster state each replicant has installed.
-fn snapshot_counts(cluster: &TwoTierCluster) -> Vec<u64> {
+fn snapshot_counts(cluster: &Cluster) -> Vec<u64> {
     let replicants = cluster.replicants.iter();
-    let counts =
-        replicants.map(|replicant| replicant.node.metric("quorate_replicant_snapshots_total"));
+    let counts = replicants.map(|replicant| replicant.metric("quorate_replicant_snapshots_total"));
     counts.collect()
 }
 
 /// Pauses a replicant. A SUBACK normally waits until every node has the new route, but gives up on
 /// the paused node after 250 ms. Publishers to the paused node's clients get backpressure; other
 /// publishers are unaffected.
-pub(crate) fn replicant_pause(cluster: &TwoTierCluster) {
+pub(crate) fn replicant_pause(cluster: &Cluster) {
     let mut paused_subscriber = connect_v5(cluster.address(2), "slow");
     paused_subscriber.subscribe_to("slow", QoS::AtLeastOnce);
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
-    cluster.replicants[2].node.pause();
+    cluster.replicants[2].pause();
     let flood_thread = std::thread::spawn(move || {
         // 40 MiB in total: several times what the queue for forwarding to the paused node and the
         // socket buffers can hold.
@@ -397,7 +385,7 @@ pub(crate) fn replicant_pause(cluster: &TwoTierCluster) {
     // Marking the paused node down would have unblocked the flood. The flood is still blocked, so
     // the other clients did not have to wait for that node's lease to expire.
     assert!(!flood_thread.is_finished());
-    cluster.replicants[2].node.resume();
+    cluster.replicants[2].resume();
     for _ in 0..FLOOD_MESSAGES {
         let received = paused_subscriber.receive();
         paused_subscriber.acknowledge(&received.as_publish());
@@ -453,7 +441,7 @@ fn expect_all_shared_messages(member: &mut Client) {
 /// Kills a replicant. Publishers to its clients wait until the cluster marks it down; other
 /// publishers do not. Its clients can reconnect elsewhere, and each of their wills is published
 /// once.
-pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
+pub(crate) fn replicant_crash(cluster: &mut Cluster) {
     let mut victim_subscriber = connect_v5(cluster.address(2), "victim");
     victim_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
     let mut will_watcher = connect_v5(cluster.address(0), "will-watcher");
@@ -469,14 +457,14 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
     let max_waits = under_traffic(cluster, &[0, 1], |cluster| {
         // Pause the node before killing it, so that its subscriber is assigned a share of the
         // `work` messages but acknowledges none.
-        cluster.replicants[2].node.pause();
+        cluster.replicants[2].pause();
         for number in 1..=SHARED_MESSAGES {
             let payload = number.to_be_bytes();
             let mut publish = message("work", QoS::AtLeastOnce, &payload);
             publish.packet_id = Some(to_packet_id(number));
             work_publisher.send(&Packet::Publish(publish));
         }
-        cluster.replicants[2].node.kill();
+        cluster.replicants[2].kill();
         // When a client reconnects elsewhere, the will of its previous connection is published.
         let reconnected = connect_with_will(cluster.address(1), "returns");
         expect_will(&mut will_watcher, "will/returns");
@@ -488,7 +476,7 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
         publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"?"));
         let elapsed = start.elapsed();
         println!("the node was marked down after {elapsed:?}");
-        let admin = cluster.replicants[0].node.admin_client();
+        let admin = cluster.replicants[0].admin_client();
         // Check that no route is left for the topic. The page size is arbitrary.
         let page_request = PageRequest {
             from: None,
@@ -508,17 +496,17 @@ pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster) {
     });
     drop(will_clients);
     println!("a replicant was killed: {max_waits:?}");
-    cluster.replicants[2].node.start();
+    cluster.replicants[2].start();
     cluster.replicants[2].wait_ready();
     // Restart with an empty data directory, like a container without a volume.
-    let node = &mut cluster.replicants[2].node;
+    let node = &mut cluster.replicants[2];
     node.kill();
     std::fs::remove_dir_all(&node.dir).unwrap();
     node.start();
     cluster.replicants[2].wait_ready();
     wait_until("the replicant is listed exactly once", || {
-        let status = cluster.cores.nodes[0].status()?;
-        let name = &cluster.replicants[2].node.name;
+        let status = cluster.cores[0].status()?;
+        let name = &cluster.replicants[2].name;
         let count = status
             .nodes
             .iter()

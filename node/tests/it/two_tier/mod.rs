@@ -3,7 +3,7 @@
 //! partitions. A replicant that cannot renew its lease (its time-limited permission to serve) with
 //! the cores is *fenced*: it stops acknowledging messages.
 //!
-//! - `fixture`, `failover_clients`, `udp_proxy`: the cluster, clients and network under test.
+//! - `failover_clients`, `udp_proxy`: the clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
 //! - `routing`, `sessions`, `faults`, `partitions`, `admin_api`: scenarios that this file runs.
 //! - `rejected_replicants`, `shared_strategies`: self-contained tests.
@@ -15,7 +15,6 @@
 mod admin_api;
 mod failover_clients;
 mod faults;
-pub(crate) mod fixture;
 mod partitions;
 mod rejected_replicants;
 mod routing;
@@ -28,10 +27,10 @@ mod udp_proxy;
 
 use std::time::Duration;
 
-use fixture::TwoTierCluster;
 use partitions::Partition;
 use quorate_faults::LoopDisk;
 
+use crate::support::cluster::Cluster;
 use crate::support::load::{exclusive_cpu_if_full, quick_or_full};
 
 /// Indexes of the replicants that the session scenarios connect their clients to.
@@ -39,10 +38,10 @@ const SUBSCRIBER_NODE: usize = 0;
 const PUBLISHER_NODE: usize = 2;
 
 /// Runs `scenario` on three cores and three replicants with default timeouts.
-fn with_cluster(scenario: impl FnOnce(&mut TwoTierCluster)) {
+fn with_cluster(scenario: impl FnOnce(&mut Cluster)) {
     let _cpu_guard = exclusive_cpu_if_full();
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = TwoTierCluster::start(dir.path(), 3, 3);
+    let mut cluster = Cluster::start(dir.path(), 3, 3);
     scenario(&mut cluster);
 }
 
@@ -72,8 +71,8 @@ fn shared_subscriptions_span_nodes() {
 #[test]
 fn traffic_survives_a_core_crash() {
     with_cluster(|cluster| {
-        faults::core_crash(cluster, |cluster| cluster.cores.follower_index());
-        faults::core_crash(cluster, |cluster| cluster.cores.leader_index());
+        faults::core_crash(cluster, |cluster| cluster.follower_index());
+        faults::core_crash(cluster, |cluster| cluster.leader_index());
         // A replicant's upstream is the core from which it replicates the state.
         faults::core_crash(cluster, faults::upstream_of_first_replicant);
     });
@@ -178,7 +177,7 @@ fn shared_subscriptions_survive_a_replicant_crash() {
     with_cluster(|cluster| {
         sessions::check_shared_subscription(cluster, "member", None, |cluster| {
             // Each replicant serves one member of the shared subscription.
-            cluster.replicants[0].node.kill();
+            cluster.replicants[0].kill();
         });
     });
 }
@@ -187,11 +186,11 @@ fn shared_subscriptions_survive_a_replicant_crash() {
 fn shared_subscriptions_survive_a_leader_crash() {
     with_cluster(|cluster| {
         sessions::check_shared_subscription(cluster, "leader-crash", None, |cluster| {
-            let leader = cluster.cores.leader_index();
-            cluster.cores.nodes[leader].kill();
-            cluster.cores.nodes[leader].start();
+            let leader = cluster.leader_index();
+            cluster.cores[leader].kill();
+            cluster.cores[leader].start();
         });
-        cluster.cores.wait_healthy();
+        cluster.wait_healthy();
     });
 }
 
@@ -200,7 +199,7 @@ fn shared_subscriptions_survive_a_leader_crash() {
 #[ignore = "mounts a file system, which needs root; .ci/full disk"]
 fn sessions_survive_cluster_power_loss() {
     let mut disk = LoopDisk::new().unwrap();
-    let mut cluster = TwoTierCluster::start(&disk.mount_point(), 3, 3);
+    let mut cluster = Cluster::start(&disk.mount_point(), 3, 3);
     for round in 1..=10 {
         let name = format!("power{round}");
         sessions::full_cluster_crash(&mut cluster, &name, Some(&mut disk));
@@ -208,8 +207,8 @@ fn sessions_survive_cluster_power_loss() {
     cluster
         .replicants
         .iter_mut()
-        .for_each(|replicant| replicant.node.kill());
-    cluster.cores.nodes.iter_mut().for_each(|core| core.kill());
+        .for_each(|replicant| replicant.kill());
+    cluster.cores.iter_mut().for_each(|core| core.kill());
 }
 
 #[test]

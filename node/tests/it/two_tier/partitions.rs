@@ -6,7 +6,7 @@
 //! have expired, the replicant is *fenced*: it stops acknowledging messages.
 //! To *redirect* a client is to disconnect it with the reason code Use Another Server.
 //!
-//! `TwoTierCluster::start` takes the number of cores, then the number of replicants.
+//! `Cluster::start` takes the number of cores, then the number of replicants.
 //! `cluster.address(n)` is the MQTT address of replicant `n`. A `UdpProxy` forwards cluster traffic
 //! to a node; `set_passing` sets whether it passes requests, and whether it passes responses.
 
@@ -17,29 +17,29 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 
 use super::faults::{under_traffic, wait_fenced};
-use super::fixture::{TwoTierCluster, connect_v5};
 use super::udp_proxy::UdpProxy;
-use crate::client::message;
+use crate::support::client::{connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::wait::{holds_for, wait_until};
 
 /// Two replicants can reach the cores but not each other, so a core relays their messages.
 pub(crate) fn core_relays_across_broken_link(dir: &Path) {
-    let mut cluster = TwoTierCluster::start(dir, 3, 1);
+    let mut cluster = Cluster::start(dir, 3, 1);
     let mut pair = [
         cluster.new_replicant(dir, "east"),
         cluster.new_replicant(dir, "west"),
     ];
     let proxies = pair
         .each_ref()
-        .map(|replicant| UdpProxy::start(replicant.node.transport_port));
+        .map(|replicant| UdpProxy::start(replicant.transport_port));
     // `transport.dial` overrides the address at which a node reaches the named node.
     for (from, to) in [(0, 1), (1, 0)] {
-        let (name, proxy_address) = (pair[to].node.name.clone(), proxies[to].address);
+        let (name, proxy_address) = (pair[to].name.clone(), proxies[to].address);
         let dial_setting = format!("transport.dial.\"{name}\"={proxy_address}");
-        pair[from].node.settings.push(dial_setting);
+        pair[from].settings.push(dial_setting);
     }
     for replicant in pair {
-        cluster.add(replicant);
+        cluster.add_replicant(replicant);
     }
     // For the proxy in front of each replicant: whether requests pass, and whether responses pass.
     let symmetric = [(false, false), (false, false)];
@@ -81,26 +81,26 @@ pub(crate) fn core_relays_across_broken_link(dir: &Path) {
 }
 
 /// The number of peers that are reached through a core, summed over all replicants.
-fn relayed_peer_count(cluster: &TwoTierCluster) -> u64 {
+fn relayed_peer_count(cluster: &Cluster) -> u64 {
     let replicants = cluster.replicants.iter();
     replicants
-        .map(|replicant| replicant.node.metric("quorate_relayed_peers"))
+        .map(|replicant| replicant.metric("quorate_relayed_peers"))
         .sum()
 }
 
 /// With all cores down, a replicant keeps its clients, because no other node could serve them
 /// better. Once it cannot reach any other replicant either, it redirects them.
 pub(crate) fn replicant_redirects_only_when_fully_isolated(dir: &Path) {
-    let mut cluster = TwoTierCluster::start(dir, 3, 0);
+    let mut cluster = Cluster::start(dir, 3, 0);
     for name in ["north", "south", "isolated"] {
         let mut replicant = cluster.new_replicant(dir, name);
         // How long a fenced replicant keeps its clients before it may redirect them.
         let grace_setting = "cluster.isolation_grace=1s".to_owned();
-        replicant.node.settings.push(grace_setting);
-        cluster.add(replicant);
+        replicant.settings.push(grace_setting);
+        cluster.add_replicant(replicant);
     }
     let mut local_client = connect_v5(cluster.address(2), "stays");
-    for core in &mut cluster.cores.nodes {
+    for core in &mut cluster.cores {
         core.kill();
     }
     wait_fenced(&cluster);
@@ -109,26 +109,26 @@ pub(crate) fn replicant_redirects_only_when_fully_isolated(dir: &Path) {
         local_client.expect_nothing_pending();
     });
     for other in &mut cluster.replicants[..2] {
-        other.node.kill();
+        other.kill();
     }
     local_client.expect_disconnect(ReasonCode::UseAnotherServer);
     // Shutdown must succeed although no core is left to record the client's disconnect.
-    assert!(cluster.replicants[2].node.terminate().success());
+    assert!(cluster.replicants[2].terminate().success());
 }
 
 /// With `cluster.isolation=serve`, a replicant keeps serving after its lease has expired.
 pub(crate) fn replicant_serves_without_lease(dir: &Path) {
-    let mut cluster = TwoTierCluster::start(dir, 1, 0);
+    let mut cluster = Cluster::start(dir, 1, 0);
     let mut replicant = cluster.new_replicant(dir, "rep1");
     let serve_setting = "cluster.isolation=serve".to_owned();
-    replicant.node.settings.push(serve_setting);
-    cluster.add(replicant);
+    replicant.settings.push(serve_setting);
+    cluster.add_replicant(replicant);
     let [mut subscriber, mut publisher] =
         ["subscriber", "publisher"].map(|id| connect_v5(cluster.address(0), id));
     subscriber.subscribe_to("news", QoS::AtLeastOnce);
-    cluster.cores.nodes[0].kill();
+    cluster.cores[0].kill();
     wait_until("the lease expires", || {
-        let ready = cluster.replicants[0].node.metric("quorate_replicant_ready");
+        let ready = cluster.replicants[0].metric("quorate_replicant_ready");
         (ready == 0)
             .then_some(())
             .ok_or("the lease is still valid".to_owned())
@@ -150,20 +150,20 @@ pub(crate) enum Partition {
 /// redirects the clients. It redirects them even if it still reaches other replicants, because
 /// those replicants can serve them.
 pub(crate) fn partitioned_replicant_is_fenced(dir: &Path, partition: Partition) {
-    let mut cluster = TwoTierCluster::start(dir, 1, 1);
+    let mut cluster = Cluster::start(dir, 1, 1);
     let mut isolated = cluster.new_replicant(dir, "isolated");
-    let [core, other] = [&cluster.cores.nodes[0], &cluster.replicants[0].node];
+    let [core, other] = [&cluster.cores[0], &cluster.replicants[0]];
     // The first proxy carries connections to the isolated replicant. The other two carry its
     // connections to the core and to the other replicant.
-    let proxies = [&isolated.node, core, other].map(|node| UdpProxy::start(node.transport_port));
+    let proxies = [&isolated, core, other].map(|node| UdpProxy::start(node.transport_port));
     let settings = [
         format!("transport.advertise={}", proxies[0].address),
         format!("transport.dial.\"{}\"={}", core.name, proxies[1].address),
         format!("transport.dial.\"{}\"={}", other.name, proxies[2].address),
         "cluster.isolation_grace=1s".to_owned(),
     ];
-    isolated.node.settings.extend(settings);
-    cluster.add(isolated);
+    isolated.settings.extend(settings);
+    cluster.add_replicant(isolated);
     let [mut local_client, mut old_connection] =
         ["stays", "moves"].map(|id| connect_v5(cluster.address(1), id));
     let start = Instant::now();
@@ -180,7 +180,7 @@ pub(crate) fn partitioned_replicant_is_fenced(dir: &Path, partition: Partition) 
         start.elapsed()
     );
     wait_until("the replicant is fenced", || {
-        let ready = cluster.replicants[1].node.metric("quorate_replicant_ready");
+        let ready = cluster.replicants[1].metric("quorate_replicant_ready");
         (ready == 0).then_some(()).ok_or("still ready".to_owned())
     });
     let elapsed = start.elapsed();

@@ -12,7 +12,6 @@ use quorate_admin::api::TokenRole;
 
 use crate::support::assertions::{EXIT_CONFIG, assert_refused};
 use crate::support::node::Node;
-use crate::support::ports::free_port;
 use crate::support::wait::wait_until;
 
 #[test]
@@ -152,14 +151,8 @@ fn replicant_token(core: &Node) -> String {
 
 /// Configures, but does not start, a replicant that knows only the address of `core`.
 fn replicant_for(dir: &Path, name: &str, core: &Node, token: &str) -> Node {
-    let mut node = Node::new(dir, name);
-    node.settings = vec![
-        "node.roles=replicant".to_owned(),
-        format!("node.token={token}"),
-        "cluster.discovery_strategy=static".to_owned(),
-        format!("cluster.static.seeds={}", core.core_address()),
-        format!("listeners.tcp.default.bind=127.0.0.1:{}", free_port()),
-    ];
+    let mut node = Node::replicant(dir, name, &core.core_address(), token);
+    node.listen_mqtt();
     node
 }
 

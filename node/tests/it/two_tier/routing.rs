@@ -1,7 +1,7 @@
 //! Message routing scenarios: clients connected to different nodes of a cluster must behave as if
 //! they were connected to a single broker.
 //!
-//! A `TwoTierCluster` consists of cores (Raft members) and replicants, the nodes that serve MQTT
+//! A `Cluster` consists of cores (Raft members) and replicants, the nodes that serve MQTT
 //! clients. The scenarios need three replicants; `cluster.address(n)` is the MQTT address of
 //! replicant `n`. `Client::publish` waits for the acknowledgement of a QoS 1 or 2 message.
 
@@ -13,8 +13,8 @@ use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::fixture::{TwoTierCluster, connect_v5};
-use crate::client::{Client, message};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
 use crate::support::wait::wait_until;
 
@@ -25,7 +25,7 @@ fn message_count() -> u32 {
     quick_or_full(20, 200)
 }
 
-pub(crate) fn delivery_between_every_node_pair(cluster: &TwoTierCluster) {
+pub(crate) fn delivery_between_every_node_pair(cluster: &Cluster) {
     let node_count = cluster.replicants.len();
     for to in 0..node_count {
         for from in 0..node_count {
@@ -50,7 +50,7 @@ pub(crate) fn delivery_between_every_node_pair(cluster: &TwoTierCluster) {
 }
 
 /// A message published on another node after the SUBACK reaches the subscriber.
-pub(crate) fn subscription_is_visible_after_suback(cluster: &TwoTierCluster, total_rounds: u32) {
+pub(crate) fn subscription_is_visible_after_suback(cluster: &Cluster, total_rounds: u32) {
     const CLIENTS: u32 = 40;
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
@@ -77,7 +77,7 @@ pub(crate) fn subscription_is_visible_after_suback(cluster: &TwoTierCluster, tot
     });
 }
 
-pub(crate) fn puback_reports_no_matching_subscribers(cluster: &TwoTierCluster) {
+pub(crate) fn puback_reports_no_matching_subscribers(cluster: &Cluster) {
     let mut publisher = connect_v5(cluster.address(0), "no-match");
     publisher.send(&Packet::Publish(message(
         "unsubscribed",
@@ -90,7 +90,7 @@ pub(crate) fn puback_reports_no_matching_subscribers(cluster: &TwoTierCluster) {
     }
 }
 
-pub(crate) fn retained_message_is_visible_on_every_node(cluster: &TwoTierCluster) {
+pub(crate) fn retained_message_is_visible_on_every_node(cluster: &Cluster) {
     let mut publisher = connect_v5(cluster.address(0), "retainer");
     let mut retained = message("retained/here", QoS::AtLeastOnce, b"first");
     retained.retain = true;
@@ -107,7 +107,7 @@ pub(crate) fn retained_message_is_visible_on_every_node(cluster: &TwoTierCluster
 }
 
 /// With a group member and a publisher on every node, each message is delivered exactly once.
-pub(crate) fn shared_subscription_delivers_once(cluster: &TwoTierCluster) {
+pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
     const TOTAL: usize = 300;
     let node_count = cluster.replicants.len();
     let mut members: Vec<Client> = (0..node_count)
@@ -158,7 +158,7 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &TwoTierCluster) {
 
 /// Messages of a shared subscription skip an offline member, and those that a departing member has
 /// not acknowledged are redelivered to a member on another node.
-pub(crate) fn shared_subscription_skips_offline_members(cluster: &TwoTierCluster) {
+pub(crate) fn shared_subscription_skips_offline_members(cluster: &Cluster) {
     const TOTAL: u16 = 60;
     let mut members =
         [0, 1].map(|node| connect_v5(cluster.address(node), &format!("worker{node}")));
@@ -195,7 +195,7 @@ pub(crate) fn shared_subscription_skips_offline_members(cluster: &TwoTierCluster
 
 /// When a node shuts down, the messages that its group members have not acknowledged are
 /// redelivered to a member on another node.
-pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoTierCluster) {
+pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut Cluster) {
     const TOTAL: u16 = 300;
     const DEPARTING_MEMBERS: usize = 6;
     let mut remaining_member = connect_v5(cluster.address(0), "stays");
@@ -224,7 +224,7 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
             }
         }
     });
-    assert!(cluster.replicants[2].node.terminate().success());
+    assert!(cluster.replicants[2].terminate().success());
     drain_thread.join().unwrap();
     let mut payloads = BTreeSet::new();
     while payloads.len() < usize::from(TOTAL) {
@@ -234,12 +234,12 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut TwoT
         remaining_member.acknowledge(&publish);
     }
     // Restart the node, because scenarios share the cluster.
-    cluster.replicants[2].node.start();
+    cluster.replicants[2].start();
     cluster.replicants[2].wait_ready();
 }
 
 /// When a client ID connects to another node, the first node disconnects the old connection.
-pub(crate) fn takeover_across_nodes(cluster: &TwoTierCluster) {
+pub(crate) fn takeover_across_nodes(cluster: &Cluster) {
     for number in 0..20 {
         let id = format!("mover{number}");
         let mut old_connection = connect_v5(cluster.address(number % 3), &id);
@@ -256,7 +256,7 @@ pub(crate) fn takeover_across_nodes(cluster: &TwoTierCluster) {
 }
 
 /// An MQTT 3.1.1 subscriber receives a message from an MQTT 5.0 publisher on another node.
-pub(crate) fn delivery_from_v5_to_v3(cluster: &TwoTierCluster) {
+pub(crate) fn delivery_from_v5_to_v3(cluster: &Cluster) {
     let mut v3_subscriber = Client::open(cluster.address(0), Version::V3_1_1);
     v3_subscriber.connect(&Connect::new(Version::V3_1_1, "old"));
     v3_subscriber.subscribe(&[("old/#", SubscriptionOptions::from_qos(QoS::ExactlyOnce))]);

@@ -19,8 +19,8 @@ use quorate_mqtt::version::Version;
 use super::failover_clients::{
     END_MARKER, ReceivedNumbers, SCENARIO_TIMEOUT, Subscriber, SubscriberReport, publish_sequence,
 };
-use super::fixture::{TwoTierCluster, connect_v5};
-use crate::client::{Client, message};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
 use crate::support::wait::wait_until;
 
@@ -51,7 +51,7 @@ fn wait_for_traffic(numbers: &Mutex<ReceivedNumbers>) {
 
 /// Returns three lists of the replicants' addresses, each starting at a different replicant. A
 /// client connects to the first address of its list and fails over to the following ones.
-fn failover_orders(cluster: &TwoTierCluster) -> [Vec<SocketAddr>; 3] {
+fn failover_orders(cluster: &Cluster) -> [Vec<SocketAddr>; 3] {
     [0, 1, 2].map(|first| {
         (first..first + 3)
             .map(|index| cluster.address(index % 3))
@@ -66,20 +66,20 @@ fn failover_orders(cluster: &TwoTierCluster) -> [Vec<SocketAddr>; 3] {
 /// `name` goes into the topics and client IDs. With `reconnect_interval`, the subscriber also moves
 /// to the next replicant that often.
 pub(crate) fn check_session(
-    cluster: &mut TwoTierCluster,
+    cluster: &mut Cluster,
     name: &str,
     reconnect_interval: Option<Duration>,
-    fault: impl FnOnce(&mut TwoTierCluster),
+    fault: impl FnOnce(&mut Cluster),
 ) {
     check_session_with_count(message_count(), cluster, name, reconnect_interval, fault);
 }
 
 fn check_session_with_count(
     count: u32,
-    cluster: &mut TwoTierCluster,
+    cluster: &mut Cluster,
     name: &str,
     reconnect_interval: Option<Duration>,
-    fault: impl FnOnce(&mut TwoTierCluster),
+    fault: impl FnOnce(&mut Cluster),
 ) {
     let [subscriber_nodes, qos1_nodes, qos2_nodes] = failover_orders(cluster);
     let report = std::thread::scope(|scope| {
@@ -139,10 +139,10 @@ fn check_session_with_count(
 /// must reach at least one member. The members themselves check this: each runs until
 /// `group_received_all` is true, and panics if that takes too long.
 pub(crate) fn check_shared_subscription(
-    cluster: &mut TwoTierCluster,
+    cluster: &mut Cluster,
     name: &str,
     reconnect_interval: Option<Duration>,
-    fault: impl FnOnce(&mut TwoTierCluster),
+    fault: impl FnOnce(&mut Cluster),
 ) {
     let orders = failover_orders(cluster);
     let numbers = Arc::<Mutex<ReceivedNumbers>>::default();
@@ -194,7 +194,7 @@ fn is_complete(numbers: &[u32], count: u32) -> bool {
 
 /// One group member never acknowledges its messages. Another member on the same node receives the
 /// rest, and also gets the unacknowledged ones once the stalled member disconnects.
-pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
+pub(crate) fn stalled_member_does_not_block_group(cluster: &Cluster) {
     let (name, node) = ("stalled", [cluster.address(0)]);
     let mut stalled_member = connect_persistent(node[0], "stalled-member");
     stalled_member.subscribe_to(&format!("$share/group/{name}/+"), QoS::AtLeastOnce);
@@ -228,34 +228,30 @@ pub(crate) fn stalled_member_does_not_block_group(cluster: &TwoTierCluster) {
 }
 
 /// Kills the replicant at index `victim` mid-stream, and restarts it only after the check.
-pub(crate) fn replicant_crash(cluster: &mut TwoTierCluster, name: &str, victim: usize) {
+pub(crate) fn replicant_crash(cluster: &mut Cluster, name: &str, victim: usize) {
     check_session(cluster, name, None, |cluster| {
-        cluster.replicants[victim].node.kill();
+        cluster.replicants[victim].kill();
     });
-    cluster.replicants[victim].node.start();
+    cluster.replicants[victim].start();
     cluster.replicants[victim].wait_ready();
 }
 
 /// Kills the cores at the indexes in `victims` mid-stream, and restarts them at once.
-pub(crate) fn core_crash(cluster: &mut TwoTierCluster, name: &str, victims: &[usize]) {
+pub(crate) fn core_crash(cluster: &mut Cluster, name: &str, victims: &[usize]) {
     check_session(cluster, name, None, |cluster| {
         for victim in victims {
-            cluster.cores.nodes[*victim].kill();
+            cluster.cores[*victim].kill();
         }
         for victim in victims {
-            cluster.cores.nodes[*victim].start();
+            cluster.cores[*victim].start();
         }
-        cluster.cores.wait_healthy();
+        cluster.wait_healthy();
     });
 }
 
 /// Kills and restarts every node. With `disk`, the nodes' file system also loses power, which
 /// discards all unsynced writes.
-pub(crate) fn full_cluster_crash(
-    cluster: &mut TwoTierCluster,
-    name: &str,
-    disk: Option<&mut LoopDisk>,
-) {
+pub(crate) fn full_cluster_crash(cluster: &mut Cluster, name: &str, disk: Option<&mut LoopDisk>) {
     let count = if disk.is_some() {
         quick_or_full(200, REDUCED_MESSAGE_COUNT)
     } else {
@@ -265,18 +261,15 @@ pub(crate) fn full_cluster_crash(
         if let Some(disk) = &disk {
             disk.cut_power().unwrap();
         }
-        let cores = cluster.cores.nodes.iter_mut();
-        let replicants = cluster
-            .replicants
-            .iter_mut()
-            .map(|replicant| &mut replicant.node);
+        let cores = cluster.cores.iter_mut();
+        let replicants = cluster.replicants.iter_mut();
         let mut all_nodes: Vec<_> = cores.chain(replicants).collect();
         all_nodes.iter_mut().for_each(|node| node.kill());
         if let Some(disk) = disk {
             disk.remount().unwrap();
         }
         all_nodes.iter_mut().for_each(|node| node.start());
-        cluster.cores.wait_healthy();
+        cluster.wait_healthy();
     });
     for replicant in &cluster.replicants {
         replicant.wait_ready();
@@ -285,18 +278,18 @@ pub(crate) fn full_cluster_crash(
 
 /// Pauses the subscriber's replicant until the leader has marked it down, by which time its clients
 /// have moved to other nodes.
-pub(crate) fn replicant_pause(cluster: &mut TwoTierCluster) {
+pub(crate) fn replicant_pause(cluster: &mut Cluster) {
     check_session(cluster, "paused", None, |cluster| {
-        cluster.replicants[0].node.pause();
+        cluster.replicants[0].pause();
         wait_until("the leader marks the paused node down", || {
-            let name = &cluster.replicants[0].node.name;
-            let history = cluster.cores.nodes[0].history();
+            let name = &cluster.replicants[0].name;
+            let history = cluster.cores[0].history();
             let is_down = history
                 .iter()
                 .any(|entry| entry.event.starts_with(&format!("{name} went down")));
             is_down.then_some(()).ok_or(format!("{history:?}"))
         });
-        cluster.replicants[0].node.resume();
+        cluster.replicants[0].resume();
     });
     cluster.replicants[0].wait_ready();
 }
@@ -311,7 +304,7 @@ fn connect_persistent(node: SocketAddr, id: &str) -> Client {
 
 /// Short-lived publishers on different nodes publish one after another, like a shell loop. An
 /// offline session must receive their messages in that order.
-pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &TwoTierCluster) {
+pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &Cluster) {
     let mut subscriber = connect_persistent(cluster.address(0), "offline");
     subscriber.subscribe_to("loop", QoS::AtLeastOnce);
     subscriber.disconnect();

@@ -12,9 +12,9 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::client::{Client, message};
+use crate::support::client::{Client, connect_v5, message};
+use crate::support::cluster::Cluster;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::{TwoTierCluster, connect_v5};
 
 const NODES: usize = 3;
 /// The members of the shared subscription: two on each of two nodes. If the broker used the same
@@ -42,12 +42,12 @@ fn sticky_uses_one_member() {
 fn check_strategy(strategy: &str, expected_members: usize) {
     let dir = tempfile::tempdir().unwrap();
     // Start one core and no replicants yet, because they need an extra setting.
-    let mut cluster = TwoTierCluster::start(dir.path(), 1, 0);
+    let mut cluster = Cluster::start(dir.path(), 1, 0);
     for node in 0..NODES {
         let mut replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
         let setting = format!("mqtt.shared_subscription_strategy={strategy}");
-        replicant.node.settings.push(setting);
-        cluster.add(replicant);
+        replicant.settings.push(setting);
+        cluster.add_replicant(replicant);
     }
     // For clean sessions, nodes forward messages directly. For persistent ones, messages go through
     // the message log, a replicated store on the core that the members' nodes read.
@@ -87,7 +87,7 @@ fn check_strategy(strategy: &str, expected_members: usize) {
 
 /// Each publisher connects to every node in turn and publishes one message there. Each has its own
 /// client ID and topic.
-fn publish_from_every_node(cluster: &TwoTierCluster, prefix: &str) {
+fn publish_from_every_node(cluster: &Cluster, prefix: &str) {
     for node in 0..NODES {
         for number in 0..PUBLISHERS {
             let mut publisher = connect_v5(cluster.address(node), &format!("publisher{number}"));

@@ -1,7 +1,5 @@
-//! Test fixtures: in-process nodes that run the real node-to-node transport (QUIC with mutual TLS)
+//! In-process nodes that run the real node-to-node transport (QUIC with mutual TLS)
 //! on loopback sockets.
-
-#![allow(dead_code)]
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -19,13 +17,13 @@ use quorate_transport::{
     TransportParts,
 };
 
-pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 
 /// Timeout for operations that are expected to complete; it only guards against a hang.
-pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+pub const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Timeouts long enough that a busy machine is not mistaken for a dead peer.
-pub(crate) fn test_config() -> TransportConfig {
+pub fn test_config() -> TransportConfig {
     let mut config = TransportConfig::default();
     config.timing.idle_timeout = 10 * SECOND;
     config.timing.dial_timeout = 10 * SECOND;
@@ -37,7 +35,7 @@ pub(crate) fn test_config() -> TransportConfig {
 
 /// Echoes requests that start with `<`. Responds to all others with the caller's name, the service
 /// and the request length.
-pub(crate) struct Echo;
+pub struct Echo;
 
 impl Serve for Echo {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
@@ -55,49 +53,49 @@ impl Serve for Echo {
     }
 }
 
-pub(crate) fn now() -> Timestamp {
+pub fn now() -> Timestamp {
     let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     Timestamp::new(since_epoch.unwrap().as_millis() as u64)
 }
 
 /// Creates a certificate authority with serial number 1 for the cluster with ID `cluster`.
-pub(crate) fn new_ca(cluster: u128) -> CertificateAuthority {
+pub fn new_ca(cluster: u128) -> CertificateAuthority {
     CertificateAuthority::generate(ClusterId::new(cluster), 1, now()).unwrap()
 }
 
 /// The settings from which a test node is started.
-pub(crate) struct NodeBuilder<'a> {
-    pub(crate) id: u64,
-    pub(crate) cluster: u128,
+pub struct NodeBuilder<'a> {
+    pub id: u64,
+    pub cluster: u128,
     /// The node's restart counter. Peers refuse a value below the latest that they know.
-    pub(crate) incarnation: u64,
-    pub(crate) roles: Roles,
-    pub(crate) ca: &'a CertificateAuthority,
-    pub(crate) config: TransportConfig,
-    pub(crate) socket: Option<UdpSocket>,
+    pub incarnation: u64,
+    pub roles: Roles,
+    pub ca: &'a CertificateAuthority,
+    pub config: TransportConfig,
+    pub socket: Option<UdpSocket>,
     /// A private key in PKCS #8 form to reuse. A new one is generated if `None`.
-    pub(crate) key: Option<Vec<u8>>,
+    pub key: Option<Vec<u8>>,
     /// Alters the node's handshake message after its certificate has been issued.
-    pub(crate) modify_hello: fn(&mut Hello),
+    pub modify_hello: fn(&mut Hello),
     /// Answers the requests that the node receives.
-    pub(crate) handler: Arc<dyn Serve>,
+    pub handler: Arc<dyn Serve>,
 }
 
-pub(crate) struct Node {
-    pub(crate) id: NodeId,
-    pub(crate) address: String,
-    pub(crate) transport: Transport,
+pub struct Node {
+    pub id: NodeId,
+    pub address: String,
+    pub transport: Transport,
     /// The names and addresses of the peers that this node knows.
-    pub(crate) directory: Arc<PeerDirectory>,
-    pub(crate) key: Vec<u8>,
+    pub directory: Arc<PeerDirectory>,
+    pub key: Vec<u8>,
 }
 
-pub(crate) fn node_name(id: u64) -> NodeName {
+pub fn node_name(id: u64) -> NodeName {
     NodeName::new(format!("node{id}@127.0.0.1")).unwrap()
 }
 
 impl<'a> NodeBuilder<'a> {
-    pub(crate) fn new(id: u64, ca: &'a CertificateAuthority) -> Self {
+    pub fn new(id: u64, ca: &'a CertificateAuthority) -> Self {
         Self {
             id,
             cluster: 1,
@@ -112,7 +110,7 @@ impl<'a> NodeBuilder<'a> {
         }
     }
 
-    pub(crate) fn start(self) -> Node {
+    pub fn start(self) -> Node {
         let socket = self.socket;
         let socket = socket.unwrap_or_else(|| UdpSocket::bind("127.0.0.1:0").unwrap());
         let address = socket.local_addr().unwrap().to_string();
@@ -165,13 +163,13 @@ impl<'a> NodeBuilder<'a> {
 
 impl Node {
     /// Adds `other` to this node's peer directory.
-    pub(crate) fn add_peer(&self, other: &Node) {
+    pub fn add_peer(&self, other: &Node) {
         self.add_peer_at(other, &other.address);
     }
 
     /// Like `add_peer`, with a different address. The entry has incarnation 0, so that no
     /// incarnation of `other` counts as stale.
-    pub(crate) fn add_peer_at(&self, other: &Node, address: &str) {
+    pub fn add_peer_at(&self, other: &Node, address: &str) {
         let addresses = vec![address.to_owned()];
         let name = node_name(other.id.get());
         self.directory
@@ -179,7 +177,7 @@ impl Node {
     }
 
     /// Sends a request of `request_len` bytes and returns the response as a string.
-    pub(crate) async fn call(
+    pub async fn call(
         &self,
         to: &Node,
         service: Service,
@@ -194,7 +192,7 @@ impl Node {
     }
 
     /// Makes a call that must fail and returns its error message.
-    pub(crate) async fn call_error(&self, to: &Node) -> String {
+    pub async fn call_error(&self, to: &Node) -> String {
         let error = self.call(to, Service::Control, 1).await.unwrap_err();
         error.to_string()
     }

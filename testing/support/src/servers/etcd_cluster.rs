@@ -2,13 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use quorate_faults::ports::free_port;
+use crate::ports::free_port;
+use crate::wait::wait_until;
 
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) struct EtcdCluster {
+pub struct EtcdCluster {
     members: Vec<Member>,
     /// Used both by the servers and by `etcdctl`.
     tls: Option<TlsFiles>,
@@ -16,12 +14,12 @@ pub(crate) struct EtcdCluster {
 }
 
 #[derive(Clone)]
-pub(crate) struct TlsFiles {
-    pub(crate) ca: PathBuf,
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
+pub struct TlsFiles {
+    pub ca: PathBuf,
+    pub cert: PathBuf,
+    pub key: PathBuf,
     /// Whether clients must present a certificate.
-    pub(crate) requires_client_cert: bool,
+    pub requires_client_cert: bool,
 }
 
 struct Member {
@@ -32,7 +30,7 @@ struct Member {
 }
 
 impl EtcdCluster {
-    pub(crate) fn start(size: usize, tls: Option<TlsFiles>) -> Self {
+    pub fn start(size: usize, tls: Option<TlsFiles>) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let member = |number| Member {
             dir: dir.path().join(format!("m{number}")),
@@ -49,12 +47,12 @@ impl EtcdCluster {
         cluster
     }
 
-    pub(crate) fn urls(&self) -> Vec<String> {
+    pub fn urls(&self) -> Vec<String> {
         let members = 0..self.members.len();
         members.map(|index| self.url(index)).collect()
     }
 
-    pub(crate) fn ports(&self) -> Vec<u16> {
+    pub fn ports(&self) -> Vec<u16> {
         self.members
             .iter()
             .map(|member| member.client_port)
@@ -67,35 +65,30 @@ impl EtcdCluster {
     }
 
     /// Starts every member that is not running and waits until all are healthy.
-    pub(crate) fn start_all(&mut self) {
+    pub fn start_all(&mut self) {
         for index in 0..self.members.len() {
             if self.members[index].child.is_none() {
                 self.members[index].child = Some(self.member_command(index).spawn().unwrap());
             }
         }
-        let deadline = Instant::now() + STARTUP_TIMEOUT;
-        while self.try_etcdctl(&["endpoint", "health"]).is_err() {
-            assert!(
-                Instant::now() < deadline,
-                "etcd did not become healthy in time"
-            );
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        wait_until("etcd is healthy", || {
+            self.try_etcdctl(&["endpoint", "health"])
+        });
     }
 
-    pub(crate) fn kill(&mut self, index: usize) {
+    pub fn kill(&mut self, index: usize) {
         if let Some(mut child) = self.members[index].child.take() {
             child.kill().unwrap();
             child.wait().unwrap();
         }
     }
 
-    pub(crate) fn kill_all(&mut self) {
+    pub fn kill_all(&mut self) {
         (0..self.members.len()).for_each(|index| self.kill(index));
     }
 
     /// Runs `etcdctl` and returns its standard output.
-    pub(crate) fn etcdctl(&self, arguments: &[&str]) -> String {
+    pub fn etcdctl(&self, arguments: &[&str]) -> String {
         self.try_etcdctl(arguments).unwrap()
     }
 

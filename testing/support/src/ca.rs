@@ -1,35 +1,39 @@
 //! A throwaway certificate authority that issues server and client certificates for one test.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_broker::{ClientCertificates, TlsConfig, TlsVersion};
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+};
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use tempfile::TempDir;
 
 /// Keeps `ca.pem`, `server.pem` and `server.key` in a temporary directory, deleted on drop.
-pub(crate) struct TestCa {
+pub struct TestCa {
     dir: TempDir,
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
 }
 
 /// A client certificate chain and its private key.
-pub(crate) struct ClientIdentity {
+pub struct ClientIdentity {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
 impl TestCa {
     /// Generates a CA and issues a first server certificate.
-    pub(crate) fn generate() -> Self {
+    pub fn generate() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Quorate test CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let certificate = params.self_signed(&key).unwrap();
         let ca = Self {
@@ -42,52 +46,60 @@ impl TestCa {
         ca
     }
 
-    /// Issues a new server certificate and key, overwriting `server.pem` and `server.key`.
-    pub(crate) fn issue_server_certificate(&self) {
-        let (chain, key) = self.issue("127.0.0.1");
-        fs::write(self.file_path("server.pem"), chain).unwrap();
-        fs::write(self.file_path("server.key"), key).unwrap();
+    /// Issues a new certificate for 127.0.0.1, overwriting `server.pem` and `server.key`.
+    pub fn issue_server_certificate(&self) -> CertificateDer<'static> {
+        // No Common Name: etcd's gateway rejects a client certificate that has one.
+        let (certificate, key) = self.issue("127.0.0.1", DnType::OrganizationName);
+        let [_, certificate_path, key_path] = self.files();
+        fs::write(certificate_path, certificate.pem()).unwrap();
+        fs::write(&key_path, key.serialize_pem()).unwrap();
+        // The node warns about private keys that other users can read.
+        fs::set_permissions(key_path, Permissions::from_mode(0o600)).unwrap();
+        certificate.der().clone()
     }
 
-    pub(crate) fn issue_client_identity(&self, name: &str) -> ClientIdentity {
-        let (chain, key) = self.issue(name);
+    pub fn issue_client_identity(&self, name: &str) -> ClientIdentity {
+        let (certificate, key) = self.issue(name, DnType::CommonName);
         ClientIdentity {
-            chain: CertificateDer::pem_slice_iter(chain.as_bytes())
-                .map(Result::unwrap)
-                .collect(),
-            key: PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap(),
+            chain: vec![certificate.der().clone()],
+            key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
         }
     }
 
-    /// Returns a new certificate for `name` and its private key, both PEM-encoded. The CA signs it
-    /// directly, so this one certificate is the whole chain.
-    fn issue(&self, name: &str) -> (String, String) {
+    /// `name` becomes the alternative name, and the subject's only attribute.
+    fn issue(&self, name: &str, attribute: DnType) -> (rcgen::Certificate, KeyPair) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(attribute, name);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        (certificate.pem(), key.serialize_pem())
+        (certificate, key)
     }
 
-    pub(crate) fn file_path(&self, name: &str) -> PathBuf {
+    pub fn file_path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub(crate) fn server_config(&self) -> TlsConfig {
-        TlsConfig {
-            cert: self.file_path("server.pem"),
-            key: self.file_path("server.key"),
-            min_version: TlsVersion::V1_2,
-            client_certificates: ClientCertificates::NotRequested,
-        }
+    /// The paths of the CA certificate, the server certificate and the server key.
+    pub fn files(&self) -> [PathBuf; 3] {
+        ["ca.pem", "server.pem", "server.key"].map(|name| self.file_path(name))
     }
 
-    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
+    /// The settings that make a listener, such as `tls.default`, present the server certificate.
+    pub fn listener_settings(&self, listener: &str) -> [String; 2] {
+        let [_, cert, key] = self.files();
+        [
+            format!("listeners.{listener}.cert={}", cert.display()),
+            format!("listeners.{listener}.key={}", key.display()),
+        ]
+    }
+
+    pub fn client_config(&self) -> Arc<ClientConfig> {
         self.client_config_with(rustls::DEFAULT_VERSIONS, None, &[])
     }
 
     /// Returns a TLS client configuration that trusts this CA.
-    pub(crate) fn client_config_with(
+    pub fn client_config_with(
         &self,
         versions: &[&'static SupportedProtocolVersion],
         identity: Option<ClientIdentity>,

@@ -3,20 +3,21 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use quorate_admin::api::{ClusterStatus, CreateTokenRequest, HistoryEvent, Phase, TokenRole};
+use quorate_admin::api::{
+    ClusterStatus, CreateTokenRequest, HistoryEvent, NodeState, Phase, TokenRole,
+};
 use quorate_admin::{AdminClient, ClientError};
+use quorate_faults::files::raise_open_file_limit;
 use rustix::process::Signal;
 
-use super::load::raise_open_file_limit;
-use super::ports::free_port;
-use super::wait::{WAIT_TIMEOUT, wait_until};
-use super::{block_on_timeout, signal};
-use crate::common::{CommandOutput, quorate, run_to_exit};
+use crate::command::{CommandOutput, quorate, run_to_exit, signal};
+use crate::ports::free_port;
+use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_until};
 
 /// Timeout for requests for the status, the token list and the HTTP endpoints. Other admin API
 /// requests use the longer `WAIT_TIMEOUT`.
@@ -24,39 +25,41 @@ const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR_S: u64 = 3_600;
 
 /// Setting that shortens the cluster's timeouts, so that tests run faster.
-pub(crate) const FAST_TIMING: &str = "cluster.timing=fast";
+pub const FAST_TIMING: &str = "cluster.timing=fast";
 
 /// The configuration of a node and, while it runs, its process. Dropping it kills the process, and
 /// prints the end of the log if the test is panicking.
-pub(crate) struct Node {
+pub struct Node {
     /// The full node name, as `NAME@HOST`.
-    pub(crate) name: String,
+    pub name: String,
     /// The data directory.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// The UDP port for traffic between nodes.
-    pub(crate) transport_port: u16,
+    pub transport_port: u16,
     /// The HTTP port that serves `/readyz` and `/metrics`.
-    pub(crate) admin_port: u16,
+    pub admin_port: u16,
     /// Additional `key=value` settings, each passed with `--set`. They override the name and
     /// addresses derived from the fields above.
-    pub(crate) settings: Vec<String>,
+    pub settings: Vec<String>,
     /// Name of the protocol step at which the process crashes: a variant of `FaultPoint` in
     /// `quorate_core`, such as `JoinAdmitted`. Takes effect at the next start.
-    pub(crate) crash_at: Option<&'static str>,
-    pub(crate) environment: Vec<(&'static str, String)>,
-    pub(crate) config_file: Option<PathBuf>,
+    pub crash_at: Option<&'static str>,
+    pub environment: Vec<(&'static str, String)>,
+    pub config_file: Option<PathBuf>,
     /// Linux network namespace to run in. `None` uses that of the test process.
-    pub(crate) namespace: Option<String>,
+    pub namespace: Option<String>,
     /// File to which the node's stderr is appended, across restarts.
-    pub(crate) log_path: PathBuf,
+    pub log_path: PathBuf,
+    mqtt_address: Option<SocketAddr>,
     child: Option<Child>,
 }
 
 impl Node {
     /// Configures a core (a Raft member) with free ports and a data directory under `base_dir`,
     /// without starting it.
-    pub(crate) fn new(base_dir: &Path, short_name: &str) -> Self {
-        raise_open_file_limit();
+    pub fn new(base_dir: &Path, short_name: &str) -> Self {
+        // Some systems refuse an unlimited soft limit; tests then adapt to the current one.
+        let _ = raise_open_file_limit();
         Self {
             name: format!("{short_name}@127.0.0.1"),
             dir: base_dir.join(short_name),
@@ -68,16 +71,52 @@ impl Node {
             config_file: None,
             namespace: None,
             log_path: base_dir.join(format!("{short_name}.log")),
+            mqtt_address: None,
             child: None,
         }
     }
 
     /// Starts a core and waits until it has formed a single-node cluster.
-    pub(crate) fn start_standalone(base_dir: &Path, short_name: &str) -> Self {
+    pub fn start_standalone(base_dir: &Path, short_name: &str) -> Self {
         let mut node = Self::new(base_dir, short_name);
         node.start();
         node.wait_until_member();
         node
+    }
+
+    /// Starts a single-node cluster with both roles, and waits until its MQTT listener is open.
+    pub fn start_serving(base_dir: &Path, short_name: &str, settings: Vec<String>) -> Self {
+        let mut node = Self::new(base_dir, short_name);
+        node.settings = settings;
+        node.listen_mqtt();
+        node.start();
+        node.wait_until_member();
+        wait_for_listener(node.mqtt_address());
+        node
+    }
+
+    /// Configures a replicant that joins through `seeds`, a comma-separated list of core addresses.
+    pub fn replicant(base_dir: &Path, short_name: &str, seeds: &str, token: &str) -> Self {
+        let mut node = Self::new(base_dir, short_name);
+        node.settings = vec![
+            "node.roles=replicant".to_owned(),
+            format!("node.token={token}"),
+            "cluster.discovery_strategy=static".to_owned(),
+            format!("cluster.static.seeds={seeds}"),
+        ];
+        node
+    }
+
+    /// Adds a setting that binds the default TCP listener to a free port.
+    pub fn listen_mqtt(&mut self) {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        self.settings
+            .push(format!("listeners.tcp.default.bind={address}"));
+        self.mqtt_address = Some(address);
+    }
+
+    pub fn mqtt_address(&self) -> SocketAddr {
+        self.mqtt_address.expect("the node has no MQTT listener")
     }
 
     fn command(&self) -> Command {
@@ -111,7 +150,7 @@ impl Node {
         command
     }
 
-    pub(crate) fn start(&mut self) {
+    pub fn start(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let log_file = OpenOptions::new()
             .create(true)
@@ -126,7 +165,7 @@ impl Node {
 
     /// Runs a node that is expected to fail at startup, and returns its exit code and output. If it
     /// starts after all, it exits at once because its stdin is empty, so the test does not hang.
-    pub(crate) fn start_expecting_failure(&self) -> CommandOutput {
+    pub fn start_expecting_failure(&self) -> CommandOutput {
         let mut command = self.command();
         command.arg("--until-stdin-closes");
         run_to_exit(command, "")
@@ -137,29 +176,29 @@ impl Node {
     }
 
     /// Kills the process with SIGKILL and waits for it to exit.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         let mut child = self.child.take().expect("the node is not running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
     /// Suspends the process with SIGSTOP.
-    pub(crate) fn pause(&self) {
+    pub fn pause(&self) {
         signal(self.pid(), Signal::STOP);
     }
 
     /// Resumes the process with SIGCONT.
-    pub(crate) fn resume(&self) {
+    pub fn resume(&self) {
         signal(self.pid(), Signal::CONT);
     }
 
     /// Starts a graceful shutdown without waiting for it.
-    pub(crate) fn send_sigterm(&self) {
+    pub fn send_sigterm(&self) {
         signal(self.pid(), Signal::TERM);
     }
 
     /// Sends SIGTERM and waits for the process to exit.
-    pub(crate) fn terminate(&mut self) -> ExitStatus {
+    pub fn terminate(&mut self) -> ExitStatus {
         self.send_sigterm();
         let mut child = self.child.take().expect("the node is not running");
         wait_until(&format!("{} exits after SIGTERM", self.name), || {
@@ -168,28 +207,28 @@ impl Node {
     }
 
     /// Waits for the process to exit, without sending it a signal.
-    pub(crate) fn wait_for_exit(&mut self) {
+    pub fn wait_for_exit(&mut self) {
         let mut child = self.child.take().expect("the node was not started");
         wait_until(&format!("{} exits", self.name), || {
             child.try_wait().unwrap().ok_or("still running".to_owned())
         });
     }
 
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         let child = self.child.as_mut();
         child.is_some_and(|child| child.try_wait().unwrap().is_none())
     }
 
     /// The node's address as `NAME@HOST:PORT`, the format of `node join --core`.
-    pub(crate) fn core_address(&self) -> String {
+    pub fn core_address(&self) -> String {
         format!("{}:{}", self.name, self.transport_port)
     }
 
-    pub(crate) fn admin_client(&self) -> AdminClient {
+    pub fn admin_client(&self) -> AdminClient {
         AdminClient::unix(self.dir.join("admin.sock"))
     }
 
-    pub(crate) fn status(&self) -> Result<ClusterStatus, String> {
+    pub fn status(&self) -> Result<ClusterStatus, String> {
         let client = self.admin_client();
         let response = block_on_timeout(READ_TIMEOUT, client.status());
         flatten_response(&self.name, response)
@@ -197,7 +236,7 @@ impl Node {
 
     /// The leader that this node currently knows of. Uses `/readyz`, which responds from local
     /// state; `status` queries the other nodes and so waits for those that are down.
-    pub(crate) fn known_leader(&self) -> Option<String> {
+    pub fn known_leader(&self) -> Option<String> {
         let response = self.http_get("/readyz?verbose")?;
         let mut lines = response.lines();
         let leader = lines.find_map(|line| line.strip_prefix("[+] leader: "))?;
@@ -205,7 +244,7 @@ impl Node {
     }
 
     /// Sends a GET request to the admin port and returns the raw response, including its headers.
-    pub(crate) fn http_get(&self, path: &str) -> Option<String> {
+    pub fn http_get(&self, path: &str) -> Option<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.admin_port)).ok()?;
         stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
         let request =
@@ -217,7 +256,7 @@ impl Node {
     }
 
     /// The value of a metric. `name` must include the labels, if there are any.
-    pub(crate) fn metric(&self, name: &str) -> u64 {
+    pub fn metric(&self, name: &str) -> u64 {
         let response = self.http_get("/metrics").expect("the node did not respond");
         let mut lines = response.lines();
         let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -226,7 +265,7 @@ impl Node {
     }
 
     /// The cluster's last 1,000 membership events, such as a node joining or going down.
-    pub(crate) fn history(&self) -> Vec<HistoryEvent> {
+    pub fn history(&self) -> Vec<HistoryEvent> {
         let client = self.admin_client();
         flatten_response(
             &self.name,
@@ -236,7 +275,7 @@ impl Node {
     }
 
     /// The IDs of the cluster's join tokens, the credentials that admit new nodes.
-    pub(crate) fn token_ids(&self) -> Result<Vec<String>, String> {
+    pub fn token_ids(&self) -> Result<Vec<String>, String> {
         let client = self.admin_client();
         let tokens = flatten_response(
             &self.name,
@@ -246,7 +285,7 @@ impl Node {
     }
 
     /// Creates a join token and returns its secret.
-    pub(crate) fn create_token(&self, role: TokenRole, ttl_s: u64) -> String {
+    pub fn create_token(&self, role: TokenRole, ttl_s: u64) -> String {
         let client = self.admin_client();
         let created = block_on_timeout(
             WAIT_TIMEOUT,
@@ -256,12 +295,12 @@ impl Node {
         created.token.expose().to_owned()
     }
 
-    pub(crate) fn create_core_token(&self) -> String {
+    pub fn create_core_token(&self) -> String {
         self.create_token(TokenRole::Core, HOUR_S)
     }
 
     /// Runs a `quorate` CLI command against this node, with an empty stdin.
-    pub(crate) fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
+    pub fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
         let mut command = quorate(arguments);
         command.arg("--dir").arg(&self.dir);
         run_to_exit(command, "")
@@ -269,14 +308,14 @@ impl Node {
 
     /// Asks this node to join the cluster of the core at address `core` (see `core_address`), using
     /// the join token `token`.
-    pub(crate) fn join(&self, core: &str, token: &str) -> CommandOutput {
+    pub fn join(&self, core: &str, token: &str) -> CommandOutput {
         self.run_cli(&["node", "join", "--core", core, "--token", token])
     }
 
     /// Waits until the node is a member of a cluster that has a leader and a quorum. Panics if the
     /// process exits.
     #[track_caller]
-    pub(crate) fn wait_until_member(&mut self) -> ClusterStatus {
+    pub fn wait_until_member(&mut self) -> ClusterStatus {
         wait_until(
             &format!("{} is a member of a cluster with a leader", self.name),
             || {
@@ -299,18 +338,32 @@ impl Node {
         )
     }
 
+    /// Waits until a replicant serves clients.
+    #[track_caller]
+    pub fn wait_ready(&self) {
+        wait_until(&format!("{} is ready", self.name), || {
+            let status = self.status()?;
+            let own_status = status.nodes.iter().find(|node| node.name == self.name);
+            match own_status.map(|own_status| own_status.state) {
+                // The node reports itself ready shortly before its MQTT listener opens.
+                Some(NodeState::Ready) if TcpStream::connect(self.mqtt_address()).is_ok() => Ok(()),
+                _ => Err(format!("{status:?}\n{}", self.log_tail())),
+            }
+        });
+    }
+
     /// Current resident set size of the process.
-    pub(crate) fn rss_kb(&self) -> u64 {
+    pub fn rss_kb(&self) -> u64 {
         self.memory_kb("VmRSS:")
     }
 
     /// Peak resident set size since the start or the last `reset_peak_rss`.
-    pub(crate) fn peak_rss_kb(&self) -> u64 {
+    pub fn peak_rss_kb(&self) -> u64 {
         self.memory_kb("VmHWM:")
     }
 
     /// Resets the peak to the current resident set size; see proc_pid_clear_refs(5).
-    pub(crate) fn reset_peak_rss(&self) {
+    pub fn reset_peak_rss(&self) {
         fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
     }
 
@@ -322,7 +375,7 @@ impl Node {
     }
 
     /// User and system CPU time of the process.
-    pub(crate) fn cpu_time(&self) -> Duration {
+    pub fn cpu_time(&self) -> Duration {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
         // utime and stime are fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms. Count from
         // the end of field 2, the parenthesised process name, which may contain spaces.
@@ -333,13 +386,13 @@ impl Node {
     }
 
     /// Number of open file descriptors, including sockets.
-    pub(crate) fn open_files(&self) -> usize {
+    pub fn open_files(&self) -> usize {
         let files = fs::read_dir(format!("/proc/{}/fd", self.pid()));
         files.unwrap().count()
     }
 
     /// Everything that the node has logged, across restarts, up to 16 MiB.
-    pub(crate) fn full_log(&self) -> String {
+    pub fn full_log(&self) -> String {
         // Limit the read: `log_path` may be an endless device such as `/dev/full`.
         let mut bytes = Vec::new();
         let log_file = fs::File::open(&self.log_path).map(|log_file| log_file.take(1 << 24));
@@ -348,7 +401,7 @@ impl Node {
     }
 
     /// The last 60 lines of the log.
-    pub(crate) fn log_tail(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = self.full_log();
         let lines: Vec<_> = text.lines().collect();
         lines[lines.len().saturating_sub(60)..].join("\n")

@@ -13,14 +13,14 @@ use quorate_mqtt::version::Version;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use super::Client;
+use crate::client::Client;
 
 /// Limit on an operation that is expected to complete; only a failing test reaches it. Waits that
 /// may also time out in a passing test use a fraction of it.
 const IO_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) struct QuicClient {
-    pub(crate) connection: Connection,
+pub struct QuicClient {
+    pub connection: Connection,
     endpoint: Endpoint,
     runtime: Handle,
     /// Dropping this sender stops the thread that drives the connection.
@@ -29,7 +29,7 @@ pub(crate) struct QuicClient {
 
 /// A bidirectional stream. Clones share it, so a test can close a stream that a `Client` owns.
 #[derive(Clone)]
-pub(crate) struct QuicStream {
+pub struct QuicStream {
     send: Arc<Mutex<SendStream>>,
     recv: Arc<Mutex<RecvStream>>,
     runtime: Handle,
@@ -37,7 +37,7 @@ pub(crate) struct QuicStream {
 
 impl QuicClient {
     /// Performs the QUIC handshake. On failure, returns the connection error as a string.
-    pub(crate) fn open(
+    pub fn open(
         address: SocketAddr,
         tls: &Arc<rustls::ClientConfig>,
         transport: TransportConfig,
@@ -68,14 +68,14 @@ impl QuicClient {
         })
     }
 
-    pub(crate) fn open_stream(&self) -> QuicStream {
+    pub fn open_stream(&self) -> QuicStream {
         self.open_stream_within(IO_TIMEOUT)
             .expect("timed out opening a stream")
     }
 
     /// Returns `None` if no stream opens within half a second. At the broker's stream limit, quinn
     /// waits instead of failing, so a timeout is how a test detects that limit.
-    pub(crate) fn try_open_stream(&self) -> Option<QuicStream> {
+    pub fn try_open_stream(&self) -> Option<QuicStream> {
         self.open_stream_within(IO_TIMEOUT / 40)
     }
 
@@ -91,25 +91,25 @@ impl QuicClient {
 
     /// Opens the connection's first stream (the control stream), sends CONNECT on it and expects it
     /// to be accepted.
-    pub(crate) fn connect(&self, connect: &Connect<'_>) -> Client {
+    pub fn connect(&self, connect: &Connect<'_>) -> Client {
         let mut client = self.client_on_new_stream(connect.version);
         client.connect(connect);
         client
     }
 
-    pub(crate) fn client_on_new_stream(&self, version: Version) -> Client {
+    pub fn client_on_new_stream(&self, version: Version) -> Client {
         Client::from_stream(Box::new(self.open_stream()), version)
     }
 
     /// Waits until the connection is closed and returns the reason.
-    pub(crate) fn wait_closed(&self) -> String {
+    pub fn wait_closed(&self) -> String {
         block_on_with_timeout(&self.runtime, async {
             self.connection.closed().await.to_string()
         })
     }
 
     /// Abandons the connection without sending a QUIC CONNECTION_CLOSE.
-    pub(crate) fn abandon(mut self) {
+    pub fn abandon(mut self) {
         // Once the driver has stopped, nothing more is transmitted.
         drop(self.driver_stop.take());
     }
@@ -130,12 +130,12 @@ impl Drop for QuicClient {
 }
 
 impl QuicStream {
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         self.send.lock().unwrap().finish().unwrap();
     }
 
     /// Aborts the sending half with RESET_STREAM and an arbitrary error code.
-    pub(crate) fn reset(&self) {
+    pub fn reset(&self) {
         self.send
             .lock()
             .unwrap()
@@ -144,7 +144,7 @@ impl QuicStream {
     }
 
     /// Stops reading and sends STOP_SENDING.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.recv.lock().unwrap().stop(VarInt::from_u32(7)).unwrap();
     }
 }

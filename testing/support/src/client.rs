@@ -3,8 +3,10 @@
 //! It sends nothing on its own (no pings, no automatic acks) and panics on anything unexpected.
 
 use std::collections::VecDeque;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{Frame, Split, split};
@@ -17,13 +19,36 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connector::{Stream, connect};
+use crate::wait::WAIT_TIMEOUT;
 
-pub(crate) struct Client {
-    pub(crate) stream: Box<dyn Stream>,
+pub trait Stream: Read + Write + Send {}
+
+impl<S: Read + Write + Send> Stream for S {}
+
+/// Shares a socket without duplicating its descriptor, because some tests open thousands.
+struct SharedSocket(Arc<TcpStream>);
+
+impl Read for SharedSocket {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (&*self.0).read(buffer)
+    }
+}
+
+impl Write for SharedSocket {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&*self.0).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub struct Client {
+    pub stream: Box<dyn Stream>,
     /// The underlying socket, if the client uses plain TCP.
-    pub(crate) socket: Option<TcpStream>,
-    pub(crate) version: Version,
+    pub socket: Option<Arc<TcpStream>>,
+    pub version: Version,
     /// Bytes that have been read but not yet split into packets.
     input: Vec<u8>,
     /// PUBLISH packets that arrived while `acknowledge` waited for a PUBREL. `receive` returns
@@ -33,14 +58,14 @@ pub(crate) struct Client {
 
 /// An owned packet as received. Decoded packets borrow from it.
 #[derive(Debug)]
-pub(crate) struct ReceivedPacket {
+pub struct ReceivedPacket {
     version: Version,
-    pub(crate) first_byte: u8,
-    pub(crate) body: Vec<u8>,
+    pub first_byte: u8,
+    pub body: Vec<u8>,
 }
 
 impl ReceivedPacket {
-    pub(crate) fn packet(&self) -> Packet<'_> {
+    pub fn packet(&self) -> Packet<'_> {
         let frame = Frame {
             first_byte: self.first_byte,
             body: &self.body,
@@ -49,7 +74,7 @@ impl ReceivedPacket {
     }
 
     /// Decodes the packet. Panics unless it is a PUBLISH.
-    pub(crate) fn as_publish(&self) -> Publish<'_> {
+    pub fn as_publish(&self) -> Publish<'_> {
         match self.packet() {
             Packet::Publish(publish) => publish,
             other => panic!("expected a PUBLISH, got {other:?}"),
@@ -57,12 +82,12 @@ impl ReceivedPacket {
     }
 }
 
-pub(crate) fn to_packet_id(number: u16) -> PacketId {
+pub fn to_packet_id(number: u16) -> PacketId {
     PacketId::new(number).unwrap()
 }
 
 /// Builds a PUBLISH without flags or properties. QoS 1 and 2 use packet ID 1.
-pub(crate) fn message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
+pub fn message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
     Publish {
         duplicate: false,
         qos,
@@ -76,18 +101,67 @@ pub(crate) fn message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publis
     }
 }
 
+pub fn encode_packet(version: Version, packet: &Packet<'_>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(version, packet, &mut bytes);
+    bytes
+}
+
+pub fn encode_subscribe(
+    version: Version,
+    packet_id: u16,
+    filters: &[(&str, SubscriptionOptions)],
+) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let requests = filters.iter().map(|(filter, options)| FilterRequest {
+        filter,
+        options: *options,
+    });
+    SubscribeRequests::write(requests, version, &mut bytes);
+    let subscribe = Packet::Subscribe(Subscribe {
+        packet_id: to_packet_id(packet_id),
+        subscription_id: None,
+        user_properties: Default::default(),
+        requests: SubscribeRequests::from_encoded(&bytes),
+    });
+    encode_packet(version, &subscribe)
+}
+
+pub fn tcp_connect(address: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_nodelay(true).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(WAIT_TIMEOUT)).unwrap();
+    stream
+}
+
+pub fn connect_v5(address: SocketAddr, client_id: &str) -> Client {
+    Client::connected(address, Version::V5, client_id)
+}
+
 impl Client {
+    /// Connects over TCP with a clean session, and expects to be accepted.
+    #[track_caller]
+    pub fn connected(address: SocketAddr, version: Version, client_id: &str) -> Self {
+        let mut client = Self::open(address, version);
+        client.connect(&Connect::new(version, client_id));
+        client
+    }
+
     /// Opens a plain TCP connection without sending CONNECT.
-    pub(crate) fn open(address: SocketAddr, version: Version) -> Self {
-        let socket = connect(address);
-        let stream = socket.try_clone().unwrap();
+    pub fn open(address: SocketAddr, version: Version) -> Self {
+        Self::from_socket(tcp_connect(address), version)
+    }
+
+    pub fn from_socket(socket: TcpStream, version: Version) -> Self {
+        let socket = Arc::new(socket);
         Self {
-            socket: Some(socket),
-            ..Self::from_stream(Box::new(stream), version)
+            socket: Some(Arc::clone(&socket)),
+            ..Self::from_stream(Box::new(SharedSocket(socket)), version)
         }
     }
 
-    pub(crate) fn from_stream(stream: Box<dyn Stream>, version: Version) -> Self {
+    pub fn from_stream(stream: Box<dyn Stream>, version: Version) -> Self {
         Self {
             stream,
             socket: None,
@@ -98,8 +172,15 @@ impl Client {
     }
 
     /// Sends CONNECT, expects it to be accepted and returns the CONNACK.
-    pub(crate) fn connect(&mut self, connect: &Connect<'_>) -> ReceivedPacket {
+    #[track_caller]
+    pub fn connect(&mut self, connect: &Connect<'_>) -> ReceivedPacket {
         self.send(&Packet::Connect(connect.clone()));
+        self.expect_accepted()
+    }
+
+    /// Expects a successful CONNACK and returns it.
+    #[track_caller]
+    pub fn expect_accepted(&mut self) -> ReceivedPacket {
         let received = self.receive();
         match received.packet() {
             Packet::ConnAck(connack) => assert_eq!(connack.reason, ReasonCode::Success),
@@ -108,39 +189,30 @@ impl Client {
         received
     }
 
-    pub(crate) fn send(&mut self, packet: &Packet<'_>) {
-        let mut bytes = Vec::new();
-        encode(self.version, packet, &mut bytes);
-        self.send_bytes(&bytes);
+    pub fn send(&mut self, packet: &Packet<'_>) {
+        self.try_send(packet).unwrap();
     }
 
-    pub(crate) fn send_bytes(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).unwrap();
-        self.stream.flush().unwrap();
+    pub fn try_send(&mut self, packet: &Packet<'_>) -> io::Result<()> {
+        self.try_send_bytes(&encode_packet(self.version, packet))
+    }
+
+    pub fn send_bytes(&mut self, bytes: &[u8]) {
+        self.try_send_bytes(bytes).unwrap();
+    }
+
+    pub fn try_send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes)?;
+        self.stream.flush()
     }
 
     /// Sends a SUBSCRIBE without waiting for the SUBACK.
-    pub(crate) fn send_subscribe(
-        &mut self,
-        packet_id: u16,
-        filters: &[(&str, SubscriptionOptions)],
-    ) {
-        let mut bytes = Vec::new();
-        let requests = filters.iter().map(|(filter, options)| FilterRequest {
-            filter,
-            options: *options,
-        });
-        SubscribeRequests::write(requests, self.version, &mut bytes);
-        self.send(&Packet::Subscribe(Subscribe {
-            packet_id: to_packet_id(packet_id),
-            subscription_id: None,
-            user_properties: Default::default(),
-            requests: SubscribeRequests::from_encoded(&bytes),
-        }));
+    pub fn send_subscribe(&mut self, packet_id: u16, filters: &[(&str, SubscriptionOptions)]) {
+        self.send_bytes(&encode_subscribe(self.version, packet_id, filters));
     }
 
     /// Subscribes and returns the reason codes of the SUBACK.
-    pub(crate) fn subscribe(&mut self, filters: &[(&str, SubscriptionOptions)]) -> Vec<ReasonCode> {
+    pub fn subscribe(&mut self, filters: &[(&str, SubscriptionOptions)]) -> Vec<ReasonCode> {
         self.send_subscribe(1, filters);
         let received = self.receive();
         match received.packet() {
@@ -150,7 +222,7 @@ impl Client {
     }
 
     /// Sends an UNSUBSCRIBE with packet ID 2 without waiting for the UNSUBACK.
-    pub(crate) fn send_unsubscribe(&mut self, filters: &[&str]) {
+    pub fn send_unsubscribe(&mut self, filters: &[&str]) {
         let mut body = vec![0, 2];
         if self.version.is_v5() {
             // The length of the (empty) properties.
@@ -164,12 +236,12 @@ impl Client {
     }
 
     /// Unsubscribes and returns the reason codes of the UNSUBACK (none in MQTT 3).
-    pub(crate) fn unsubscribe(&mut self, filters: &[&str]) -> Vec<ReasonCode> {
+    pub fn unsubscribe(&mut self, filters: &[&str]) -> Vec<ReasonCode> {
         self.send_unsubscribe(filters);
         self.expect_unsuback()
     }
 
-    pub(crate) fn expect_unsuback(&mut self) -> Vec<ReasonCode> {
+    pub fn expect_unsuback(&mut self) -> Vec<ReasonCode> {
         let received = self.receive();
         match received.packet() {
             Packet::UnsubAck(unsuback) => {
@@ -181,13 +253,13 @@ impl Client {
     }
 
     /// Subscribes to one filter and expects `qos` to be granted.
-    pub(crate) fn subscribe_to(&mut self, filter: &str, qos: QoS) {
+    pub fn subscribe_to(&mut self, filter: &str, qos: QoS) {
         let granted = self.subscribe(&[(filter, SubscriptionOptions::from_qos(qos))]);
-        assert_eq!(granted[0].byte(), qos as u8);
+        assert_eq!((granted.len(), granted[0].byte()), (1, qos as u8));
     }
 
     /// Publishes and completes the acknowledgement flow of the message's QoS.
-    pub(crate) fn publish(&mut self, publish: &Publish<'_>) {
+    pub fn publish(&mut self, publish: &Publish<'_>) {
         self.send(&Packet::Publish(publish.clone()));
         let Some(packet_id) = publish.packet_id else {
             return;
@@ -209,7 +281,7 @@ impl Client {
     }
 
     /// Completes the acknowledgement flow for a received message.
-    pub(crate) fn acknowledge(&mut self, publish: &Publish<'_>) {
+    pub fn acknowledge(&mut self, publish: &Publish<'_>) {
         let Some(packet_id) = publish.packet_id else {
             return;
         };
@@ -233,20 +305,47 @@ impl Client {
         self.send(&Packet::PubComp(acknowledgement));
     }
 
-    pub(crate) fn receive(&mut self) -> ReceivedPacket {
+    #[track_caller]
+    pub fn receive(&mut self) -> ReceivedPacket {
         self.try_receive()
-            .unwrap_or_else(|| panic!("the broker closed the connection"))
+            .expect("the broker closed the connection")
     }
 
     /// Returns the next packet, or `None` if the broker has closed the connection.
-    pub(crate) fn try_receive(&mut self) -> Option<ReceivedPacket> {
-        let deferred = self.deferred.pop_front();
-        deferred.or_else(|| self.read_packet())
+    pub fn try_receive(&mut self) -> Option<ReceivedPacket> {
+        if let Some(deferred) = self.deferred.pop_front() {
+            return Some(deferred);
+        }
+        match self.read_packet() {
+            Ok(received) => Some(received),
+            Err(error) => match error.kind() {
+                // Closing a socket that has unread input resets the connection.
+                ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
+                    None
+                }
+                _ => panic!("failed to read a packet: {error}"),
+            },
+        }
+    }
+
+    /// Returns the next packet, or `None` if nothing arrives within `timeout`, which remains the
+    /// socket's read timeout. A closed connection is an error.
+    pub fn receive_within(&mut self, timeout: Duration) -> io::Result<Option<ReceivedPacket>> {
+        if let Some(deferred) = self.deferred.pop_front() {
+            return Ok(Some(deferred));
+        }
+        let socket = self.socket.as_ref().expect("client must use plain TCP");
+        // `set_read_timeout` rejects a zero duration.
+        socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
+        match self.read_packet() {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// Returns the next packet, or `None` if the connection is closed or the socket's read timeout
     /// expires first.
-    pub(crate) fn receive_unless_timed_out(&mut self) -> Option<ReceivedPacket> {
+    pub fn receive_unless_timed_out(&mut self) -> Option<ReceivedPacket> {
         let socket = self.socket.as_ref().expect("client must use plain TCP");
         let has_input = !self.deferred.is_empty()
             || !self.input.is_empty()
@@ -254,7 +353,7 @@ impl Client {
         has_input.then(|| self.receive())
     }
 
-    fn read_packet(&mut self) -> Option<ReceivedPacket> {
+    fn read_packet(&mut self) -> io::Result<ReceivedPacket> {
         loop {
             if let Split::Complete { frame, bytes } = split(&self.input, usize::MAX).unwrap() {
                 let received = ReceivedPacket {
@@ -263,27 +362,33 @@ impl Client {
                     body: frame.body.to_vec(),
                 };
                 self.input.drain(..bytes);
-                return Some(received);
+                return Ok(received);
             }
             let mut bytes = [0; 4096];
-            match self.stream.read(&mut bytes) {
-                Ok(0) => return None,
-                Ok(len) => self.input.extend_from_slice(&bytes[..len]),
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof
-                    ) =>
-                {
-                    return None;
-                }
-                Err(error) => panic!("failed to read a packet: {error}"),
+            match self.stream.read(&mut bytes)? {
+                0 => return Err(ErrorKind::UnexpectedEof.into()),
+                len => self.input.extend_from_slice(&bytes[..len]),
             }
         }
     }
 
+    /// Reads until the connection closes. Returns the reason code of the last CONNACK or
+    /// DISCONNECT, if there was one.
+    pub fn close_reason(&mut self) -> Option<u8> {
+        let mut reason = None;
+        while let Some(received) = self.try_receive() {
+            reason = match received.first_byte {
+                0x20 => Some(received.body[1]),
+                // An empty DISCONNECT means reason code 0.
+                0xe0 => Some(received.body.first().copied().unwrap_or(0)),
+                _ => reason,
+            };
+        }
+        reason
+    }
+
     /// Expects a CONNACK that refuses with `reason` (or its MQTT 3 return code), then a close.
-    pub(crate) fn expect_refusal(&mut self, reason: ReasonCode) {
+    pub fn expect_refusal(&mut self, reason: ReasonCode) {
         let received = self.receive();
         match received.packet() {
             Packet::ConnAck(connack) if self.version.is_v5() => assert_eq!(connack.reason, reason),
@@ -295,7 +400,7 @@ impl Client {
 
     /// Expects the broker to close the connection. In MQTT 5, a DISCONNECT with `reason` must come
     /// first.
-    pub(crate) fn expect_disconnect(&mut self, reason: ReasonCode) {
+    pub fn expect_disconnect(&mut self, reason: ReasonCode) {
         if self.version.is_v5() {
             let received = self.receive();
             match received.packet() {
@@ -306,7 +411,7 @@ impl Client {
         self.expect_closed();
     }
 
-    pub(crate) fn expect_closed(&mut self) {
+    pub fn expect_closed(&mut self) {
         if let Some(received) = self.try_receive() {
             panic!(
                 "expected the connection to close, got {:?}",
@@ -317,7 +422,7 @@ impl Client {
 
     /// Expects the next packet to be a PUBLISH with this topic and payload. Does not acknowledge
     /// it.
-    pub(crate) fn expect_message(&mut self, topic: &str, payload: &[u8]) -> ReceivedPacket {
+    pub fn expect_message(&mut self, topic: &str, payload: &[u8]) -> ReceivedPacket {
         let received = self.receive();
         let publish = received.as_publish();
         assert_eq!(publish.topic, topic);
@@ -330,14 +435,14 @@ impl Client {
     }
 
     /// Like `expect_message`, but also acknowledges the message.
-    pub(crate) fn expect_and_ack(&mut self, topic: &str, payload: &[u8]) -> ReceivedPacket {
+    pub fn expect_and_ack(&mut self, topic: &str, payload: &[u8]) -> ReceivedPacket {
         let received = self.expect_message(topic, payload);
         self.acknowledge(&received.as_publish());
         received
     }
 
     /// Sends DISCONNECT and waits for the broker to close the connection.
-    pub(crate) fn disconnect(mut self) {
+    pub fn disconnect(mut self) {
         self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
         while let Some(received) = self.try_receive() {
             let is_delivery = matches!(received.packet(), Packet::Publish(_) | Packet::PubRel(_));
@@ -350,20 +455,20 @@ impl Client {
 
     /// Ends the connection without a DISCONNECT by shutting down the socket's write half. Returns
     /// once the broker has noticed and closed its side.
-    pub(crate) fn close_without_disconnect(mut self) {
+    pub fn close_without_disconnect(mut self) {
         let socket = self.socket.as_ref().expect("client must use plain TCP");
         socket.shutdown(Shutdown::Write).unwrap();
         while self.try_receive().is_some() {}
     }
 
     /// Publishes a QoS 0 message, then pings to be sure that the broker has read it.
-    pub(crate) fn publish_and_ping(&mut self, publish: &Publish<'_>) {
+    pub fn publish_and_ping(&mut self, publish: &Publish<'_>) {
         self.send(&Packet::Publish(publish.clone()));
         self.expect_nothing_pending();
     }
 
     /// Sends CONNECT and returns the CONNACK's reason code (the return code in MQTT 3).
-    pub(crate) fn try_connect(&mut self, connect: &Connect<'_>) -> u8 {
+    pub fn try_connect(&mut self, connect: &Connect<'_>) -> u8 {
         self.send(&Packet::Connect(connect.clone()));
         let received = self.receive();
         assert_eq!(
@@ -375,7 +480,7 @@ impl Client {
 
     /// Expects the broker to close the connection, with or without a refusing CONNACK. Returns that
     /// CONNACK's code, if there is one.
-    pub(crate) fn expect_any_refusal(&mut self) -> Option<u8> {
+    pub fn expect_any_refusal(&mut self) -> Option<u8> {
         let received = self.try_receive()?;
         assert_eq!(
             received.first_byte, 0x20,
@@ -397,7 +502,7 @@ impl Client {
 
     /// Expects a malformed CONNECT to be refused. MQTT 3 has no return code for this, so there the
     /// broker must close without a CONNACK.
-    pub(crate) fn expect_refused_as_malformed(&mut self) {
+    pub fn expect_refused_as_malformed(&mut self) {
         match self.version.is_v5() {
             true => drop(self.expect_any_refusal()),
             false => self.expect_closed(),
@@ -405,7 +510,7 @@ impl Client {
     }
 
     /// Reads raw bytes, bypassing packet decoding.
-    pub(crate) fn read_exact(&mut self, bytes: &mut [u8]) {
+    pub fn read_exact(&mut self, bytes: &mut [u8]) {
         let is_idle = self.input.is_empty() && self.deferred.is_empty();
         assert!(is_idle, "client has buffered input");
         self.stream.read_exact(bytes).unwrap();
@@ -413,7 +518,7 @@ impl Client {
 
     /// Checks that the connection is alive and has no packet in transit: sends a PINGREQ and
     /// expects the PINGRESP to be the next packet.
-    pub(crate) fn expect_nothing_pending(&mut self) {
+    pub fn expect_nothing_pending(&mut self) {
         self.send(&Packet::PingReq);
         assert_eq!(self.receive().packet(), Packet::PingResp);
     }

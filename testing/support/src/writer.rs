@@ -14,9 +14,8 @@ use std::time::{Duration, Instant};
 use quorate_admin::AdminClient;
 use quorate_admin::api::{CreateTokenRequest, TokenRole};
 
-use super::block_on_timeout;
-use super::node::Node;
-use super::wait::{WAIT_TIMEOUT, wait_until};
+use crate::node::Node;
+use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_until};
 
 /// Writes need a timeout because a paused node accepts a request but never responds.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -28,10 +27,10 @@ const DAY_S: u64 = 24 * 3_600;
 
 /// The nodes to write to, in round-robin order. Clones share the same list.
 #[derive(Clone, Default)]
-pub(crate) struct Targets(Arc<Mutex<Vec<AdminClient>>>);
+pub struct Targets(Arc<Mutex<Vec<AdminClient>>>);
 
 impl Targets {
-    pub(crate) fn set(&self, clients: Vec<AdminClient>) {
+    pub fn set(&self, clients: Vec<AdminClient>) {
         *self.0.lock().unwrap() = clients;
     }
 
@@ -43,7 +42,7 @@ impl Targets {
 
 /// Performs writes and records those that were acknowledged. Clones share the same record.
 #[derive(Clone, Default)]
-pub(crate) struct Ledger(Arc<Mutex<AckedWrites>>);
+pub struct Ledger(Arc<Mutex<AckedWrites>>);
 
 #[derive(Default)]
 struct AckedWrites {
@@ -87,13 +86,13 @@ impl Ledger {
         self.0.lock().unwrap().created.len()
     }
 
-    pub(crate) fn write_count(&self) -> usize {
+    pub fn write_count(&self) -> usize {
         self.0.lock().unwrap().write_count
     }
 
     /// Asserts that `node` eventually reflects every write that was acknowledged before this call.
     #[track_caller]
-    pub(crate) fn verify(&self, node: &Node) {
+    pub fn verify(&self, node: &Node) {
         let (created, revoked) = {
             let acked = self.0.lock().unwrap();
             (acked.created.clone(), acked.revoked.clone())
@@ -121,14 +120,14 @@ impl Ledger {
 }
 
 /// Writes from a background thread until it is stopped or dropped.
-pub(crate) struct Writer {
-    pub(crate) ledger: Ledger,
+pub struct Writer {
+    pub ledger: Ledger,
     should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Writer {
-    pub(crate) fn start(targets: Targets) -> Self {
+    pub fn start(targets: Targets) -> Self {
         let ledger = Ledger::default();
         let should_stop = Arc::new(AtomicBool::new(false));
         let thread = std::thread::spawn({
@@ -154,7 +153,7 @@ impl Writer {
         }
     }
 
-    pub(crate) fn stop(mut self) -> Ledger {
+    pub fn stop(mut self) -> Ledger {
         self.should_stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap();
         self.ledger.clone()
@@ -173,15 +172,15 @@ impl Drop for Writer {
 
 /// How long a cluster took to recover from the loss of its leader.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct FailoverTimes {
+pub struct FailoverTimes {
     /// Time until a surviving node reported a new leader.
-    pub(crate) new_leader: Duration,
+    pub new_leader: Duration,
     /// Time until a surviving node acknowledged a write that was sent after the loss.
-    pub(crate) first_write: Duration,
+    pub first_write: Duration,
 }
 
 /// Measures how long `survivors` take to recover after losing `old_leader` at `lost_at`.
-pub(crate) fn measure_failover(
+pub fn measure_failover(
     lost_at: Instant,
     old_leader: &str,
     survivors: &[&Node],

@@ -5,13 +5,14 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
-use quorate_faults::ports::free_port;
+use rustix::process::Signal;
 
-const LOG_WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::command::signal;
+use crate::ports::free_port;
+use crate::wait::wait_until;
 
-pub(crate) struct NameServer {
+pub struct NameServer {
     temp_dir: tempfile::TempDir,
     port: u16,
     /// The zone's SOA serial number, incremented on each change.
@@ -21,7 +22,7 @@ pub(crate) struct NameServer {
 
 impl NameServer {
     /// Starts the server with `records` in the zone `test`, such as `core1 A 127.0.0.1`.
-    pub(crate) fn start(records: &str) -> Self {
+    pub fn start(records: &str) -> Self {
         let temp_dir = tempfile::tempdir().unwrap();
         let port = free_port();
         let dir = temp_dir.path().display().to_string();
@@ -56,16 +57,15 @@ impl NameServer {
         server
     }
 
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], self.port))
     }
 
     /// Replaces the records of the zone `test` and waits until the server has reloaded it.
-    pub(crate) fn set_records(&mut self, records: &str) {
+    pub fn set_records(&mut self, records: &str) {
         self.serial += 1;
         write_zone(&self.zone_path(), self.serial, records);
-        let pid = rustix::process::Pid::from_raw(self.child.id() as i32).unwrap();
-        rustix::process::kill_process(pid, rustix::process::Signal::HUP).unwrap();
+        signal(self.child.id(), Signal::HUP);
         self.wait_for_log(&format!("zone test/IN: loaded serial {}", self.serial));
     }
 
@@ -74,12 +74,10 @@ impl NameServer {
     }
 
     fn wait_for_log(&self, line: &str) {
-        let deadline = Instant::now() + LOG_WAIT_TIMEOUT;
-        let log = || fs::read_to_string(self.temp_dir.path().join("log")).unwrap();
-        while !log().contains(line) {
-            assert!(Instant::now() < deadline, "no {line:?} in\n{}", log());
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_until(&format!("BIND logs {line:?}"), || {
+            let log = fs::read_to_string(self.temp_dir.path().join("log")).unwrap();
+            log.contains(line).then_some(()).ok_or(log)
+        });
     }
 }
 

@@ -22,48 +22,48 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::authority::write_certificates;
+use crate::ca::TestCa;
 
-pub(crate) struct ApiServer {
-    pub(crate) port: u16,
+pub struct ApiServer {
+    pub port: u16,
     /// The CA certificate file that clients must trust.
-    pub(crate) ca: PathBuf,
+    pub ca: PathBuf,
     /// The token file that clients read. A test may overwrite it to simulate rotation.
-    pub(crate) token: PathBuf,
+    pub token: PathBuf,
     state: Arc<Mutex<ApiState>>,
-    _dir: tempfile::TempDir,
+    _test_ca: TestCa,
 }
 
 /// The server's objects and behaviour. A test may change them at any time.
-pub(crate) struct ApiState {
+pub struct ApiState {
     /// The only namespace that the service account may access.
-    pub(crate) namespace: &'static str,
+    pub namespace: &'static str,
     /// The Service whose EndpointSlices the client is expected to list.
-    pub(crate) service: &'static str,
-    pub(crate) accepted_token: String,
+    pub service: &'static str,
+    pub accepted_token: String,
     /// Forbidden operations, such as `list endpointslices`.
-    pub(crate) denied: BTreeSet<&'static str>,
+    pub denied: BTreeSet<&'static str>,
     /// Simulates a Kubernetes version without the EndpointSlice API.
-    pub(crate) predates_slices: bool,
-    pub(crate) slices: Vec<Value>,
-    pub(crate) endpoints: Value,
+    pub predates_slices: bool,
+    pub slices: Vec<Value>,
+    pub endpoints: Value,
     /// Lease objects by name. Discovery creates one to record which cluster was formed.
-    pub(crate) leases: BTreeMap<String, Value>,
+    pub leases: BTreeMap<String, Value>,
     /// Slices per page, regardless of the requested limit.
-    pub(crate) page_size: usize,
+    pub page_size: usize,
     /// If set, every request fails with this status.
-    pub(crate) failure: Option<StatusCode>,
+    pub failure: Option<StatusCode>,
     /// Delay before each response.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
     /// If set, the next request for a further page fails with 410 Gone, which clears the flag.
-    pub(crate) expire_continue_token: bool,
+    pub expire_continue_token: bool,
 }
 
 impl ApiServer {
-    pub(crate) fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let [ca, cert, key] = write_certificates(dir.path());
-        let token = dir.path().join("token");
+    pub fn start() -> Self {
+        let test_ca = TestCa::generate();
+        let [ca, cert, key] = test_ca.files();
+        let token = test_ca.file_path("token");
         fs::write(&token, "first\n").unwrap();
         let state = Arc::new(Mutex::new(ApiState {
             namespace: "iot",
@@ -95,17 +95,17 @@ impl ApiServer {
             ca,
             token,
             state,
-            _dir: dir,
+            _test_ca: test_ca,
         }
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, ApiState> {
+    pub fn state(&self) -> MutexGuard<'_, ApiState> {
         self.state.lock().unwrap()
     }
 }
 
 /// Builds an EndpointSlice. Each pod is given as (IP address, hostname, is terminating).
-pub(crate) fn endpoint_slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
+pub fn endpoint_slice(port: u16, pods: &[(&str, &str, bool)]) -> Value {
     let endpoints = pods.iter().map(|(address, hostname, is_terminating)| {
         json!({
             "addresses": [address],
