@@ -1,6 +1,5 @@
 //! Benchmarks encoding, zero-copy access ("view") and decoding of one Raft entry, a batch of
-//! `AddRoute` commands that each carry a topic filter. Compares the rkyv wire format with a minimal
-//! hand-written codec.
+//! `AddRoute` commands that each carry a topic filter.
 //!
 //! `cargo bench -p quorate-benches --bench codec`
 
@@ -11,7 +10,6 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput};
-use quorate_benches::hand_codec;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::protocol::frame::HEADER_BYTES;
 use quorate_model::protocol::wire;
@@ -25,8 +23,6 @@ const ROUTES: usize = 1_024;
 fn main() {
     let batch = route_batch();
     let rkyv_frame = wire::encode_batch(&batch);
-    let hand_encoded = hand_codec::encode(&batch);
-    assert_eq!(hand_codec::decode(&hand_encoded).unwrap(), batch);
     // rkyv reads in place, so it needs the archive aligned and without the frame header.
     let mut aligned = AlignedVec::<16>::new();
     aligned.extend_from_slice(&rkyv_frame[HEADER_BYTES..]);
@@ -38,34 +34,17 @@ fn main() {
         .configure_from_args();
     let mut group = criterion.benchmark_group("routes");
     group.throughput(Throughput::Elements(ROUTES as u64));
-    group.bench_function("encode/hand", |b| {
-        b.iter(|| hand_codec::encode(black_box(&batch)));
-    });
     group.bench_function("encode/rkyv, framed", |b| {
         b.iter(|| wire::encode_batch(black_box(&batch)));
     });
-    group.bench_function("view/hand", |b| {
-        b.iter(|| {
-            hand_codec::visit(black_box(&hand_encoded), |filter| {
-                black_box(filter);
-            })
-        });
-    });
     group.bench_function("view/rkyv, validated", |b| {
         b.iter(|| rkyv::access::<ArchivedBatch, Error>(black_box(&aligned)).is_ok());
-    });
-    group.bench_function("decode/hand", |b| {
-        b.iter(|| hand_codec::decode(black_box(&hand_encoded)));
     });
     group.bench_function("decode/rkyv, framed", |b| {
         b.iter(|| wire::decode_batch(black_box(&rkyv_frame)));
     });
     group.finish();
-    println!(
-        "{ROUTES} routes: {} bytes with rkyv, {} bytes with the hand-written codec",
-        rkyv_frame.len(),
-        hand_encoded.len()
-    );
+    println!("{ROUTES} routes: {} bytes", rkyv_frame.len());
 }
 
 /// Builds an entry with one request of `ROUTES` commands. The time, the proposing node, its

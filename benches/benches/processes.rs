@@ -1,6 +1,5 @@
-//! Compares the commit throughput of three cores (Raft members) in separate processes, connected by
-//! QUIC with mutual TLS on loopback, with that of three cores in one process. Both clusters use
-//! sled with real fsyncs and share the same disk and CPUs.
+//! Benchmarks the commit throughput of three cores in separate processes, connected by QUIC with
+//! mutual TLS on loopback. They use sled with real fsyncs and share one disk.
 //!
 //! The benchmark spawns its own executable for each child process. A child reads one command per
 //! line from stdin, prints `done` after each, and exits when stdin closes.
@@ -8,35 +7,28 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 #[path = "support/callers.rs"]
+#[allow(dead_code, reason = "shared with the `commits` benchmark")]
 mod callers;
+#[path = "support/quic_node.rs"]
+mod quic_node;
 
 use std::io::{BufRead, BufReader, Lines, Write};
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{Arc, OnceLock};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use bytes::Bytes;
-use callers::{
-    BenchCore, NODES, form_cluster, node_name, run_callers, run_core_callers, start_core,
-    start_cores,
-};
+use callers::{BenchCore, NODES, form_cluster, run_core_callers, start_core};
 use futures::future::BoxFuture;
-use quorate_model::cluster::member::Roles;
-use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
-use quorate_transport::{
-    Caller, CertificateAuthority, Credentials, Environment, Hello, NodeKey, PROTOCOLS,
-    PeerDirectory, PeerIdentity, Serve, Service, Subject, Transport, TransportConfig,
-    TransportParts,
-};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId};
+use quorate_test_support::transport::{Node, new_ca, node_name};
+use quorate_transport::{Caller, CertificateAuthority, Serve, Service};
 use tokio::runtime::Runtime;
 
-const CLUSTER: ClusterId = ClusterId::new(1);
 const ROUNDS: usize = 5;
 /// Pairs of (concurrent callers, operations per round). A caller is a task that proposes writes.
 const LOADS: [(usize, usize); 3] = [(1, 1_000), (64, 40_000), (1_024, 200_000)];
-const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
 /// The parent's handle to a child process.
 struct ChildProcess {
@@ -83,12 +75,13 @@ impl ChildProcess {
 }
 
 fn start_children(dir: &Path) -> Vec<ChildProcess> {
-    // The 1 is the CA's serial number.
-    let ca = CertificateAuthority::generate(CLUSTER, 1, now()).unwrap();
+    let ca = new_ca(1);
     let mut children: Vec<ChildProcess> = NODES
         .map(|id| {
             let dir = dir.join(format!("process{id}"));
-            write_credentials(id, &ca, &dir);
+            std::fs::create_dir_all(&dir).unwrap();
+            std::fs::write(dir.join("ca"), ca.certificate()).unwrap();
+            std::fs::write(dir.join("ca-key"), ca.key_bytes()).unwrap();
             ChildProcess::spawn(id, &dir)
         })
         .into();
@@ -100,28 +93,6 @@ fn start_children(dir: &Path) -> Vec<ChildProcess> {
     children[0].send_command("form");
     assert_eq!(children[0].read_line(), "done");
     children
-}
-
-fn write_credentials(id: u64, ca: &CertificateAuthority, dir: &Path) {
-    let key = NodeKey::generate().unwrap();
-    let node = NodeId::new(id);
-    let identity = PeerIdentity {
-        roles: Roles::Core,
-        subject: Subject::Node {
-            cluster: CLUSTER,
-            node,
-        },
-    };
-    let certificate = ca.issue(&identity, &key.public(), now()).unwrap();
-    std::fs::create_dir_all(dir).unwrap();
-    std::fs::write(dir.join("key"), key.bytes()).unwrap();
-    std::fs::write(dir.join("certificate"), &certificate).unwrap();
-    std::fs::write(dir.join("authority"), ca.certificate()).unwrap();
-}
-
-fn now() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-    Timestamp::new(u64::try_from(since_epoch.unwrap().as_millis()).unwrap())
 }
 
 /// Passes incoming Raft RPCs to the core. Responds with an empty body until the core has started.
@@ -145,27 +116,25 @@ impl Serve for RaftHandler {
 struct Worker {
     id: u64,
     core: BenchCore,
-    transport: Transport,
-    /// Where the transport looks up the addresses of the other cores.
-    directory: Arc<PeerDirectory>,
+    node: Node,
 }
 
 impl Worker {
-    async fn start(id: u64, dir: &Path, socket: UdpSocket) -> Self {
+    async fn start(id: u64, dir: &Path) -> Self {
+        let read = |name: &str| std::fs::read(dir.join(name)).unwrap();
+        let ca = CertificateAuthority::restore(ClusterId::new(1), 1, read("ca"), &read("ca-key"));
         let core = Arc::<OnceLock<BenchCore>>::default();
-        let directory = Arc::<PeerDirectory>::default();
         let handler = RaftHandler {
             core: Arc::clone(&core),
         };
-        let transport = start_transport(id, dir, socket, &directory, handler);
-        let link = transport.link(Service::Raft);
+        let node = quic_node::start(id, &ca.unwrap(), Arc::new(handler));
+        let link = node.transport.link(Service::Raft);
         let started_core = start_core(id, &dir.join("store"), link).await;
         let _ = core.set(started_core.clone());
         Self {
             id,
             core: started_core,
-            transport,
-            directory,
+            node,
         }
     }
 
@@ -182,7 +151,7 @@ impl Worker {
                     let addresses = vec![(*address).to_owned()];
                     // An incarnation numbers the runs of a node. No core restarts here.
                     let incarnation = Incarnation::new(1);
-                    self.directory.set_member(
+                    self.node.directory.set_member(
                         NodeId::new(id),
                         node_name(id),
                         addresses,
@@ -201,112 +170,44 @@ impl Worker {
     }
 }
 
-fn start_transport(
-    id: u64,
-    dir: &Path,
-    socket: UdpSocket,
-    directory: &Arc<PeerDirectory>,
-    handler: RaftHandler,
-) -> Transport {
-    let read = |name| std::fs::read(dir.join(name)).unwrap();
-    let key = rustls_pki_types::PrivatePkcs8KeyDer::from(read("key"));
-    let credentials = Credentials::new(
-        vec![read("certificate").into()],
-        key.into(),
-        vec![read("authority").into()],
-    );
-    let socket_ref = socket2::SockRef::from(&socket);
-    socket_ref
-        .set_recv_buffer_size(SOCKET_BUFFER_BYTES)
-        .unwrap();
-    socket_ref
-        .set_send_buffer_size(SOCKET_BUFFER_BYTES)
-        .unwrap();
-    let address = socket.local_addr().unwrap().to_string();
-    // The real clock and resolver, with `id` as the seed for retry jitter.
-    let environment = Environment::system(id);
-    let parts = TransportParts {
-        config: TransportConfig::default(),
-        socket: environment.runtime.wrap_udp_socket(socket).unwrap(),
-        environment,
-        credentials: credentials.unwrap(),
-        // How this node describes itself in handshakes.
-        hello: Hello {
-            protocols: PROTOCOLS,
-            cluster: CLUSTER,
-            node: NodeId::new(id),
-            incarnation: Incarnation::new(1),
-            name: node_name(id),
-            roles: Roles::Core,
-            addresses: vec![address],
-            version: String::from("bench"),
-        },
-        directory: Arc::clone(directory),
-        handler: Arc::new(handler),
-        // Counts and logs refused connections.
-        refusals: Arc::default(),
-    };
-    Transport::start(parts).unwrap()
-}
-
 /// Entry point of a child process: prints its UDP address, then executes commands from stdin.
 fn child_main(id: u64, dir: &Path) {
-    let runtime = new_runtime();
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    println!("{}", socket.local_addr().unwrap());
-    let worker = runtime.block_on(Worker::start(id, dir, socket));
+    let runtime = Runtime::new().unwrap();
+    let worker = runtime.block_on(Worker::start(id, dir));
+    println!("{}", worker.node.address);
     for command in std::io::stdin().lock().lines() {
         runtime.block_on(worker.execute(&command.unwrap()));
         println!("done");
     }
     runtime.block_on(async {
         worker.core.shutdown().await;
-        worker.transport.shutdown(std::time::Duration::ZERO).await;
+        worker
+            .node
+            .transport
+            .shutdown(std::time::Duration::ZERO)
+            .await;
     });
 }
 
-fn new_runtime() -> Runtime {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .unwrap()
-}
-
-/// Runs each load on both clusters, and prints their median throughputs and the ratio.
-fn compare(dir: &Path) {
+/// Runs each load and prints its median throughput.
+fn run_loads(dir: &Path) {
     let mut children = start_children(dir);
-    let runtime = new_runtime();
-    let cores = runtime.block_on(start_cores(dir));
     for (callers, operations) in LOADS {
-        let (mut multi_process, mut single_process) = (Vec::new(), Vec::new());
+        let mut rates = Vec::new();
         for _ in 0..ROUNDS {
             let start = Instant::now();
             for child in &mut children {
                 child.send_command(&format!("run {callers} {operations}"));
             }
-            children
-                .iter_mut()
-                .for_each(|child| assert_eq!(child.read_line(), "done"));
-            multi_process.push(operations as f64 / start.elapsed().as_secs_f64());
-            let start = Instant::now();
-            runtime.block_on(run_callers(&cores, callers, operations));
-            single_process.push(operations as f64 / start.elapsed().as_secs_f64());
+            for child in &mut children {
+                assert_eq!(child.read_line(), "done");
+            }
+            rates.push(operations as f64 / start.elapsed().as_secs_f64());
         }
-        let (multi_process, single_process) = (median(multi_process), median(single_process));
-        println!(
-            "{callers} callers: three processes {multi_process:.0}/s, one process {single_process:.0}/s, {:.2}",
-            multi_process / single_process
-        );
+        rates.sort_by(f64::total_cmp);
+        println!("{callers} callers: {:.0}/s", rates[ROUNDS / 2]);
     }
     children.into_iter().for_each(ChildProcess::stop);
-    for core in cores {
-        runtime.block_on(core.shutdown());
-    }
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
 }
 
 fn main() {
@@ -317,5 +218,5 @@ fn main() {
         return child_main(id.parse().unwrap(), &PathBuf::from(dir));
     }
     let dir = tempfile::tempdir().unwrap();
-    compare(dir.path());
+    run_loads(dir.path());
 }

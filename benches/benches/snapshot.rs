@@ -1,20 +1,17 @@
 //! Measures how long applying Raft entries stalls while another thread serialises a snapshot of a
-//! million routes (topic filters with a subscribing node). The baseline is a stop-the-world copy of
-//! the route table. Also reports snapshot size and restore time.
+//! million routes (topic filters with a subscribing node).
+//! Also reports snapshot size and restore time.
 //!
 //! `cargo bench -p quorate-benches --bench snapshot`
 
 #![allow(clippy::print_stdout, reason = "the benchmark prints its results")]
 #![allow(clippy::unwrap_used, reason = "the benchmark generates valid input")]
 
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use quorate_benches::state_fixture::StateFixture;
-use quorate_model::ids::NodeId;
 use quorate_model::state::ClusterState;
-use quorate_model::topic::filter::TopicFilter;
 
 const ROUTES: usize = 1_000_000;
 /// Routes in each timed Raft entry.
@@ -41,13 +38,9 @@ fn main() {
         "apply during a snapshot",
         (0..ROUNDS).map(|_| round_with_snapshot(&mut fixture)),
     );
-    let with_copy = report(
-        "baseline: copy all rows",
-        (0..ROUNDS).map(|_| round_with_copy(&fixture)),
-    );
     println!(
-        "longest stall (median over rounds): {:?} with a snapshot, {:?} without, {:?} by copying",
-        with_snapshot, without_snapshot, with_copy
+        "longest stall (median over rounds): {with_snapshot:?} with a snapshot, \
+         {without_snapshot:?} without"
     );
 }
 
@@ -120,22 +113,6 @@ fn timed_apply(fixture: &mut StateFixture) -> Duration {
     let start = Instant::now();
     fixture.apply(batch);
     start.elapsed()
-}
-
-/// The baseline: times a full copy of the route table, during which no entry could be applied.
-fn round_with_copy(fixture: &StateFixture) -> Vec<Duration> {
-    // Each route's value is the incarnation (restart counter) of the node that added it.
-    let rows: BTreeMap<(NodeId, TopicFilter), u64> = fixture
-        .state()
-        .view()
-        .routes()
-        .map(|(node, filter, incarnation)| ((node, filter.clone()), incarnation.get()))
-        .collect();
-    let start = Instant::now();
-    let copy = black_box(&rows).clone();
-    let stall = start.elapsed();
-    drop(black_box((rows, copy)));
-    vec![stall]
 }
 
 fn snapshot_chunks(state: &ClusterState) -> Vec<Vec<u8>> {

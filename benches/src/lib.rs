@@ -2,8 +2,6 @@
 //!
 //! - `load`: the MQTT load generator behind `quorate-bench`.
 //! - `compare`: `quorate-compare`, which runs the load generator against several brokers.
-//! - `baseline_trie`, `hand_codec`: naive implementations that the micro-benchmarks compare
-//!   against.
 //! - `filter_mix`, `state_fixture`: generated input data.
 //! - `counting_allocator`: heap usage measurement.
 //!
@@ -11,10 +9,8 @@
 //! generator quick to build. Benchmark code that needs the control plane lives in
 //! `benches/support`.
 
-pub mod baseline_trie;
 pub mod compare;
 pub mod counting_allocator;
 pub mod filter_mix;
-pub mod hand_codec;
 pub mod load;
 pub mod state_fixture;
