@@ -7,8 +7,7 @@
 
 use tokio::time::Instant;
 
-/// The most Raft entries by which a replicant may trail its core to become ready. It stays ready up
-/// to twice this lag, to avoid flapping.
+/// The most Raft entries by which a replicant may trail its core to become ready.
 const MAX_LAG: u64 = 1_000;
 
 /// Whether a replicant may serve clients, and if not, why.
@@ -39,11 +38,15 @@ pub(crate) struct ReadinessInputs {
 }
 
 impl Readiness {
+    /// The lag up to which a replicant stays ready. It exceeds the lag at which a replicant becomes
+    /// ready, to avoid flapping.
+    pub const MAX_LAG_WHILE_READY: u64 = 2 * MAX_LAG;
+
     pub(crate) fn next(self, inputs: &ReadinessInputs, now: Instant) -> Self {
         let has_served = matches!(self, Self::Ready | Self::Fenced);
         let has_lease = inputs.lease_deadline.is_some_and(|deadline| now < deadline);
         let max_lag = match self {
-            Self::Ready => 2 * MAX_LAG,
+            Self::Ready => Self::MAX_LAG_WHILE_READY,
             _ => MAX_LAG,
         };
         if !inputs.is_joined {
