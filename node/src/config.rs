@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate_conf::{LoadedConfig, Sources};
 
-use crate::cli::Failure;
+use crate::terminal::Failure;
 
 /// Loads and validates the configuration. `overrides` are the `--set KEY=VALUE` flags. `dir` is the
 /// `--dir` flag, a shorthand for `--set node.data_dir=..`. If both are given, `--dir` wins.

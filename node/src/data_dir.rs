@@ -23,6 +23,7 @@ use rustix::fs::Mode;
 const PRIVATE_DIR_MODE: u32 = 0o700;
 const STORE_PREFIX: &str = "raft-";
 const DISCOVERY_OFF_FILE: &str = "discovery-off";
+pub(crate) const ADMIN_SOCKET_FILE: &str = "admin.sock";
 
 /// An open data directory, exclusively locked until this value is dropped.
 #[derive(Debug)]

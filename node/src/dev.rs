@@ -23,6 +23,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::Args;
 use quorate_admin::api::{Code, Problem};
 use ring::rand::{SecureRandom, SystemRandom};
 use tempfile::TempDir;
@@ -32,7 +33,7 @@ use tokio::time::{sleep, timeout};
 use self::plan::{Plan, PlanError};
 use self::process::{COOKIE_FILE, NodeProcess, check_overrides};
 use self::report::{show_exit, show_warnings};
-use crate::cli::{DevArgs, Failure, Output};
+use crate::terminal::{Failure, Output};
 
 /// Name of the lock file in a persistent cluster directory.
 const LOCK_FILE: &str = "dev.lock";
@@ -40,6 +41,32 @@ const LOCK_FILE: &str = "dev.lock";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long nodes have to stop gracefully before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The cluster's limit on the number of cores.
+const MAX_DEV_CORES: i64 = quorate_model::limits::MAX_CORES as i64;
+/// Limit for `quorate dev`, which runs all nodes on one machine.
+const MAX_DEV_REPLICANTS: i64 = 100;
+
+#[derive(Debug, Args)]
+pub(crate) struct DevArgs {
+    // A `--dir` from an earlier run records that run's nodes, whose counts become the defaults.
+    /// Number of cores [default: as stored in --dir, or 3]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=MAX_DEV_CORES))]
+    pub(crate) cores: Option<u16>,
+    /// Number of replicants [default: as stored in --dir, or 2]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(0..=MAX_DEV_REPLICANTS))]
+    pub(crate) replicants: Option<u16>,
+    /// Keep the cluster's data here instead of in a temporary directory
+    #[arg(long, value_name = "PATH")]
+    pub(crate) dir: Option<PathBuf>,
+    /// MQTT port of the first replicant; the others use the following ports
+    #[arg(long, default_value_t = 1883)]
+    pub(crate) port: u16,
+    /// Override a configuration key on all nodes; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<String>,
+}
 
 /// Starts the cluster and runs it until a signal arrives.
 pub(crate) fn run(args: &DevArgs, output: &Output) -> Result<(), Failure> {

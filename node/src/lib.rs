@@ -10,24 +10,22 @@
 //! - `process`: tunes the open file limit and the memory allocator.
 //! - `mutant`: selects a deliberate bug for testing, in debug builds.
 //! - `discovery`, `mqtt`: run the automatic search for cores, and the MQTT broker.
-//! - `core_admin`, `replicant_admin`, `clients`: implement the admin API.
-//! - `status`, `metrics`, `problems`: convert internal state and errors to admin API types.
+//! - `admin`: the handlers of the admin API, including the health probes and metrics.
+//! - `terminal`: a command's output, tables and errors.
+//!
+//! Imports run one way: from `cli` to `start` and `dev`, then to `admin`, then to the others.
 
+mod admin;
 pub mod cli;
-mod clients;
 mod config;
-mod core_admin;
 mod data_dir;
 mod dev;
 mod discovery;
 mod logging;
-mod metrics;
 mod mqtt;
 mod mutant;
 mod pki;
 mod platform;
-mod problems;
 mod process;
-mod replicant_admin;
 mod start;
-mod status;
+mod terminal;

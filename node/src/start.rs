@@ -9,11 +9,13 @@
 
 use std::future::Future;
 use std::io::Read;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::Args;
 use quorate_admin::api::{Code, Problem};
-use quorate_admin::{AdminService, AdminSocket, serve_tcp, serve_unix};
+use quorate_admin::{AdminSocket, serve_tcp, serve_unix};
 use quorate_broker::{Peers, ServingLease};
 use quorate_conf::{ByteSize, Config, HumanDuration, Isolation, LoadedConfig};
 use quorate_core::{BacklogQuota, CoreConfig, SystemClock};
@@ -29,17 +31,33 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-use crate::cli::{ADMIN_SOCKET_FILE, Failure, Output, StartArgs};
-use crate::core_admin::CoreAdmin;
-use crate::data_dir::{DataDir, set_private_umask};
+use crate::admin::{self, LocalNode, problems};
+use crate::data_dir::{ADMIN_SOCKET_FILE, DataDir, set_private_umask};
 use crate::discovery::Discovery;
 use crate::mqtt::BrokerMetricsHandle;
 use crate::platform::OsPlatform;
-use crate::replicant_admin::ReplicantAdmin;
-use crate::{config, logging, mqtt, pki, problems, process};
+use crate::terminal::{Failure, Output};
+use crate::{config, logging, mqtt, pki, process};
 
 /// How long shutdown waits for in-flight admin requests.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Args)]
+pub(crate) struct StartArgs {
+    /// Configuration file
+    #[arg(short, long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Override a configuration key; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Stop when stdin is closed, for example because the parent process died
+    #[arg(long, hide = true)]
+    until_stdin_closes: bool,
+    /// The global `--dir`, if given.
+    // Copied from `GlobalArgs` after parsing, when the command is dispatched.
+    #[arg(skip)]
+    pub(crate) dir: Option<PathBuf>,
+}
 
 /// Runs the node until it is signalled to stop or fails.
 pub(crate) fn run(args: &StartArgs, output: &Output) -> Result<(), Failure> {
@@ -104,18 +122,24 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
         metrics: metrics.clone(),
         peers: peers.clone(),
     };
-    let (cluster, admin_service) = start_role(&config, components).await?;
+    let cluster = start_role(&config, components).await?;
     if let Some(discovery) = &discovery {
         // Adapts the search for cores to whether this node is in a cluster.
         tokio::spawn(Arc::clone(discovery).track_membership(cluster.clone()));
     }
+    let handlers = admin::router(LocalNode {
+        cluster: cluster.clone(),
+        config: config.clone(),
+        broker: metrics.clone(),
+        discovery: discovery.clone(),
+    });
     let (stop_admin, admin_stopping) = watch::channel(false);
     let unix = serve_unix(
         socket,
-        Arc::clone(&admin_service),
+        handlers.clone(),
         wait_for_stop(admin_stopping.clone()),
     );
-    let tcp = serve_tcp(listener, admin_service, wait_for_stop(admin_stopping));
+    let tcp = serve_tcp(listener, handlers, wait_for_stop(admin_stopping));
     // `serve_unix` returns `()`, so the task yields only the result of `serve_tcp`.
     let admin = tokio::spawn(async { tokio::join!(unix, tcp).1 });
     tracing::info!(
@@ -187,32 +211,25 @@ struct Components {
     peers: Peers,
 }
 
-/// Starts the core or replicant, and returns its handle and admin API implementation.
-async fn start_role(
-    config: &Config,
-    components: Components,
-) -> Result<(ClusterHandle, Arc<dyn AdminService>), Problem> {
+/// Starts the core or replicant.
+async fn start_role(config: &Config, components: Components) -> Result<ClusterHandle, Problem> {
     let platform = Arc::clone(&components.platform);
     // Bind the transport's UDP port and release it at once. A port conflict then fails the start
     // before a new node has written its name to the data directory.
     let port_check = platform.bind().map(drop);
     port_check.map_err(|error| problems::from_node_error(&NodeError::Socket(error)))?;
-    let (admin_config, metrics) = (config.clone(), components.metrics.clone());
-    let discovery = components.discovery.clone();
     if config.node.roles == Roles::Replicant {
         let settings = replicant_settings(config, components)?;
         let node = Replicant::start(settings, platform);
         let node = node.map_err(|error| problems::from_replicant_error(&error))?;
-        let admin_service = ReplicantAdmin::new(node.clone(), admin_config, metrics, discovery);
-        return Ok((ClusterHandle::Replicant(node), Arc::new(admin_service)));
+        return Ok(ClusterHandle::Replicant(node));
     }
     // Passes changes of the cluster state on to the broker.
     let observer = Arc::new(BrokerObserver::new(components.peers.clone()));
     let settings = core_settings(config, components);
     let node = CoreNode::start(settings, platform, Arc::new(SystemClock), observer).await;
     let node = node.map_err(|error| problems::from_node_error(&error))?;
-    let admin_service = CoreAdmin::new(node.clone(), admin_config, metrics, discovery);
-    Ok((ClusterHandle::Core(node), Arc::new(admin_service)))
+    Ok(ClusterHandle::Core(node))
 }
 
 fn derive_cookie_key(config: &Config) -> Option<CookieKey> {

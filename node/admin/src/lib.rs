@@ -1,30 +1,27 @@
-//! The admin API of a Quorate node: an HTTP server, its client, health probes and metrics.
+//! The admin API of a Quorate node: its JSON types, its client and its HTTP server.
 //!
-//! The node implements [`AdminService`]. [`serve_unix`] and [`serve_tcp`] expose it over HTTP, and
-//! [`AdminClient`] calls it. [`api`] defines the JSON types; `/api/v1/openapi.json` is generated
-//! from them and from the handlers in `routes`. The node also implements `ClientService`, the part
-//! of the API that manages MQTT clients.
+//! The handlers are not here: they need a running node, and live in the `node` crate. Tools that
+//! only call the API therefore do not link the broker or Raft.
 //!
 //! ```text
-//! quorate cluster status -> AdminClient -> admin.sock -> serve_unix -> routes -> AdminService
+//! quorate cluster status -> AdminClient -> admin.sock -> serve_unix -> the node's handlers
 //! ```
 //!
-//! - `server`, `client`: the two ends of the HTTP connection.
-//! - `service`, `client_service`: the two traits that the node implements.
-//! - `metric`: Prometheus counters and gauges.
-//! - `socket_path`: checks that a Unix socket path fits the kernel's length limit.
+//! Each module imports only from those listed after it:
+//!
+//! - `server`: serves a set of handlers, with request checks, limits and the OpenAPI document.
+//! - [`api`]: the types and [`AdminClient`] calls of each resource.
+//! - `client`: performs one HTTP exchange.
+//! - `problem`, `socket_path`: the error type, and the length limit of a Unix socket path.
 
 pub mod api;
 mod client;
-mod client_service;
-mod metric;
-mod routes;
+mod problem;
 mod server;
-mod service;
 mod socket_path;
 
+pub use api::{HealthCheck, PageRequest};
 pub use client::{AdminClient, ClientError, UrlError};
-pub use client_service::{ClientService, PageRequest};
-pub use metric::{Label, Metric, Sample};
-pub use server::{AdminSocket, BindError, serve_tcp, serve_unix};
-pub use service::{AdminService, HealthCheck, Reply};
+pub use server::{
+    AdminSocket, BindError, HttpError, JsonBody, PathParam, QueryParams, serve_tcp, serve_unix,
+};

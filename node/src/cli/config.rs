@@ -10,9 +10,9 @@ use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
-use super::{Failure, Output};
 use crate::config::load;
 use crate::mqtt;
+use crate::terminal::{Failure, Output};
 
 /// Runs `command`. `dir` is the global `--dir` (the data directory), if given. A command's
 /// `sources` are the configuration file and the `--set KEY=VALUE` overrides.

@@ -1,18 +1,28 @@
-//! `quorate cluster discovery`: shows, enables or disables a node's search for the addresses of the
-//! cluster's cores (its Raft members).
+//! `quorate cluster discovery`: shows, enables or disables a node's search for cores.
 
+use clap::Subcommand;
 use quorate_admin::AdminClient;
 use quorate_admin::api::DiscoveryStatus;
 
-use super::args::DiscoveryCommand;
-use super::palette::{Palette, Tone};
-use super::table::{Align, Cell, Table};
-use super::text::one_line;
-use super::{Failure, Output};
+use crate::terminal::{Cell, Failure, Output, Palette, Table, Tone, one_line};
 
 /// Shown if the node returns no discovery status, which means that its strategy is `manual`.
 const MANUAL_STRATEGY_MESSAGE: &str =
     "discovery is not configured: cluster.discovery_strategy is \"manual\"";
+
+#[derive(Debug, Clone, Copy, Subcommand)]
+pub(super) enum DiscoveryCommand {
+    /// Show the discovered addresses and any errors
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Enable discovery, even if this node has left its cluster
+    Enable,
+    /// Disable discovery; this does not remove the node from its cluster
+    Disable,
+}
 
 pub(super) async fn run(
     client: AdminClient,
@@ -65,13 +75,9 @@ fn render(status: &DiscoveryStatus, palette: Palette) -> String {
         label("LAST SUCCESS"),
     );
     if !status.found.is_empty() {
-        let mut table = Table::new(&[("ADDRESS", Align::Left), ("STATUS", Align::Left)]);
-        for discovered in &status.found {
-            table.push_row(vec![
-                Cell::new(&discovered.address),
-                Cell::optional(discovered.status.as_deref()),
-            ]);
-        }
+        let table = Table::new(&status.found)
+            .left("ADDRESS", |found| &found.address)
+            .left("STATUS", |found| Cell::optional(found.status.as_deref()));
         text.push_str(&table.render(palette));
     }
     if let Some(waiting_for) = &status.waiting_for {

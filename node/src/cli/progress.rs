@@ -10,8 +10,7 @@ use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
 use super::interrupt::interrupted;
-use super::text::one_line;
-use super::{Failure, Output};
+use crate::terminal::{Failure, Output, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

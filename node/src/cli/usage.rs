@@ -7,8 +7,7 @@ use clap_complete::Shell;
 use quorate_admin::api::{Code, Problem};
 
 use super::args::Cli;
-use super::text::one_line;
-use super::{Failure, Output};
+use crate::terminal::{Failure, Output, one_line};
 
 /// Minimum Jaro-Winkler similarity for a command to be suggested.
 const MIN_SIMILARITY: f64 = 0.85;

@@ -8,10 +8,8 @@ use quorate_admin::{AdminClient, ClientError};
 use tokio::time::sleep;
 
 use super::interrupt::interrupted;
-use super::palette::Tone;
 use super::status::{render, stale_warning};
-use super::text::one_line;
-use super::{Failure, Output};
+use crate::terminal::{Failure, Output, Tone, one_line};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::process::NodeProcess;
 use super::report::{read_log, show_last_lines, startup_failure};
-use crate::cli::{Failure, Output};
+use crate::terminal::{Failure, Output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Generous, so that it catches a hung node but not a slow one.

@@ -18,7 +18,8 @@ use tokio::process::{Child, Command};
 
 use super::log_tail::LogTail;
 use super::plan::{Plan, PlannedNode};
-use crate::cli::{ADMIN_SOCKET_FILE, Failure};
+use crate::data_dir::ADMIN_SOCKET_FILE;
+use crate::terminal::Failure;
 
 /// Name of the log file in a node's data directory.
 const LOG_FILE: &str = "node.log";

@@ -9,7 +9,7 @@ use quorate_admin::api::{Code, Problem};
 
 use super::log_tail::is_warning_or_error;
 use super::process::NodeProcess;
-use crate::cli::{Failure, Output};
+use crate::terminal::{Failure, Output};
 
 /// Returns the lines that the node has logged since the last call.
 pub(super) fn read_log(node: &mut NodeProcess) -> Result<Vec<String>, Failure> {

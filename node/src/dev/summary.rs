@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 use super::process::NodeProcess;
-use crate::cli::{Align, Cell, Failure, Output, Table};
+use crate::terminal::{Cell, Failure, Output, Table};
 
 pub(super) fn show(nodes: &[NodeProcess], output: &Output) -> Result<(), Failure> {
     output.table(&table(nodes))?;
@@ -25,32 +25,23 @@ const fn is_replicant(node: &NodeProcess) -> bool {
     node.plan.mqtt_port.is_some()
 }
 
-fn table(nodes: &[NodeProcess]) -> Table {
-    let mut table = Table::new(&[
-        ("NODE", Align::Left),
-        ("ROLE", Align::Left),
-        ("PID", Align::Right),
-        ("MQTT", Align::Left),
-        ("CLUSTER (udp)", Align::Left),
-        ("ADMIN", Align::Left),
-        ("DATA", Align::Left),
-    ]);
-    for node in nodes {
-        table.push_row(vec![
-            Cell::new(node.plan.node_name()),
-            Cell::new(if is_replicant(node) {
+fn table(nodes: &[NodeProcess]) -> Table<'_, NodeProcess> {
+    Table::new(nodes)
+        .left("NODE", |node| node.plan.node_name())
+        .left("ROLE", |node| {
+            if is_replicant(node) {
                 "replicant"
             } else {
                 "core"
-            }),
-            Cell::optional(Some(node.pid)),
-            Cell::new(node.plan.mqtt_address().unwrap_or_else(|| "-".to_owned())),
-            Cell::new(node.plan.transport_address()),
-            Cell::new(format!("http://{}", node.plan.admin_address())),
-            Cell::new(node.dir.display().to_string()),
-        ]);
-    }
-    table
+            }
+        })
+        .right("PID", |node| node.pid)
+        .left("MQTT", |node| Cell::optional(node.plan.mqtt_address()))
+        .left("CLUSTER (udp)", |node| node.plan.transport_address())
+        .left("ADMIN", |node| {
+            format!("http://{}", node.plan.admin_address())
+        })
+        .left("DATA", |node| node.dir.display())
 }
 
 /// Returns three example commands that can be run unchanged against this cluster.

@@ -1,32 +1,67 @@
-//! Tests the output, exit codes and admin API calls of `quorate cluster`, `node` and `token`, using
-//! a fake node that returns scripted responses and records each call as a string.
-//!
-//! Joining and leaving run in the background on the node. The command polls for their progress, and
-//! the script's `operations` are the successive answers; the last one repeats.
-//!
-//! A join is recorded as `join CORE TOKEN WIPE`: the core (Raft member) to contact, the token that
-//! admits the node, and whether the node may discard its data. Creating a token is recorded as
-//! `create_token TTL_SECONDS`.
-//!
-//! `running_operation` takes the current step and, optionally, the number of Raft log entries
-//! replicated so far. `finished_operation` takes the final message and the error, if any.
+//! Tests the output, exit codes and admin API requests of `quorate cluster`, `node` and `token`
+//! against a fake node.
 //!
 //! The token secret in these tests is `hush`. Exit code 75 means "try again" (`EX_TEMPFAIL`).
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::Stdio;
 
-use quorate_admin::api::{ClusterStatus, Code, HistoryEvent, OperationKind, Phase, Problem};
+use quorate_admin::api::{
+    ClusterStatus, Code, HistoryEvent, NodeState, NodeStatus, OperationKind, Phase, Problem,
+    Quorum, ThisNode,
+};
 use rustix::process::Signal;
+use serde_json::json;
 use tokio::task::spawn_blocking;
 
-use crate::common::scripted_node::status;
 use crate::common::{ScriptedServer, finished_operation, running_operation};
 use crate::support::signal;
+
+const STATUS: &str = "GET /cluster/status";
+/// A join or leave runs in the background on the node, and the command polls this endpoint.
+const OPERATION: &str = "GET /node/operation";
+
+/// A healthy cluster of two cores.
+fn status() -> ClusterStatus {
+    let node = |name: &str, state| NodeStatus {
+        name: name.to_owned(),
+        id: "1".to_owned(),
+        roles: vec!["core".to_owned()],
+        state,
+        revision: Some(42),
+        lag: Some(0),
+        clients: None,
+        version: "0.1.0".to_owned(),
+        address: "127.0.0.1:4370".to_owned(),
+    };
+    ClusterStatus {
+        cluster_name: "quorate".to_owned(),
+        cluster_id: Some("6f1c0a2b".to_owned()),
+        leader: Some("core1@127.0.0.1".to_owned()),
+        term: 3,
+        quorum: Quorum {
+            alive: 2,
+            voters: 2,
+            needed: 2,
+        },
+        stale: false,
+        nodes: vec![
+            node("core1@127.0.0.1", NodeState::Leader),
+            node("core2@127.0.0.1", NodeState::Follower),
+        ],
+        this_node: ThisNode {
+            name: "core1@127.0.0.1".to_owned(),
+            id: "1".to_owned(),
+            phase: Phase::Member,
+            detail: None,
+        },
+    }
+}
 
 #[tokio::test]
 async fn status_prints_table_or_json() {
     let server = ScriptedServer::start().await;
+    server.node.respond(STATUS, status());
     let table = server.run(&["cluster", "status"]).await;
     let expected = "\
 CLUSTER quorate (6f1c…)   QUORUM 2/2   LEADER core1@127.0.0.1
@@ -38,7 +73,6 @@ core2@127.0.0.1  core   follower        42    0        -  0.1.0
     assert_eq!(table.stdout, expected);
     let json = server.run(&["cluster", "status", "--json"]).await;
     let parsed: ClusterStatus = serde_json::from_str(&json.stdout).unwrap();
-    // `status()` is the script's default status.
     assert_eq!(parsed, status());
     server.stop().await;
 }
@@ -46,6 +80,7 @@ core2@127.0.0.1  core   follower        42    0        -  0.1.0
 #[tokio::test]
 async fn piped_output_is_coloured_only_when_forced() {
     let server = ScriptedServer::start().await;
+    server.node.respond(STATUS, status());
     let args = ["cluster", "status", "--color"];
     for (choice, coloured) in [("auto", false), ("always", true), ("never", false)] {
         let arguments: Vec<_> = args.into_iter().chain([choice]).collect();
@@ -58,11 +93,10 @@ async fn piped_output_is_coloured_only_when_forced() {
 #[tokio::test]
 async fn stale_status_warns_but_succeeds() {
     let server = ScriptedServer::start().await;
-    {
-        let mut script = server.node.script.lock().unwrap();
-        script.status.stale = true;
-        script.status.quorum.alive = 1;
-    }
+    let mut stale = status();
+    stale.stale = true;
+    stale.quorum.alive = 1;
+    server.node.respond(STATUS, stale);
     let output = server.run(&["cluster", "status"]).await;
     assert_eq!(output.code, 0);
     assert!(
@@ -81,12 +115,10 @@ async fn stale_status_warns_but_succeeds() {
 #[tokio::test]
 async fn status_without_cluster_suggests_init() {
     let server = ScriptedServer::start().await;
-    {
-        let mut script = server.node.script.lock().unwrap();
-        script.status.nodes.clear();
-        // An idle node belongs to no cluster.
-        script.status.this_node.phase = Phase::Idle;
-    }
+    let mut idle = status();
+    idle.nodes.clear();
+    idle.this_node.phase = Phase::Idle;
+    server.node.respond(STATUS, idle);
     let output = server.run(&["cluster", "status"]).await;
     assert!(output.stdout.contains("quorate node init"), "{output:?}");
     server.stop().await;
@@ -95,13 +127,13 @@ async fn status_without_cluster_suggests_init() {
 #[tokio::test]
 async fn join_prints_one_line_per_step() {
     let server = ScriptedServer::start().await;
-    server.node.script.lock().unwrap().operations = [
+    let operations = [
         running_operation("learner", Some(0)),
         running_operation("learner", Some(1_200)),
         running_operation("voter", None),
         finished_operation("core2@127.0.0.1 is a core of quorate", None),
-    ]
-    .into();
+    ];
+    server.node.respond_in_turn(OPERATION, operations);
     let args = [
         "node",
         "join",
@@ -119,8 +151,8 @@ async fn join_prints_one_line_per_step() {
         "learner\nvoter\ncore2@127.0.0.1 is a core of quorate\n"
     );
     assert_eq!(
-        server.mutating_calls(),
-        ["join core1@127.0.0.1:4370 Some(\"hush\") true"]
+        server.node.changes(),
+        [r#"POST /node/join {"core":"core1@127.0.0.1:4370","token":"hush","wipe":true}"#]
     );
     server.stop().await;
 }
@@ -128,7 +160,9 @@ async fn join_prints_one_line_per_step() {
 #[tokio::test]
 async fn join_reads_token_from_environment() {
     let server = ScriptedServer::start().await;
-    server.node.script.lock().unwrap().operations = [finished_operation("joined", None)].into();
+    server
+        .node
+        .respond(OPERATION, finished_operation("joined", None));
     let args = ["node", "join", "--core", "core1@127.0.0.1"];
     let set_token = |command: &mut std::process::Command| {
         command.env("QUORATE_TOKEN", "hush");
@@ -140,8 +174,8 @@ async fn join_reads_token_from_environment() {
         "{output:?}"
     );
     assert_eq!(
-        server.mutating_calls(),
-        ["join core1@127.0.0.1 Some(\"hush\") false"]
+        server.node.changes(),
+        [r#"POST /node/join {"core":"core1@127.0.0.1","token":"hush","wipe":false}"#]
     );
     server.stop().await;
 }
@@ -154,15 +188,13 @@ async fn api_errors_map_to_exit_codes() {
         let expected = "error: it can't be done\nhint: do that first\n";
         // The error is reported the same way whether the request is refused or the operation fails
         // later.
-        server.node.script.lock().unwrap().problem = Some(problem.clone());
+        server.node.fail("POST /node/leave", problem.clone());
         let refused = server.run(&["node", "leave"]).await;
         assert_eq!(refused.code, i32::from(code.exit_code()), "{refused:?}");
         assert_eq!(refused.stderr, expected);
-        {
-            let mut script = server.node.script.lock().unwrap();
-            script.problem = None;
-            script.operations = [finished_operation("failed", Some(problem))].into();
-        }
+        server.node.respond("POST /node/leave", ());
+        let failure = finished_operation("failed", Some(problem));
+        server.node.respond(OPERATION, failure);
         let failed = server.run(&["node", "leave"]).await;
         assert_eq!(failed.code, i32::from(code.exit_code()), "{failed:?}");
         assert_eq!(
@@ -193,11 +225,11 @@ async fn join_cancelled_by_a_leave_fails() {
     // command must treat this result as a failure, and the leave command as a success.
     let mut cancellation = finished_operation("join cancelled", None);
     cancellation.kind = OperationKind::Leave;
-    server.node.script.lock().unwrap().operations = [
+    let operations = [
         running_operation("requesting admission", None),
         cancellation,
-    ]
-    .into();
+    ];
+    server.node.respond_in_turn(OPERATION, operations);
     let args = ["node", "join", "--core", "core1@127.0.0.1"];
     let output = server.run(&args).await;
     assert_eq!(output.code, 75, "{output:?}");
@@ -217,7 +249,9 @@ async fn join_cancelled_by_a_leave_fails() {
 #[tokio::test]
 async fn ctrl_c_leaves_the_operation_running() {
     let server = ScriptedServer::start().await;
-    server.node.script.lock().unwrap().operations = [running_operation("learner", Some(1))].into();
+    server
+        .node
+        .respond(OPERATION, running_operation("learner", Some(1)));
     let mut command = server.command(&["node", "leave"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -249,6 +283,11 @@ async fn ctrl_c_leaves_the_operation_running() {
 #[tokio::test]
 async fn token_create_list_and_revoke() {
     let server = ScriptedServer::start().await;
+    let expires = "2030-01-01T00:00:00Z";
+    let new_tokens = ["core", "replicant"]
+        .map(|role| json!({"id": "t1", "token": "hush", "role": role, "expires": expires}));
+    server.node.respond_in_turn("POST /tokens", new_tokens);
+    server.node.respond("GET /tokens", json!([]));
     let created = server
         .run(&["token", "create", "--role", "core", "--ttl", "30m"])
         .await;
@@ -277,14 +316,19 @@ async fn token_create_list_and_revoke() {
     let revoked = server.run(&["token", "revoke", "t1"]).await;
     assert_eq!(revoked.stdout, "revoked token t1\n");
     // The second token has the default lifetime of one day.
-    let expected_calls = ["create_token 1800", "create_token 86400", "revoke_token t1"];
-    assert_eq!(server.mutating_calls(), expected_calls);
+    let expected_calls = [
+        r#"POST /tokens {"role":"core","ttl_s":1800}"#,
+        r#"POST /tokens {"role":"replicant","ttl_s":86400}"#,
+        "DELETE /tokens/t1",
+    ];
+    assert_eq!(server.node.changes(), expected_calls);
     server.stop().await;
 }
 
 #[tokio::test]
 async fn init_force_leave_and_rotate_ca_print_results() {
     let server = ScriptedServer::start().await;
+    server.node.respond(STATUS, status());
     for (args, stdout) in [
         (
             "node init",
@@ -311,12 +355,12 @@ async fn init_force_leave_and_rotate_ca_print_results() {
         );
     }
     let expected_calls = [
-        "init",
-        "force_leave core2@h",
-        "rotate_ca",
-        "finish_ca_rotation",
+        "POST /node/init {}",
+        r#"POST /cluster/force-leave {"name":"core2@h"}"#,
+        "POST /cluster/ca/rotate {}",
+        "POST /cluster/ca/finish {}",
     ];
-    assert_eq!(server.mutating_calls(), expected_calls);
+    assert_eq!(server.node.changes(), expected_calls);
     server.stop().await;
 }
 
@@ -329,7 +373,9 @@ async fn closed_stdout_pipe_is_not_an_error() {
         event: "x".repeat(1_000),
         by: None,
     };
-    server.node.script.lock().unwrap().history = vec![event; 1_000];
+    server
+        .node
+        .respond("GET /cluster/history", vec![event; 1_000]);
     let mut command = server.command(&["cluster", "history", "--limit", "1000"]);
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -361,6 +407,7 @@ async fn closed_stdout_pipe_is_not_an_error() {
 #[tokio::test]
 async fn watch_prints_status_only_when_it_changes() {
     let server = ScriptedServer::start().await;
+    server.node.respond(STATUS, status());
     let mut command = server.command(&["cluster", "status", "--watch"]);
     command.stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -381,7 +428,9 @@ async fn watch_prints_status_only_when_it_changes() {
     );
     // Leave the status unchanged for longer than the refresh interval, then change it.
     tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
-    server.node.script.lock().unwrap().status.leader = None;
+    let mut leaderless = status();
+    leaderless.leader = None;
+    server.node.respond(STATUS, leaderless);
     let second_table = spawn_blocking(move || {
         let lines = reader.lines().take(2).map(Result::unwrap);
         lines.collect::<Vec<_>>()

@@ -35,6 +35,7 @@
 //! - `fleet`: thousands of MQTT devices disconnect, fail over or catch up on missed messages.
 //! - `packet_order`: a client's packets take effect in the order in which it sent them.
 //! - `quic_listener`: MQTT over QUIC.
+//! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
 //! - `monitoring`: the status, readiness and metrics that a node reports.
 //! - `data_dir`: file permissions in the data directory, and an unwritable log.
 //!
@@ -48,6 +49,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 mod abuse;
+mod admin_handlers;
 mod book;
 mod bootstrap;
 mod ca_rotation;

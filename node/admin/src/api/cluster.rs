@@ -1,11 +1,9 @@
-//! Admin API types for cluster status and membership.
-//!
-//! Cores are the members that run Raft. Replicants copy the cluster state from a core and serve
-//! MQTT clients for as long as they hold a lease: a time-limited permission from the leader, which
-//! they keep renewing.
+//! Cluster status and membership: `/api/v1/cluster`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::client::{AdminClient, ClientError};
 
 /// The status of the cluster, as seen by the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -120,4 +118,38 @@ pub enum Phase {
 pub struct ForceLeaveRequest {
     /// Name of the node to remove, as `name@host`.
     pub name: String,
+}
+
+/// One entry of the membership history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HistoryEvent {
+    /// Revision (Raft log index) at which the event was committed.
+    pub revision: u64,
+    /// Time in RFC 3339 format, according to the leader that committed the event.
+    pub time: String,
+    /// Human-readable description of the event.
+    pub event: String,
+    /// Name of the node that requested the change, if known: the node that received the operator's
+    /// command, or the leader for automatic changes.
+    pub by: Option<String>,
+}
+
+impl AdminClient {
+    pub async fn status(&self) -> Result<ClusterStatus, ClientError> {
+        self.get("/api/v1/cluster/status").await
+    }
+
+    /// Returns the last `limit` membership events, oldest first.
+    pub async fn history(&self, limit: u32) -> Result<Vec<HistoryEvent>, ClientError> {
+        self.get(&format!("/api/v1/cluster/history?limit={limit}"))
+            .await
+    }
+
+    /// Removes a node that is down from the cluster.
+    pub async fn force_leave(&self, name: &str) -> Result<(), ClientError> {
+        let request = ForceLeaveRequest {
+            name: name.to_owned(),
+        };
+        self.post("/api/v1/cluster/force-leave", &request).await
+    }
 }

@@ -1,8 +1,9 @@
-//! Admin API types for discovery, the process by which a node finds the addresses of cores (the
-//! nodes that run Raft).
+//! The discovery of cores: `/api/v1/node/discovery`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use crate::client::{AdminClient, ClientError};
 
 /// The status of core discovery on the responding node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,4 +39,17 @@ pub struct DiscoveredAddress {
 pub struct DiscoveryRequest {
     /// Whether the node should search for cores.
     pub enabled: bool,
+}
+
+impl AdminClient {
+    /// Returns the status of the node's automatic search for a cluster, or `None` if it is
+    /// configured to join manually.
+    pub async fn discovery(&self) -> Result<Option<DiscoveryStatus>, ClientError> {
+        self.get("/api/v1/node/discovery").await
+    }
+
+    pub async fn set_discovery(&self, enabled: bool) -> Result<(), ClientError> {
+        self.post("/api/v1/node/discovery", &DiscoveryRequest { enabled })
+            .await
+    }
 }

@@ -1,10 +1,11 @@
-//! Admin API type for making a node join a cluster through one of its cores (the nodes that run
-//! Raft).
+//! The responding node's membership: `/api/v1/node`. A join or leave is started with one request,
+//! and then polled as an [`Operation`].
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Secret;
+use super::{Problem, Secret};
+use crate::client::{AdminClient, ClientError};
 
 /// Request to join another core's cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -18,4 +19,66 @@ pub struct JoinRequest {
     /// Allow the join to discard data that this node stored as a single-node cluster.
     #[serde(default)]
     pub wipe: bool,
+}
+
+/// The running or most recently finished membership operation of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Operation {
+    /// What the operation does.
+    pub kind: OperationKind,
+    /// Short human-readable name of the current step, such as `catching up`.
+    pub step: String,
+    /// Raft log entries replicated so far; null if the step does not report progress.
+    pub done: Option<u64>,
+    /// Raft log entries to replicate in total; null if the step does not report progress.
+    pub total: Option<u64>,
+    /// Why the last attempt at this step failed, if it did. The step is being retried.
+    pub last_error: Option<String>,
+    /// The outcome; null while the operation is running.
+    pub finished: Option<OperationResult>,
+}
+
+/// The kind of a membership operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OperationKind {
+    /// Joining another core's cluster.
+    Join,
+    /// Leaving the cluster.
+    Leave,
+    /// Creating a new cluster.
+    Init,
+}
+
+/// The outcome of a finished membership operation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OperationResult {
+    /// Whether the operation succeeded.
+    pub ok: bool,
+    /// Human-readable summary of the outcome.
+    pub message: String,
+    /// Why the operation failed; null if it succeeded.
+    pub error: Option<Problem>,
+}
+
+impl AdminClient {
+    /// Creates a new cluster with the node as its only member.
+    pub async fn init(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/node/init").await
+    }
+
+    /// Starts joining a cluster. Poll [`AdminClient::operation`] for progress.
+    pub async fn join(&self, request: &JoinRequest) -> Result<(), ClientError> {
+        self.post("/api/v1/node/join", request).await
+    }
+
+    /// Starts leaving the cluster. Poll [`AdminClient::operation`] for progress.
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        self.post_empty("/api/v1/node/leave").await
+    }
+
+    /// Returns the running or most recent `join` or `leave`, if any.
+    pub async fn operation(&self) -> Result<Option<Operation>, ClientError> {
+        self.get("/api/v1/node/operation").await
+    }
 }

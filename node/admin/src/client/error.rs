@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use crate::api::{Code, Problem};
+use crate::problem::{Code, Problem};
 use crate::socket_path::PathTooLong;
 
 /// A failed admin API request. The client connects through a Unix socket or over TCP. `socket` is

@@ -11,83 +11,71 @@ use hyper::client::conn::http1;
 use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use super::{AdminClient, ClientError, Target};
-use crate::api::{Code, Problem};
+use crate::problem::{Code, Problem};
 use crate::socket_path;
 
 /// Large enough for the longest membership history (1,000 events), or for the status of a cluster
 /// with tens of thousands of nodes.
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 
-struct RawResponse {
-    status: StatusCode,
+pub(super) struct RawResponse {
+    pub(super) status: StatusCode,
     /// Whether there was a `Retry-After` header, which marks a 503 as retryable.
     has_retry_after: bool,
-    body: Bytes,
+    pub(super) body: Bytes,
 }
 
 impl AdminClient {
-    /// Sends a request and returns the response body. A non-2xx status becomes an error.
-    pub(super) async fn call(
+    /// Sends a request and decodes the JSON response. A non-2xx status becomes an error.
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        body: Option<Vec<u8>>,
+        body: Vec<u8>,
         time_limit: Duration,
-    ) -> Result<Bytes, ClientError> {
-        let request = self.build_request(method, path, body)?;
-        let response = match timeout(time_limit, self.send(request)).await {
-            Ok(response) => response?,
-            Err(_) => {
-                return Err(ClientError::TimedOut {
-                    target: self.address(),
-                    after: time_limit,
-                });
-            }
-        };
-        if response.status.is_success() {
-            return Ok(response.body);
+    ) -> Result<T, ClientError> {
+        let response = self.exchange(method, path, body, time_limit).await?;
+        if !response.status.is_success() {
+            return Err(ClientError::Problem(self.parse_problem(&response)));
         }
-        Err(ClientError::Problem(self.parse_problem(&response)))
+        // Treat the empty body of `204 No Content` as `null`, which deserialises to `()`.
+        let json: &[u8] = if response.body.is_empty() {
+            b"null"
+        } else {
+            &response.body
+        };
+        serde_json::from_slice(json).map_err(|error| self.invalid_response(error))
     }
 
-    /// Calls a health probe. Returns whether the status is 2xx, and the body in either case.
-    pub(super) async fn probe(
-        &self,
-        path: &str,
-        time_limit: Duration,
-    ) -> Result<(bool, String), ClientError> {
-        let request = self.build_request(Method::GET, path, None)?;
-        let response = timeout(time_limit, self.send(request)).await;
-        let response = response.map_err(|_| ClientError::TimedOut {
-            target: self.address(),
-            after: time_limit,
-        })??;
-        let text = String::from_utf8_lossy(&response.body).into_owned();
-        Ok((response.status.is_success(), text))
-    }
-
-    fn build_request(
+    pub(super) async fn exchange(
         &self,
         method: Method,
         path: &str,
-        body: Option<Vec<u8>>,
-    ) -> Result<Request<Full<Bytes>>, ClientError> {
+        body: Vec<u8>,
+        time_limit: Duration,
+    ) -> Result<RawResponse, ClientError> {
         let host = match &self.target {
             Target::Unix(_) => "localhost",
             Target::Tcp { authority } => authority,
         };
-        Request::builder()
+        let request = Request::builder()
             .method(method)
             .uri(path)
             .header(HOST, host)
             .header(CONTENT_TYPE, "application/json")
-            .body(Full::from(body.unwrap_or_default()))
-            .map_err(|error| self.invalid_response(error))
+            .body(Full::from(body))
+            .map_err(|error| self.invalid_response(error))?;
+        let response = timeout(time_limit, self.send(request)).await;
+        response.map_err(|_| ClientError::TimedOut {
+            target: self.address(),
+            after: time_limit,
+        })?
     }
 
     async fn send(&self, request: Request<Full<Bytes>>) -> Result<RawResponse, ClientError> {

@@ -2,17 +2,21 @@
 //!
 //! Each server limits the number and age of its connections, closes them on shutdown, and joins
 //! every task before it returns. `socket` creates the socket file, `listener` accepts connections
-//! and `connection` serves one.
+//! and `connection` serves one. A request passes through `guard` and `router` to a handler, which
+//! parses it with the types in `extract`.
 
 mod connection;
+mod extract;
+mod guard;
+mod http_error;
 mod listener;
+mod router;
 mod socket;
 
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -23,12 +27,15 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 use tracing::{error, warn};
+use utoipa_axum::router::OpenApiRouter;
 
 use self::connection::{DRAIN_TIMEOUT, run_connection};
+pub use self::extract::{JsonBody, PathParam, QueryParams};
+use self::guard::Exposure;
+pub use self::http_error::HttpError;
 use self::listener::Listener;
+use self::router::router;
 pub use self::socket::AdminSocket;
-use crate::routes::{Exposure, router};
-use crate::service::AdminService;
 use crate::socket_path::PathTooLong;
 
 /// Limit on open connections per server. Further connections wait in the kernel's listen backlog.
@@ -61,11 +68,11 @@ pub enum BindError {
 /// Serves the admin API until `shutdown` completes, then removes the socket file.
 pub async fn serve_unix(
     socket: AdminSocket,
-    admin_service: Arc<dyn AdminService>,
+    handlers: OpenApiRouter,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (listener, file) = socket.into_parts();
-    let mut connections = Connections::new(router(admin_service, Exposure::Unix));
+    let mut connections = Connections::new(router(handlers, Exposure::Unix));
     connections.accept_until(&listener, shutdown).await;
     // Remove the file before draining, so that clients find a working socket or none.
     drop(listener);
@@ -79,7 +86,7 @@ pub async fn serve_unix(
 /// address.
 pub async fn serve_tcp(
     listener: TcpListener,
-    admin_service: Arc<dyn AdminService>,
+    handlers: OpenApiRouter,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), BindError> {
     let address = listener.local_addr().map_err(BindError::NoAddress)?;
@@ -87,7 +94,7 @@ pub async fn serve_tcp(
         return Err(BindError::NotLoopback(address));
     }
     // Browsers can reach loopback TCP, so `Exposure::Loopback` also checks the `Host` header.
-    let mut connections = Connections::new(router(admin_service, Exposure::Loopback));
+    let mut connections = Connections::new(router(handlers, Exposure::Loopback));
     connections.accept_until(&listener, shutdown).await;
     drop(listener);
     connections.drain().await;

@@ -1,8 +1,5 @@
 //! Tests that the admin server withstands malformed input, connection floods and cross-site
 //! requests from browsers.
-//!
-//! The server is backed by a fake node, which records the calls that reach it and returns scripted
-//! results. A `Problem` is the JSON body of an error response.
 
 use quorate_admin::api::{Code, Problem};
 use tokio::io::AsyncWriteExt;
@@ -116,8 +113,8 @@ async fn bad_requests_return_a_problem_body() {
         (get("/api/v2/cluster"), 404),
         (get("/"), 404),
         (get("/api/v1/node/join"), 405),
-        (get("/api/v1/cluster/history?limit=many"), 400),
-        (get("/api/v1/cluster/history?limit=0"), 400),
+        (get("/api/v1/clients?limit=many"), 400),
+        (get("/api/v1/clients?limit=0"), 400),
         (post("/api/v1/node/join", "{"), 400),
         (post("/api/v1/node/join", "{}"), 422),
         (
@@ -138,9 +135,8 @@ async fn bad_requests_return_a_problem_body() {
 async fn retry_after_is_set_only_for_try_again() {
     let mut server = TestServer::start().await;
     for (code, has_retry_after) in [(Code::TryAgain, true), (Code::Unavailable, false)] {
-        // Make the fake node fail every call with `code`.
-        server.node.script.lock().unwrap().problem = Some(Problem::new(code, "busy"));
-        let response = http::get(&server, "/api/v1/cluster/status").await;
+        *server.node.problem.lock().unwrap() = Some(Problem::new(code, "busy"));
+        let response = http::get(&server, "/api/v1/clients").await;
         assert_eq!(response.status, 503);
         assert_eq!(
             response.head.contains("retry-after: 1"),
@@ -152,9 +148,9 @@ async fn retry_after_is_set_only_for_try_again() {
 }
 
 #[tokio::test]
-async fn tokens_are_not_cached() {
+async fn responses_are_not_cached() {
     let mut server = TestServer::start().await;
-    let response = http::get(&server, "/api/v1/tokens").await;
+    let response = http::get(&server, "/api/v1/clients").await;
     assert!(
         response.head.contains("cache-control: no-store"),
         "{response:?}"

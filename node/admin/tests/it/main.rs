@@ -1,9 +1,9 @@
 //! Integration tests of the admin API server and client, linked as one binary.
 //!
-//! - `api`: the endpoints, errors, OpenAPI document, metrics and health probes.
+//! - `api`: arguments and errors on their way between the client and a handler.
 //! - `hostile`: malformed input, connection floods and cross-site requests from browsers.
 //! - `socket`: the Unix socket's permissions and cleanup, and the restriction of TCP to loopback.
-//! - `common`: sample responses, and a test server backed by a fake node.
+//! - `common`: a test server backed by a fake node.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -5,13 +5,12 @@
 //! users can never connect to it.
 
 use std::os::unix::net::UnixListener;
-use std::sync::Arc;
 
 use quorate_admin::{AdminSocket, BindError, serve_tcp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
+use utoipa_axum::router::OpenApiRouter;
 
-use crate::common::scripted_node::ScriptedNode;
 use crate::common::{TestServer, permission_bits};
 
 #[tokio::test]
@@ -92,8 +91,7 @@ async fn shutdown_does_not_hang_on_stalled_client() {
 #[tokio::test]
 async fn tcp_server_requires_loopback() {
     let listener = TcpListener::bind("0.0.0.0:0").await.unwrap();
-    // `ScriptedNode` is a fake node behind the API, and `async {}` is the shutdown signal.
-    let result = serve_tcp(listener, Arc::new(ScriptedNode::default()), async {}).await;
+    let result = serve_tcp(listener, OpenApiRouter::new(), async {}).await;
     assert!(
         matches!(result, Err(BindError::NotLoopback(_))),
         "{result:?}"

@@ -1,9 +1,7 @@
 //! Helpers for running the `quorate` binary as a command-line client, and a scripted admin API
 //! server to run it against.
 
-#[path = "../../../admin/tests/it/common/scripted_node.rs"]
-#[allow(dead_code)]
-pub(crate) mod scripted_node;
+mod scripted_node;
 
 use std::io::Write;
 use std::path::Path;
@@ -91,18 +89,14 @@ impl ScriptedServer {
             .await
             .unwrap();
         let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
-        let task = tokio::spawn(serve_unix(socket, node.clone(), shutdown_rx.map(|_| ())));
+        let handlers = Arc::clone(&node).handlers();
+        let task = tokio::spawn(serve_unix(socket, handlers, shutdown_rx.map(|_| ())));
         Self {
             node,
             data_dir,
             shutdown_tx,
             task,
         }
-    }
-
-    /// The state-changing API calls that the node has received, in order.
-    pub(crate) fn mutating_calls(&self) -> Vec<String> {
-        self.node.changes()
     }
 
     /// Builds a `quorate` command that connects to this server.

@@ -1,62 +1,78 @@
-//! Fixtures for the admin API tests: sample responses, and a test server backed by a
-//! `ScriptedNode`, a fake node that returns preset responses and records every call.
+//! A test server whose handlers stand in for a node's.
 
 pub(crate) mod http;
-#[allow(dead_code, reason = "shared with the node tests")]
-pub(crate) mod scripted_node;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::FutureExt;
-use quorate_admin::api::{HistoryEvent, Operation, OperationKind, TokenInfo, TokenState};
-use quorate_admin::{AdminClient, AdminSocket, serve_tcp, serve_unix};
-use scripted_node::{Script, ScriptedNode};
+use axum::extract::State;
+use axum::routing::{delete, get, post};
+use quorate_admin::api::{CreateTokenRequest, JoinRequest, Problem};
+use quorate_admin::{
+    AdminClient, AdminSocket, JsonBody, PageRequest, PathParam, serve_tcp, serve_unix,
+};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use utoipa_axum::router::OpenApiRouter;
 
-/// An entry of the cluster's membership history. `revision` is its Raft log index, and `by` the
-/// node that requested the change.
-pub(crate) fn sample_event() -> HistoryEvent {
-    HistoryEvent {
-        revision: 1,
-        time: "2030-01-01T00:00:00Z".to_owned(),
-        event: "formed".to_owned(),
-        by: None,
+/// Records the requests that reach a handler.
+#[derive(Default)]
+pub(crate) struct FakeNode {
+    /// If set, every handler fails with this error.
+    pub(crate) problem: Mutex<Option<Problem>>,
+    calls: Mutex<Vec<String>>,
+}
+
+impl FakeNode {
+    pub(crate) fn calls(&self) -> Vec<String> {
+        self.calls.lock().unwrap().clone()
+    }
+
+    fn record(&self, call: String) -> Result<(), Problem> {
+        self.calls.lock().unwrap().push(call);
+        self.problem.lock().unwrap().clone().map_or(Ok(()), Err)
     }
 }
 
-/// The progress report of a cluster join that is still running.
-pub(crate) fn sample_operation() -> Operation {
-    Operation {
-        kind: OperationKind::Join,
-        step: "learner".to_owned(),
-        done: Some(12),
-        total: Some(34),
-        last_error: None,
-        finished: None,
+type Node = State<Arc<FakeNode>>;
+
+/// One handler for each way of passing arguments, rather than for each endpoint.
+fn handlers(node: Arc<FakeNode>) -> OpenApiRouter {
+    async fn leave(node: Node) -> Result<(), Problem> {
+        node.record("leave".to_owned())
     }
+    async fn join(node: Node, JsonBody(join): JsonBody<JoinRequest>) -> Result<(), Problem> {
+        let token = join.token.as_ref().map(|token| token.expose());
+        node.record(format!("join {} {token:?} {}", join.core, join.wipe))
+    }
+    async fn create_token(node: Node, _: JsonBody<CreateTokenRequest>) -> Result<(), Problem> {
+        node.record("create_token".to_owned())
+    }
+    async fn remove(node: Node, PathParam(id): PathParam<String>) -> Result<(), Problem> {
+        node.record(format!("remove {id}"))
+    }
+    async fn list(node: Node, page: PageRequest) -> Result<&'static str, Problem> {
+        node.record(format!("list {:?} {}", page.from, page.limit))?;
+        Ok(r#"{"clients":[],"total":7}"#)
+    }
+    OpenApiRouter::<Arc<FakeNode>>::new()
+        .route("/livez", get(async || "ok\n"))
+        .route("/api/v1/node/leave", post(leave))
+        .route("/api/v1/node/join", post(join))
+        .route("/api/v1/tokens", post(create_token))
+        .route("/api/v1/tokens/{id}", delete(remove))
+        .route("/api/v1/clients/{id}", delete(remove))
+        .route("/api/v1/clients", get(list))
+        .with_state(node)
 }
 
-/// An unused join token, which admits one core (Raft member) to the cluster.
-pub(crate) fn sample_token() -> TokenInfo {
-    TokenInfo {
-        id: "t1".to_owned(),
-        role: quorate_admin::api::TokenRole::Core,
-        expires: "2030-01-01T00:00:00Z".to_owned(),
-        created_by: "core1@127.0.0.1".to_owned(),
-        used_by: None,
-        state: TokenState::Valid,
-    }
-}
-
-/// The Unix and TCP admin servers, both backed by the same scripted node.
+/// The Unix and TCP admin servers, both backed by the same fake node.
 pub(crate) struct TestServer {
-    pub(crate) node: Arc<ScriptedNode>,
+    pub(crate) node: Arc<FakeNode>,
     pub(crate) socket: PathBuf,
     pub(crate) address: SocketAddr,
     pub(crate) dir: TempDir,
@@ -66,18 +82,13 @@ pub(crate) struct TestServer {
 
 impl TestServer {
     pub(crate) async fn start() -> Self {
-        let node = Arc::new(ScriptedNode::default());
-        *node.script.lock().unwrap() = Script {
-            operations: [sample_operation()].into(),
-            tokens: vec![sample_token()],
-            history: vec![sample_event()],
-            ..Script::default()
-        };
+        let node = Arc::new(FakeNode::default());
+        let handlers = handlers(Arc::clone(&node));
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("admin.sock");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut server = Self {
-            node: node.clone(),
+            node,
             socket: socket.clone(),
             address: listener.local_addr().unwrap(),
             dir,
@@ -86,10 +97,10 @@ impl TestServer {
         };
         let shutdown = server.shutdown_signal();
         let admin_socket = AdminSocket::bind(&socket).await.unwrap();
-        let unix = serve_unix(admin_socket, node.clone(), shutdown);
+        let unix = serve_unix(admin_socket, handlers.clone(), shutdown);
         server.tasks.push(tokio::spawn(unix));
         let shutdown = server.shutdown_signal();
-        let tcp = async move { serve_tcp(listener, node, shutdown).await.unwrap() };
+        let tcp = async move { serve_tcp(listener, handlers, shutdown).await.unwrap() };
         server.tasks.push(tokio::spawn(tcp));
         server
     }
@@ -98,7 +109,7 @@ impl TestServer {
     fn shutdown_signal(&mut self) -> impl Future<Output = ()> + Send + use<> {
         let (sender, receiver) = oneshot::channel();
         self.shutdown_senders.push(sender);
-        receiver.map(|_| ())
+        async move { receiver.await.unwrap_or(()) }
     }
 
     pub(crate) fn unix_client(&self) -> AdminClient {

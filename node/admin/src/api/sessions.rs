@@ -1,0 +1,73 @@
+//! Persistent sessions: `/api/v1/sessions`.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::PageRequest;
+use crate::client::{AdminClient, ClientError, escape};
+
+/// One page of the cluster's persistent sessions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PersistentSessionPage {
+    /// The sessions on this page.
+    pub sessions: Vec<PersistentSessionInfo>,
+    /// Total number of persistent sessions.
+    pub total: u64,
+    /// Value of `from` for the next page; null on the last page.
+    pub next: Option<String>,
+}
+
+/// A persistent session, or a shared subscription group whose messages are stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PersistentSessionInfo {
+    /// MQTT client ID, or the `$share/GROUP/FILTER` of a group.
+    pub client: String,
+    /// Name of the node that the client is connected to; null if it is offline.
+    pub node: Option<String>,
+    /// When the session expires unless the client reconnects, in RFC 3339 format; null if the
+    /// client is connected or the session never expires.
+    pub expires: Option<String>,
+    /// Number of messages in the message log after the session's cursors, including those that do
+    /// not match its subscriptions.
+    pub lag: u64,
+    /// The unconsumed messages that match its subscriptions; null if they were not counted.
+    pub backlog: Option<BacklogInfo>,
+    /// Number of subscriptions.
+    pub subscriptions: u64,
+    /// Subscribed topic filters, possibly truncated. Only populated for a single session.
+    pub filters: Vec<String>,
+}
+
+/// Messages that are undelivered to, or unacknowledged by, a persistent session.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BacklogInfo {
+    /// Number of messages.
+    pub messages: u64,
+    /// Total size of the messages, in bytes.
+    pub bytes: u64,
+    /// False if counting stopped early, so that `messages` and `bytes` are lower bounds.
+    pub complete: bool,
+}
+
+impl AdminClient {
+    pub async fn list_sessions(
+        &self,
+        page: &PageRequest,
+    ) -> Result<PersistentSessionPage, ClientError> {
+        self.get(&page.path("/api/v1/sessions")).await
+    }
+
+    /// Lists the `limit` persistent sessions with the largest backlog of undelivered messages.
+    pub async fn list_sessions_by_backlog(
+        &self,
+        limit: u32,
+    ) -> Result<PersistentSessionPage, ClientError> {
+        self.get(&format!("/api/v1/sessions/backlog?limit={limit}"))
+            .await
+    }
+
+    pub async fn show_session(&self, client: &str) -> Result<PersistentSessionInfo, ClientError> {
+        self.get(&format!("/api/v1/sessions/by-client/{}", escape(client)))
+            .await
+    }
+}

@@ -1,0 +1,110 @@
+//! Bans: `/api/v1/bans`. They are read from this node's view, and changed through Raft.
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::api::{BanInfo, BanPage, BanRequest, Problem};
+use quorate_admin::{JsonBody, PageRequest, PathParam};
+use quorate_core::{SystemClock, WallClock};
+use quorate_model::cluster::ban::{Ban, BanSubject};
+use quorate_model::state::command::Command;
+use utoipa_axum::routes;
+
+use super::local_node::{HandlerState, Router};
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_bans, ban))
+        .routes(routes!(unban))
+}
+
+/// List active bans.
+#[utoipa::path(
+    get,
+    path = "/api/v1/bans",
+    tag = "clients",
+    params(PageRequest),
+    responses((status = OK, body = BanPage), Problem)
+)]
+async fn list_bans(State(node): HandlerState, page: PageRequest) -> Result<Json<BanPage>, Problem> {
+    let from = page.from.as_deref().map(parse_subject).transpose()?;
+    let (mut bans, mut total) = (Vec::new(), 0);
+    node.cluster.view(|view| {
+        let now = SystemClock.now();
+        let active_bans = |from| {
+            view.bans_from(from)
+                .filter(|(_, ban)| !ban.has_expired(now))
+        };
+        let entries = active_bans(from.as_ref()).take(page.limit as usize + 1);
+        bans = entries
+            .map(|(subject, ban)| ban_info(subject, ban))
+            .collect();
+        total = active_bans(None).count() as u64;
+    });
+    let next = page.truncate(&mut bans, |ban: &BanInfo| ban.subject.clone());
+    Ok(Json(BanPage { bans, total, next }))
+}
+
+/// Ban a client ID, user or IP address, and disconnect the matching clients.
+#[utoipa::path(
+    post,
+    path = "/api/v1/bans",
+    tag = "clients",
+    request_body = BanRequest,
+    responses((status = NO_CONTENT, description = "The ban applies to all nodes"), Problem)
+)]
+async fn ban(
+    State(node): HandlerState,
+    JsonBody(request): JsonBody<BanRequest>,
+) -> Result<StatusCode, Problem> {
+    let subject = parse_subject(&request.subject)?;
+    let now = SystemClock.now();
+    let until = request
+        .ttl_s
+        .map(|seconds| now.plus_millis(seconds.saturating_mul(1_000)));
+    let reason = request.reason;
+    tracing::info!(%subject, reason, "operator is adding ban");
+    let ban = Ban { reason, until };
+    node.propose(Command::Ban { subject, ban }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Remove a ban.
+#[utoipa::path(
+    delete,
+    path = "/api/v1/bans/{subject}",
+    tag = "clients",
+    params(("subject" = String, Path, description = "`client:ID`, `user:NAME` or `address:IP`")),
+    responses((status = NO_CONTENT, description = "Ban removed"), Problem)
+)]
+async fn unban(
+    State(node): HandlerState,
+    PathParam(text): PathParam<String>,
+) -> Result<StatusCode, Problem> {
+    let subject = parse_subject(&text)?;
+    // The `Unban` command succeeds even if there is no such ban, so check here in order to tell the
+    // operator.
+    let mut is_banned = false;
+    node.cluster
+        .view(|view| is_banned = view.ban(&subject).is_some());
+    if !is_banned {
+        let problem = Problem::usage(format!("{text} is not banned"));
+        return Err(problem.with_hint("run `quorate ban list` to see the active bans"));
+    }
+    tracing::info!(%subject, "operator is removing ban");
+    node.propose(Command::Unban { subject }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn ban_info(subject: &BanSubject, ban: &Ban) -> BanInfo {
+    BanInfo {
+        subject: subject.to_string(),
+        reason: ban.reason.clone(),
+        until: ban.until.map(|until| until.rfc3339()),
+    }
+}
+
+fn parse_subject(text: &str) -> Result<BanSubject, Problem> {
+    let subject = text.parse::<BanSubject>();
+    subject.map_err(|error| Problem::usage(format!("{text:?}: {error}")))
+}

@@ -1,0 +1,322 @@
+//! The node's Prometheus metrics: `/metrics`. Each is declared once, with its name, help text and
+//! source. The values are read from memory on each scrape, so they are available without a quorum.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use quorate_admin::api::{Code, Problem};
+use quorate_broker::Metrics as BrokerMetrics;
+use quorate_core::{CoreMetrics, CoreNode, Role};
+use quorate_model::ids::Revision;
+use quorate_model::message_log::FullDisk;
+use quorate_model::state::view::ClusterView;
+use quorate_replicant::{Readiness, Replicant};
+use quorate_wiring::ClusterHandle;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local_node::{LocalNode, Router};
+use super::scrape::{self, Scrape};
+
+pub(super) fn router(node: Arc<LocalNode>) -> Router {
+    let registry = scrape::registry(move |scrape| node_metrics(scrape, &node));
+    OpenApiRouter::<Arc<Registry>>::new()
+        .routes(routes!(metrics))
+        .with_state(Arc::new(registry))
+}
+
+/// Get this node's metrics in the Prometheus text format.
+#[utoipa::path(
+    get,
+    path = "/metrics",
+    tag = "metrics",
+    responses(
+        (status = OK, description = "All metrics", body = String, content_type = "text/plain")
+    )
+)]
+async fn metrics(State(registry): State<Arc<Registry>>) -> Result<Response, Problem> {
+    let mut text = String::new();
+    prometheus_text::encode(&mut text, &registry)
+        .map_err(|_| Problem::new(Code::Internal, "cannot encode the metrics"))?;
+    Ok(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], text).into_response())
+}
+
+/// The metrics of a component are omitted while it is not running.
+fn node_metrics(scrape: &mut Scrape<'_>, node: &LocalNode) {
+    scrape.family(
+        "quorate_build_info",
+        "Always 1, labelled with the running Quorate version.",
+        [(
+            [("version", env!("CARGO_PKG_VERSION"))],
+            ConstGauge::new(1_u64),
+        )],
+    );
+    scrape.counter(
+        "quorate_peer_rejections_total",
+        "Total connections and requests from other nodes that were rejected.",
+        match &node.cluster {
+            ClusterHandle::Core(core) => core.refusal_count(),
+            ClusterHandle::Replicant(replicant) => replicant.refusal_count(),
+        },
+    );
+    match &node.cluster {
+        ClusterHandle::Core(core) => core_metrics(scrape, core),
+        ClusterHandle::Replicant(replicant) => replicant_metrics(scrape, replicant),
+    }
+    if let Some(broker) = node.broker.get() {
+        broker_metrics(scrape, broker);
+    }
+}
+
+fn core_metrics(scrape: &mut Scrape<'_>, node: &CoreNode) {
+    let Some(core) = node.core() else {
+        return;
+    };
+    raft_metrics(scrape, &core.metrics());
+    // The local copy of the state may miss recent writes, which is acceptable for gauges.
+    core.read_stale(|state| {
+        cluster_metrics(scrape, state.view());
+        scrape.gauge(
+            "quorate_persistent_sessions",
+            "Number of persistent sessions in the cluster.",
+            state.session_count(),
+        );
+    });
+    let usage = node.message_log_usage();
+    let shards = || usage.iter().enumerate();
+    scrape.family(
+        "quorate_message_log_messages",
+        "Number of messages that this core's message log stores for persistent sessions.",
+        shards().map(|(shard, (offsets, _))| {
+            let messages = offsets.end.get() - offsets.start.get();
+            ([("shard", shard)], ConstGauge::new(messages))
+        }),
+    );
+    scrape.family(
+        "quorate_message_log_size_bytes",
+        "Approximate size of the message log on this core's disk, in bytes.",
+        shards().map(|(shard, (_, bytes))| ([("shard", shard)], ConstGauge::new(*bytes))),
+    );
+    scrape.counter(
+        "quorate_message_log_dropped_total",
+        "Total messages that this core, as leader, dropped from the backlogs of offline \
+         persistent sessions because a limit was exceeded.",
+        node.dropped_messages(),
+    );
+}
+
+fn raft_metrics(scrape: &mut Scrape<'_>, core: &CoreMetrics) {
+    // `has_lost_quorum` is true if this core is still the leader but can no longer commit entries.
+    let has_leader = core.leader.is_some() && !core.has_lost_quorum();
+    let proposals = &core.proposals;
+    scrape.gauge("quorate_raft_term", "Current Raft term.", core.term);
+    scrape.gauge(
+        "quorate_raft_is_leader",
+        "Whether this core is the Raft leader (1) or not (0).",
+        u64::from(core.role == Role::Leader),
+    );
+    scrape.gauge(
+        "quorate_raft_has_leader",
+        "Whether this core knows a leader that has a quorum (1) or not (0).",
+        u64::from(has_leader),
+    );
+    scrape.gauge(
+        "quorate_raft_voters",
+        "Number of voting cores.",
+        core.voters.len(),
+    );
+    scrape.gauge(
+        "quorate_raft_last_log_revision",
+        "Index of the last entry in this core's Raft log.",
+        core.last_log.map_or(0, Revision::get),
+    );
+    scrape.gauge(
+        "quorate_raft_applied_revision",
+        "Index of the last Raft entry applied by this core.",
+        core.applied.map_or(0, Revision::get),
+    );
+    scrape.gauge(
+        "quorate_raft_proposals_pending",
+        "Number of commands waiting in this node's proposer.",
+        proposals.waiting_commands,
+    );
+    scrape.counter(
+        "quorate_raft_proposal_retries_total",
+        "Total proposal requests that this node resent to a leader.",
+        proposals.retries,
+    );
+}
+
+fn replicant_metrics(scrape: &mut Scrape<'_>, node: &Replicant) {
+    let is_ready = *node.watch_readiness().borrow() == Readiness::Ready;
+    scrape.gauge(
+        "quorate_replicant_ready",
+        "Whether this replicant is ready to serve clients (1) or not (0).",
+        u64::from(is_ready),
+    );
+    scrape.gauge(
+        "quorate_replicant_applied_revision",
+        "Last revision applied by this replicant.",
+        node.report().applied,
+    );
+    scrape.gauge(
+        "quorate_replicant_lag_entries",
+        "Number of entries by which this replicant lags its upstream core.",
+        node.lag(),
+    );
+    scrape.counter(
+        "quorate_replicant_snapshots_total",
+        "Total snapshots of the cluster state installed by this replicant.",
+        node.snapshots(),
+    );
+    scrape.counter(
+        "quorate_replicant_divergences_total",
+        "Total times this replicant diverged from its core and recovered from a snapshot.",
+        node.divergences(),
+    );
+    let upstream = node.upstream().map(|(core, _)| core);
+    node.view(|view| {
+        let cores = view.members().filter(|member| member.roles.is_core());
+        scrape.family(
+            "quorate_replicant_upstream",
+            "Whether the core is this replicant's upstream (1) or not (0).",
+            cores.map(|core| {
+                let is_upstream = ConstGauge::new(u64::from(upstream == Some(core.id)));
+                ([("core", core.name.to_string())], is_upstream)
+            }),
+        );
+        cluster_metrics(scrape, view);
+    });
+}
+
+fn cluster_metrics(scrape: &mut Scrape<'_>, view: &ClusterView) {
+    scrape.gauge(
+        "quorate_message_log_disk_full",
+        "Whether messages for persistent sessions are rejected because a core's disk is \
+         nearly full (1) or not (0).",
+        u64::from(FullDisk::is_any_active(view)),
+    );
+    scrape.gauge(
+        "quorate_cluster_routes",
+        "Number of routes in the cluster, one per topic filter and subscribed node.",
+        view.route_count(),
+    );
+    scrape.gauge(
+        "quorate_retained_messages",
+        "Number of retained messages in the cluster.",
+        view.retained_count(),
+    );
+    scrape.gauge(
+        "quorate_retained_bytes",
+        "Size of the retained messages counted towards mqtt.max_retained_bytes, in bytes.",
+        view.retained_bytes(),
+    );
+}
+
+fn broker_metrics(scrape: &mut Scrape<'_>, broker: &BrokerMetrics) {
+    scrape.gauge(
+        "quorate_connections",
+        "Number of open connections on this node's MQTT listeners.",
+        broker.connections.load(Relaxed),
+    );
+    scrape.gauge(
+        "quorate_clients",
+        "Number of MQTT clients connected to this node.",
+        broker.clients.load(Relaxed),
+    );
+    scrape.gauge(
+        "quorate_sessions",
+        "Number of sessions on this node, connected or offline.",
+        broker.sessions.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_messages_published_total",
+        "Total messages published by clients of this node.",
+        broker.published.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_messages_delivered_total",
+        "Total messages delivered to sessions on this node.",
+        broker.delivered.load(Relaxed),
+    );
+    scrape.family(
+        "quorate_messages_dropped_total",
+        "Total messages dropped instead of delivered to a session on this node, by reason.",
+        [
+            ("queue_full", broker.dropped_queue_full.load(Relaxed)),
+            ("expired", broker.dropped_expired.load(Relaxed)),
+            ("too_large", broker.dropped_too_large.load(Relaxed)),
+        ]
+        .map(|(reason, count)| ([("reason", reason)], ConstCounter::new(count))),
+    );
+    scrape.counter(
+        "quorate_messages_retain_failed_total",
+        "Total messages that were delivered but could not be stored as retained messages.",
+        broker.not_retained.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_messages_forwarded_total",
+        "Total messages forwarded to other nodes, counted once per destination node.",
+        broker.forwarded.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_peer_messages_received_total",
+        "Total messages received from other nodes.",
+        broker.received.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_messages_forward_dropped_total",
+        "Total QoS 0 messages dropped because the destination node was stalled or backlogged.",
+        broker.not_forwarded.load(Relaxed),
+    );
+    scrape.gauge(
+        "quorate_relayed_peers",
+        "Number of peers that are reachable only by relaying through a core.",
+        broker.relayed_peers.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_visibility_timeouts_total",
+        "Total changes acknowledged to clients after the wait for all nodes to apply them \
+         timed out.",
+        broker.visibility_timeouts.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_peer_invalid_frames_total",
+        "Total invalid frames received from other nodes.",
+        broker.rejected_frames.load(Relaxed),
+    );
+    scrape.counter(
+        "quorate_authentication_failures_total",
+        "Total client connection attempts that failed authentication.",
+        broker.unauthenticated.load(Relaxed),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn metrics_use_prometheus_text_format() {
+        let registry = scrape::registry(|scrape| {
+            scrape.gauge("clients", "Client count.", 12_u64);
+            let lost = |reason, count: u64| ([("reason", reason)], ConstCounter::new(count));
+            scrape.family("lost_total", "Lost.", [lost("a", 1), lost("b\"\\\n", 0)]);
+        });
+        let response = metrics(State(Arc::new(registry))).await.unwrap();
+        let content_type = "text/plain; version=0.0.4; charset=utf-8";
+        assert_eq!(response.headers()[CONTENT_TYPE], content_type);
+        let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
+        let expected = "# HELP clients Client count.\n# TYPE clients gauge\nclients 12\n\
+                        # HELP lost_total Lost.\n# TYPE lost_total counter\n\
+                        lost_total{reason=\"a\"} 1\nlost_total{reason=\"b\\\"\\\\\\n\"} 0\n";
+        assert_eq!(body.unwrap(), expected);
+    }
+}

@@ -1,0 +1,185 @@
+//! The `/livez` and `/readyz` health probes. They are served from memory, so that a probe does not
+//! hang when the cluster does.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use quorate_admin::{HealthCheck, QueryParams};
+use quorate_core::{CoreNode, Phase, Role};
+use quorate_replicant::{Readiness, Replicant};
+use quorate_wiring::ClusterHandle;
+use serde::Deserialize;
+use tokio::time::Instant;
+use utoipa_axum::routes;
+
+use super::local_node::{HandlerState, LocalNode, Router};
+
+pub(super) fn router() -> Router {
+    Router::new().routes(routes!(livez)).routes(routes!(readyz))
+}
+
+/// Liveness probe. Ignores the state of the cluster, which restarting this node would not fix.
+#[utoipa::path(
+    get,
+    path = "/livez",
+    tag = "probes",
+    responses((status = OK, description = "Alive", body = String, content_type = "text/plain"))
+)]
+async fn livez() -> &'static str {
+    "ok\n"
+}
+
+#[derive(Deserialize)]
+struct ReadyQuery {
+    /// Only its presence matters, as in `/readyz?verbose`.
+    verbose: Option<String>,
+}
+
+/// Readiness probe. Succeeds if all health checks pass.
+#[utoipa::path(
+    get,
+    path = "/readyz",
+    tag = "probes",
+    params(("verbose" = Option<String>, Query, description = "If present, list each check")),
+    responses(
+        (status = OK, description = "Ready", body = String, content_type = "text/plain"),
+        (status = 503, description = "Not ready", body = String, content_type = "text/plain")
+    )
+)]
+async fn readyz(
+    State(node): HandlerState,
+    QueryParams(query): QueryParams<ReadyQuery>,
+) -> (StatusCode, String) {
+    let (mut checks, is_member) = match &node.cluster {
+        ClusterHandle::Core(core) => (core_checks(&node, core), core.phase() == Phase::Member),
+        ClusterHandle::Replicant(replicant) => {
+            let is_member = replicant.identity().membership.is_some();
+            (replicant_checks(&node, replicant, is_member), is_member)
+        }
+    };
+    let discovery = node.discovery.as_ref();
+    checks.extend(discovery.map(|discovery| discovery.health_check(is_member)));
+    checks.extend(node.broker.health_check());
+    report(&checks, query.verbose.is_some())
+}
+
+fn report(checks: &[HealthCheck], is_verbose: bool) -> (StatusCode, String) {
+    let line = |check: &HealthCheck| {
+        let sign = if check.ok { '+' } else { '-' };
+        match &check.detail {
+            Some(detail) => format!("[{sign}] {}: {detail}\n", check.name),
+            None => format!("[{sign}] {}\n", check.name),
+        }
+    };
+    let text: String = checks.iter().filter(|_| is_verbose).map(line).collect();
+    if checks.iter().all(|check| check.ok) {
+        (StatusCode::OK, text + "ready\n")
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, text + "not ready\n")
+    }
+}
+
+fn check(name: &str, ok: bool, detail: Option<String>) -> HealthCheck {
+    let name = name.to_owned();
+    HealthCheck { name, ok, detail }
+}
+
+fn core_checks(node: &LocalNode, core: &CoreNode) -> Vec<HealthCheck> {
+    let phase = core.phase();
+    let is_joined = phase == Phase::Member || phase == Phase::Leaving;
+    let membership = match node.join_blocker().filter(|_| phase == Phase::Idle) {
+        Some(reason) => format!("this node is not in a cluster: {reason}"),
+        None => format!("this node is {}", describe_phase(&phase)),
+    };
+    // After every restart or rejoin, a node announces itself to the cluster.
+    let is_up = core.is_up();
+    let not_up = (!is_up).then(|| "the cluster has not registered this node's start".to_owned());
+    // Report no leader if Raft has stopped on this node, or if this node is still the leader but
+    // has lost its quorum.
+    let metrics = core.core().map(|raft| raft.metrics());
+    let leader = metrics.as_ref().and_then(|metrics| {
+        let can_commit = metrics.role != Role::Stopped && !metrics.has_lost_quorum();
+        metrics.leader.filter(|_| can_commit)
+    });
+    let leader_name = match leader {
+        Some(id) => core.member_name(id).unwrap_or_else(|| id.to_string()),
+        None => "no leader is reachable, or the cores have no quorum".to_owned(),
+    };
+    let is_log_open = core.is_message_log_open();
+    let log_closed = (!is_log_open).then(|| "not open yet".to_owned());
+    let mut checks = vec![
+        check("joined", is_joined, Some(membership)),
+        check("announced", is_up, not_up),
+        check("leader", leader.is_some(), Some(leader_name)),
+        check("message log", is_log_open, log_closed),
+    ];
+    // Only a core that also serves MQTT clients needs a lease.
+    if node.config.node.roles.is_replicant() {
+        checks.push(lease_check(core.lease_deadline()));
+    }
+    checks
+}
+
+fn replicant_checks(node: &LocalNode, replicant: &Replicant, is_member: bool) -> Vec<HealthCheck> {
+    let membership = match node.join_blocker() {
+        _ if is_member => "this node is a member".to_owned(),
+        Some(error) => error,
+        None => "this node has not joined a cluster yet".to_owned(),
+    };
+    let lag = replicant.lag();
+    let view = format!("this node's copy of the cluster state is {lag} entries behind");
+    let readiness = *replicant.watch_readiness().borrow();
+    let state = format!("this node is {}", describe_readiness(readiness));
+    vec![
+        check("joined", is_member, Some(membership)),
+        check("view", lag <= Readiness::MAX_LAG_WHILE_READY, Some(view)),
+        lease_check(replicant.lease_deadline()),
+        check("ready", readiness == Readiness::Ready, Some(state)),
+    ]
+}
+
+fn lease_check(deadline: Option<Instant>) -> HealthCheck {
+    let remaining = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+    let (ok, detail) = match remaining {
+        None => (false, "not acquired since starting or rejoining".to_owned()),
+        Some(left) if left.is_zero() => (false, "expired; no leader has renewed it".to_owned()),
+        Some(left) => (true, format!("{:.1}s remaining", left.as_secs_f64())),
+    };
+    check("lease", ok, Some(detail))
+}
+
+const fn describe_phase(phase: &Phase) -> &'static str {
+    match phase {
+        Phase::Idle => "not in a cluster",
+        Phase::Joining => "joining a cluster",
+        Phase::Member => "a member",
+        Phase::Leaving => "leaving its cluster",
+        Phase::Removed => "no longer in a cluster",
+    }
+}
+
+const fn describe_readiness(readiness: Readiness) -> &'static str {
+    match readiness {
+        Readiness::NotJoined => "not in a cluster yet",
+        Readiness::CatchingUp => "catching up",
+        Readiness::Ready => "ready",
+        Readiness::Fenced => "fenced: its lease was not renewed in time",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_ready_only_if_every_check_passes() {
+        let probe = |has_quorum, is_verbose| {
+            let quorum = check("quorum", has_quorum, Some("1 of 3 cores respond".into()));
+            let (status, text) = report(&[check("joined", true, None), quorum], is_verbose);
+            (status.as_u16(), text)
+        };
+        assert_eq!(probe(true, false), (200, "ready\n".to_owned()));
+        assert_eq!(probe(false, false), (503, "not ready\n".to_owned()));
+        let verbose = "[+] joined\n[-] quorum: 1 of 3 cores respond\nnot ready\n";
+        assert_eq!(probe(false, true), (503, verbose.to_owned()));
+    }
+}

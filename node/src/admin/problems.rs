@@ -1,0 +1,352 @@
+//! Converts internal errors into the `Problem`s that operators see, adding a hint and a `Code`,
+//! which determines the HTTP status and exit code.
+
+use quorate_admin::api::{Code, Problem};
+use quorate_core::{InitError, JoinError, LeaveError, NodeError, OperationError, QueryError};
+use quorate_core::{ProposeError, StartError};
+use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::rules::{JoinRefusal, LeaveRefusal};
+use quorate_model::protocol::control::ControlResponse;
+use quorate_model::state::reply::Rejection;
+use quorate_raft_store::{RECOVERY_ADVICE, StoreError};
+use quorate_replicant::ReplicantError;
+use quorate_transport::admission::{AdmissionError, AdmissionRefusal};
+use quorate_transport::{CredentialsError, JoinConnectionError};
+
+use crate::data_dir::DataDirError;
+use crate::pki::PkiError;
+
+const NEW_TOKEN_HINT: &str =
+    "create a new token on a core of that cluster: quorate token create --role core";
+const URI_SAN_HINT: &str = "the certificate needs this node's URI SAN, \
+    quorate://pki/ROLES/NAME@HOST; see docs/guides/certificates.md";
+const MATCHING_CA_HINT: &str = "set transport.cert, transport.key and transport.ca to files \
+    from that cluster's external CA, or unset them if it has none, then restart this node; \
+    see docs/guides/certificates.md";
+const VALID_CERTIFICATE_HINT: &str = "set transport.cert to a currently valid certificate \
+    issued by a CA in that core's transport.ca, then restart this node";
+/// When new cores form a cluster, each durably promises to join the one that a chosen node will
+/// create. This hint is for a core that is bound by such a promise; "that node" is the chosen one.
+const PROMISED_HINT: &str = "start that node so that it forms the cluster; if it is permanently \
+    lost, stop this node, delete its data directory (it holds no data yet) and start it again";
+const STATUS_HINT: &str = "check which nodes are up: quorate cluster status";
+pub(super) const UNKNOWN_CLIENT_HINT: &str =
+    "run `quorate client list`, or `quorate session list` for offline clients";
+
+/// Converts the error of a join or leave that ran in the background.
+pub(crate) fn from_operation_error(error: &OperationError) -> Problem {
+    match error {
+        OperationError::Join(error) => from_join_error(error),
+        OperationError::Leave(error) => from_leave_error(error),
+    }
+}
+
+pub(crate) fn from_join_error(error: &JoinError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        JoinError::NotACore => problem(Code::Configuration)
+            .with_hint("set cluster.discovery_strategy; see docs/guides/discovery.md"),
+        JoinError::Busy => {
+            problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
+        }
+        JoinError::InCluster { .. } => {
+            problem(Code::NotAllowed).with_hint("leave that cluster first: quorate node leave")
+        }
+        JoinError::HasData { .. } => {
+            problem(Code::NotAllowed).with_hint("add --wipe to discard this node's data")
+        }
+        JoinError::Admission(error) => from_admission_error(error),
+        JoinError::Cancelled => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        JoinError::Removed => problem(Code::NotAllowed).with_hint("join again: quorate node join"),
+        JoinError::Node(_) => problem(Code::Internal),
+        JoinError::Stopping => problem(Code::TryAgain),
+    }
+}
+
+pub(crate) fn from_admission_error(error: &AdmissionError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        // This node has no credential with which to prove that it may join.
+        AdmissionError::NoProof => problem(Code::Usage).with_hint(
+            "create a token on a core of that cluster: quorate token create --role core",
+        ),
+        AdmissionError::Token(_) => problem(Code::Usage).with_hint(NEW_TOKEN_HINT),
+        AdmissionError::Connection { error: cause, .. } => {
+            with_join_connection_hint(problem(join_connection_code(cause)), cause)
+        }
+        AdmissionError::Refused { refusal, .. } => from_admission_refusal(error, refusal),
+        AdmissionError::NoResponse { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        AdmissionError::InvalidCookieProof { .. } => problem(Code::NotAllowed)
+            .with_hint("check the address: the responding node is not in your cluster"),
+        AdmissionError::InvalidResponse { .. } => {
+            problem(Code::Unavailable).with_hint("run the same version on both nodes")
+        }
+        AdmissionError::SelfConnection { .. } => {
+            problem(Code::Usage).with_hint("specify a core of the cluster to join, not this node")
+        }
+        AdmissionError::NotACore { .. } => problem(Code::NotAllowed)
+            .with_hint("replicants cannot admit nodes; pass a core of that cluster to --core"),
+        AdmissionError::UntrustedCertificate { .. }
+        | AdmissionError::ExternalCertificateRequired { .. } => {
+            problem(Code::Configuration).with_hint(MATCHING_CA_HINT)
+        }
+        AdmissionError::Key(_) => problem(Code::Internal),
+    }
+}
+
+const fn join_connection_code(error: &JoinConnectionError) -> Code {
+    match error {
+        JoinConnectionError::UnknownCa { .. } => Code::NotAllowed,
+        JoinConnectionError::Timeout { .. } => Code::TryAgain,
+        JoinConnectionError::Unreachable { .. }
+        | JoinConnectionError::InvalidIdentity(_)
+        | JoinConnectionError::Closed(_)
+        | JoinConnectionError::Credentials(_)
+        | JoinConnectionError::Endpoint(_) => Code::Unavailable,
+    }
+}
+
+fn with_join_connection_hint(problem: Problem, error: &JoinConnectionError) -> Problem {
+    match error {
+        JoinConnectionError::UnknownCa { .. } => {
+            problem.with_hint("use a token created by the cluster at this address")
+        }
+        _ => problem.with_hint(
+            "check that a core is running there and that its transport port (UDP) is reachable",
+        ),
+    }
+}
+
+fn from_admission_refusal(error: &AdmissionError, refusal: &AdmissionRefusal) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match refusal {
+        AdmissionRefusal::Token(_) | AdmissionRefusal::InvalidProof => {
+            problem(Code::NotAllowed).with_hint(NEW_TOKEN_HINT)
+        }
+        AdmissionRefusal::WrongCookie => problem(Code::NotAllowed)
+            .with_hint("use a token, or the same node.cookie and cluster.name on both nodes"),
+        AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::NameTaken { name, .. })) => {
+            problem(Code::NotAllowed).with_hint(format!(
+                "choose a different node.name or, if the other node is permanently lost, run: \
+                 quorate cluster force-leave {name}"
+            ))
+        }
+        AdmissionRefusal::Rejected(_) => problem(Code::NotAllowed),
+        AdmissionRefusal::UntrustedCertificate { .. } => {
+            problem(Code::Configuration).with_hint(VALID_CERTIFICATE_HINT)
+        }
+        AdmissionRefusal::Unavailable { .. } => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        AdmissionRefusal::NotInCluster => problem(Code::NotAllowed)
+            .with_hint("wait for discovery, or create a cluster on that node: quorate node init"),
+        AdmissionRefusal::Malformed { .. } | AdmissionRefusal::Protocol(_) => {
+            problem(Code::Unavailable).with_hint("run the same version on both nodes")
+        }
+    }
+}
+
+pub(crate) fn from_leave_error(error: &LeaveError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        LeaveError::NotInCluster => problem(Code::NotAllowed),
+        LeaveError::Busy => {
+            problem(Code::TryAgain).with_hint("check progress: quorate cluster status")
+        }
+        LeaveError::NotAllowed(detail) => {
+            problem(Code::NotAllowed).with_hint(leave_refusal_hint(detail))
+        }
+        LeaveError::UnknownNode(_) => problem(Code::Usage).with_hint(STATUS_HINT),
+        LeaveError::Unavailable(_) | LeaveError::StillInProgress => {
+            problem(Code::TryAgain).with_hint(STATUS_HINT)
+        }
+        LeaveError::Node(_) => problem(Code::Internal),
+    }
+}
+
+/// Returns the hint for a refused leave. The leader sends only the text of its `LeaveRefusal`, so
+/// the variant is identified by comparing messages.
+fn leave_refusal_hint(detail: &str) -> &'static str {
+    let matches_refusal = |refusal: LeaveRefusal| refusal.to_string() == detail;
+    if matches_refusal(LeaveRefusal::LastCore) {
+        "join another core first or, to delete the cluster, stop this node and remove its \
+         data directory"
+    } else if matches_refusal(LeaveRefusal::StillAlive) {
+        "run `quorate node leave` on that node or, if it is a replicant, stop it and retry"
+    } else {
+        STATUS_HINT
+    }
+}
+
+/// Converts an error from `quorate node init`, which creates a new cluster.
+pub(crate) fn from_init_error(error: &InitError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        InitError::InCluster { .. } => problem(Code::NotAllowed).with_hint(STATUS_HINT),
+        InitError::Joining | InitError::Stopping => problem(Code::TryAgain),
+        // The discovery backend, such as etcd, did not register the new cluster.
+        InitError::ClaimFailed(_) => problem(Code::NotAllowed),
+        InitError::Promised { .. } => problem(Code::NotAllowed).with_hint(PROMISED_HINT),
+        InitError::Node(_) => problem(Code::Internal),
+    }
+}
+
+/// Converts an error from an admin request that reads or changes the cluster state, such as
+/// creating a join token or rotating the certificate authority (CA).
+pub(crate) fn from_query_error(error: &QueryError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        QueryError::NotInCluster => problem(Code::NotAllowed)
+            .with_hint("run `quorate node join --core NAME@HOST` or `quorate node init`"),
+        QueryError::Propose(
+            ProposeError::Rejected(_) | ProposeError::Timeout | ProposeError::NotSent,
+        )
+        | QueryError::Read(_) => problem(Code::TryAgain).with_hint(STATUS_HINT),
+        QueryError::Propose(_) => problem(Code::TryAgain),
+        QueryError::TokenOutcomeUnknown { id } => problem(Code::TryAgain).with_hint(format!(
+            "once the cluster has a quorum, run `quorate token revoke {id}` and create a new token"
+        )),
+        QueryError::ExternalCa => problem(Code::NotAllowed)
+            .with_hint("replace the transport.cert and transport.ca files and restart the node"),
+        QueryError::NoRotation => {
+            problem(Code::NotAllowed).with_hint("start a rotation: quorate cluster rotate-ca")
+        }
+        QueryError::OldCaStillNeeded { .. } => problem(Code::TryAgain).with_hint(
+            "running cores renew their certificates within seconds; start any that are down",
+        ),
+        QueryError::Rejected(Rejection::RotationInProgress) => {
+            problem(Code::NotAllowed).with_hint("finish it: quorate cluster rotate-ca --finish")
+        }
+        QueryError::Rejected(Rejection::Token(_)) => {
+            problem(Code::NotAllowed).with_hint("list the tokens: quorate token list")
+        }
+        QueryError::Rejected(_) => problem(Code::NotAllowed),
+        QueryError::Internal(_) => problem(Code::Internal),
+    }
+}
+
+/// Converts the state machine's rejection of a command that a handler proposed.
+pub(super) fn from_rejection(rejection: &Rejection) -> Problem {
+    match rejection {
+        Rejection::NoSuchClient => Problem::usage(rejection).with_hint(UNKNOWN_CLIENT_HINT),
+        _ => Problem::new(Code::NotAllowed, rejection.to_string()),
+    }
+}
+
+pub(super) fn unexpected_response(response: &ControlResponse) -> Problem {
+    Problem::new(Code::Internal, format!("unexpected response: {response:?}"))
+}
+
+pub(super) fn not_in_cluster() -> Problem {
+    Problem::new(Code::Unavailable, "this node is not in a cluster yet")
+        .with_hint("run `quorate cluster status` to see its progress")
+}
+
+pub(crate) fn from_data_dir_error(error: &DataDirError) -> Problem {
+    match error {
+        DataDirError::Locked(_) => Problem::new(Code::TryAgain, error.to_string())
+            .with_hint("give each node its own node.data_dir, or stop the other node"),
+        DataDirError::WritableByOthers { path, .. } => {
+            Problem::new(Code::Configuration, error.to_string()).with_hint(format!(
+                "run `chmod 700 {0}`, or set node.data_dir to a new subdirectory of it",
+                path.display()
+            ))
+        }
+        DataDirError::Unusable { .. } => Problem::new(Code::Configuration, error.to_string())
+            .with_hint("set node.data_dir to a directory that this user can write to"),
+    }
+}
+
+/// Converts an error from loading the certificate, key and CA files that the operator configured.
+pub(crate) fn from_pki_error(error: &PkiError) -> Problem {
+    let problem = Problem::new(Code::Configuration, error.to_string());
+    match error {
+        PkiError::Credentials(CredentialsError::Identity(_)) => problem.with_hint(URI_SAN_HINT),
+        PkiError::Credentials(_) | PkiError::File { .. } | PkiError::Untrusted { .. } => problem
+            .with_hint(
+                "provide PEM files with this node's certificate, its private key and the \
+                 issuing CA; see docs/guides/certificates.md",
+            ),
+    }
+}
+
+pub(crate) fn from_replicant_error(error: &ReplicantError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        ReplicantError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(
+            format!("set node.name back to {stored}, or use a different node.data_dir"),
+        ),
+        ReplicantError::ClusterMismatch { stored, .. } => {
+            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
+        }
+        ReplicantError::Disk(_) => problem(Code::Configuration).with_hint(
+            "check the disk and the data directory's owner; a replicant may start with a new one",
+        ),
+        ReplicantError::MissingCredentials => problem(Code::Configuration)
+            .with_hint("set node.token to the output of `quorate token create --role replicant`"),
+        ReplicantError::Key(_) => problem(Code::Internal),
+    }
+}
+
+fn cluster_name_hint(stored: &ClusterName) -> String {
+    format!("set cluster.name back to {stored}, or use a different node.data_dir")
+}
+
+/// Converts an error from starting a core. In the mismatch errors, `stored` is the value in the
+/// data directory, which differs from the configured one.
+pub(crate) fn from_node_error(error: &NodeError) -> Problem {
+    let problem = |code| Problem::new(code, error.to_string());
+    match error {
+        NodeError::NameMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
+            "set node.name back to {stored}, or use a different node.data_dir"
+        )),
+        NodeError::ClusterNameMismatch { stored, .. } => {
+            problem(Code::Configuration).with_hint(cluster_name_hint(stored))
+        }
+        NodeError::RolesMismatch { stored, .. } => problem(Code::Configuration).with_hint(format!(
+            "set node.roles back to {stored}; to change roles, first run `quorate node leave` \
+             while the node is running, or use a different node.data_dir"
+        )),
+        NodeError::AlreadyPromised { .. } => problem(Code::Configuration).with_hint(PROMISED_HINT),
+        // The data directory is an outdated copy. `RECOVERY_ADVICE` explains how to replace the
+        // core safely.
+        NodeError::Superseded => problem(Code::Configuration).with_hint(RECOVERY_ADVICE),
+        NodeError::StoreMissing { .. } => problem(Code::Configuration).with_hint(
+            "if the raft-ID directory was moved or is not mounted, put it back; \
+                 otherwise see docs/guides/replace-a-core.md",
+        ),
+        NodeError::Store(StoreError::Corrupt { .. })
+        | NodeError::Start(StartError::Store(StoreError::Corrupt { .. })) => {
+            // No hint: the error message already includes `RECOVERY_ADVICE`.
+            problem(Code::Configuration)
+        }
+        NodeError::CertificateMismatch { .. } => {
+            problem(Code::Configuration).with_hint(URI_SAN_HINT)
+        }
+        NodeError::Socket(_) => problem(Code::Unavailable)
+            .with_hint("stop the process that uses this UDP port, or change transport.bind"),
+        NodeError::Disk(_) => problem(Code::Configuration).with_hint(
+            "check the disk and the data directory's owner; if files are missing or damaged, \
+                 see docs/guides/replace-a-core.md",
+        ),
+        NodeError::Store(_) | NodeError::Start(StartError::Store(_)) => problem(Code::Internal),
+        _ => problem(Code::Internal),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_join_of_replicant_suggests_discovery() {
+        let problem = from_join_error(&JoinError::NotACore);
+        assert_eq!(problem.code, Code::Configuration);
+        // 78 is `EX_CONFIG`.
+        assert_eq!(problem.code.exit_code(), 78);
+        assert!(
+            problem.error.contains("this node is a replicant"),
+            "{problem:?}"
+        );
+        let hint = problem.hint.as_deref();
+        assert!(hint.is_some_and(|hint| hint.contains("cluster.discovery_strategy")));
+    }
+}

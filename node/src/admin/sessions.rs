@@ -1,0 +1,121 @@
+//! Persistent sessions: `/api/v1/sessions`. They are fetched from a core.
+//!
+//! There is no delete endpoint here: `DELETE /api/v1/clients/{id}` discards a session.
+
+use axum::Json;
+use axum::extract::State;
+use quorate_admin::api::{BacklogInfo, PersistentSessionInfo, PersistentSessionPage, Problem};
+use quorate_admin::{PageRequest, PathParam};
+use quorate_model::ids::NodeId;
+use quorate_model::protocol::control::{ControlRequest, ControlResponse, SessionReport};
+use utoipa_axum::routes;
+
+use super::local_node::{HandlerState, LocalNode, Router};
+use super::problems::unexpected_response;
+
+pub(super) fn router() -> Router {
+    Router::new()
+        .routes(routes!(list_sessions))
+        .routes(routes!(list_sessions_by_backlog))
+        .routes(routes!(show_session))
+}
+
+/// List persistent sessions, sorted by client ID.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sessions",
+    tag = "sessions",
+    params(PageRequest),
+    responses((status = OK, body = PersistentSessionPage), Problem)
+)]
+async fn list_sessions(
+    State(node): HandlerState,
+    page: PageRequest,
+) -> Result<Json<PersistentSessionPage>, Problem> {
+    let from = page.from.clone().unwrap_or_default();
+    // Fetch one extra session to find the start of the next page. This also avoids a limit of 1,
+    // which would make the core include topic filters.
+    let limit = page.limit + 1;
+    let mut found = fetch(&node, ControlRequest::Sessions { from, limit }).await?;
+    found.next = page.truncate(&mut found.sessions, |session| session.client.clone());
+    Ok(Json(found))
+}
+
+/// List the persistent sessions that lag furthest behind, those with a backlog first.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sessions/backlog",
+    tag = "sessions",
+    params(("limit" = Option<u32>, Query, description = "Page size, 1-1000 (default 100)")),
+    responses((status = OK, body = PersistentSessionPage), Problem)
+)]
+async fn list_sessions_by_backlog(
+    State(node): HandlerState,
+    page: PageRequest,
+) -> Result<Json<PersistentSessionPage>, Problem> {
+    let request = ControlRequest::SessionsByBacklog { limit: page.limit };
+    fetch(&node, request).await.map(Json)
+}
+
+/// Get one persistent session, including its topic filters.
+#[utoipa::path(
+    get,
+    path = "/api/v1/sessions/by-client/{client}",
+    tag = "sessions",
+    params(("client" = String, Path, description = "MQTT client ID")),
+    responses((status = OK, body = PersistentSessionInfo), Problem)
+)]
+async fn show_session(
+    State(node): HandlerState,
+    PathParam(client): PathParam<String>,
+) -> Result<Json<PersistentSessionInfo>, Problem> {
+    // Fetch the first session at or after `client`. With a limit of 1, the core includes its topic
+    // filters.
+    let (from, limit) = (client.clone(), 1);
+    let found = fetch(&node, ControlRequest::Sessions { from, limit }).await?;
+    let mut sessions = found.sessions.into_iter();
+    let session = sessions.find(|session| session.client == client);
+    session.map(Json).ok_or_else(|| {
+        Problem::usage(format!("no persistent session for client {client:?}"))
+            .with_hint("run `quorate session list` to see all sessions")
+    })
+}
+
+/// The returned page has no `next`; a caller that paginates sets it.
+async fn fetch(
+    node: &LocalNode,
+    request: ControlRequest,
+) -> Result<PersistentSessionPage, Problem> {
+    let reports = match node.call_any_core(request).await? {
+        ControlResponse::Sessions(reports) => reports,
+        other => return Err(unexpected_response(&other)),
+    };
+    let node_name = node.node_names();
+    let to_info = |report| session_info(report, &node_name);
+    Ok(PersistentSessionPage {
+        sessions: reports.sessions.into_iter().map(to_info).collect(),
+        total: reports.total,
+        next: None,
+    })
+}
+
+fn session_info(
+    report: SessionReport,
+    node_name: impl Fn(NodeId) -> String,
+) -> PersistentSessionInfo {
+    // `u64::MAX` means that the session never expires.
+    let expires = report.expires.filter(|expires| expires.get() < u64::MAX);
+    PersistentSessionInfo {
+        client: report.client.to_string(),
+        node: report.node.map(node_name),
+        expires: expires.map(|expires| expires.rfc3339()),
+        lag: report.lag,
+        backlog: report.backlog.map(|backlog| BacklogInfo {
+            messages: backlog.messages,
+            bytes: backlog.bytes,
+            complete: backlog.complete,
+        }),
+        subscriptions: report.subscriptions,
+        filters: report.filters.iter().map(ToString::to_string).collect(),
+    }
+}

@@ -1,0 +1,60 @@
+//! The options that every command accepts, and the node that they select.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quorate_admin::AdminClient;
+use quorate_admin::api::Problem;
+
+use crate::data_dir::ADMIN_SOCKET_FILE;
+use crate::terminal::{ColorChoice, Failure};
+
+const DEFAULT_DATA_DIR: &str = "quorate-data";
+const DATA_DIR_ENV_VAR: &str = "QUORATE_NODE__DATA_DIR";
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
+pub(super) struct GlobalArgs {
+    /// Admin API URL of the node to manage, instead of the local admin socket
+    #[arg(long, global = true, value_name = "URL")]
+    #[arg(env = "QUORATE_ADMIN", hide_env_values = true)]
+    admin: Option<String>,
+
+    /// Data directory of the node [env: QUORATE_NODE__DATA_DIR] [default: quorate-data]
+    // The variable is not read through clap's `env`: `dev` has a `--dir` too, and must not pick up
+    // a node's data directory from the environment.
+    #[arg(long, global = true, value_name = "PATH")]
+    pub(super) dir: Option<PathBuf>,
+
+    /// When to use colour; `auto` respects NO_COLOR
+    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
+    pub(super) color: ColorChoice,
+}
+
+impl GlobalArgs {
+    pub(super) fn data_dir(&self) -> PathBuf {
+        let from_environment = || std::env::var_os(DATA_DIR_ENV_VAR).map(PathBuf::from);
+        let configured = self.dir.clone().or_else(from_environment);
+        configured.unwrap_or_else(|| PathBuf::from(DEFAULT_DATA_DIR))
+    }
+
+    /// Runs `action` with an admin API client, which connects to the `--admin` URL if one is given,
+    /// and otherwise to the Unix socket in the node's data directory (`--dir`).
+    pub(super) fn with_client<F>(
+        &self,
+        action: impl FnOnce(AdminClient) -> F,
+    ) -> Result<(), Failure>
+    where
+        F: Future<Output = Result<(), Failure>>,
+    {
+        let client = match &self.admin {
+            Some(url) => AdminClient::http(url).map_err(Problem::usage)?,
+            None => AdminClient::unix(self.data_dir().join(ADMIN_SOCKET_FILE)),
+        };
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))?
+            .block_on(action(client))
+    }
+}

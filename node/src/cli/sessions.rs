@@ -1,0 +1,142 @@
+//! `quorate session`: lists, shows and deletes persistent sessions.
+
+use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
+use quorate_admin::AdminClient;
+use quorate_admin::api::PersistentSessionInfo;
+
+use super::page::PageArgs;
+use crate::terminal::{Cell, Failure, Output, Table, Tone, one_line};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SessionCommand {
+    /// List persistent sessions
+    List {
+        /// Sort by lag, sessions with a backlog first; these lose messages first (one page only)
+        #[arg(long, alias = "neediest", conflicts_with = "from")]
+        by_backlog: bool,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+    /// Show a persistent session and its subscriptions
+    Show {
+        /// MQTT client ID
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        id: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Delete a session and its backlog, and disconnect its client
+    Drop {
+        /// MQTT client ID
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
+        id: String,
+    },
+}
+
+pub(super) async fn run(
+    client: AdminClient,
+    command: SessionCommand,
+    output: &Output,
+) -> Result<(), Failure> {
+    match command {
+        SessionCommand::List {
+            by_backlog,
+            page: args,
+        } => {
+            let page = match by_backlog {
+                true => client.list_sessions_by_backlog(args.limit).await?,
+                false => client.list_sessions(&args.request()).await?,
+            };
+            output.list(args.json, &page, &table(&page.sessions), "no sessions")?;
+            args.hint_next(page.total, page.next.as_deref(), output);
+            Ok(())
+        }
+        SessionCommand::Show { id, json } => {
+            let info = client.show_session(&id).await?;
+            output.details(json, &info, &details(&info))
+        }
+        SessionCommand::Drop { id } if id.starts_with("$share/") => Err(Failure::usage(
+            format!(
+                "{} is a shared subscription group and cannot be deleted",
+                one_line(&id)
+            ),
+            "delete its members' sessions, or have them unsubscribe",
+        )),
+        SessionCommand::Drop { id } => {
+            // Kicking a client also deletes its session.
+            client.kick_client(&id).await?;
+            output.line(&format!("deleted the session of {}", one_line(&id)))
+        }
+    }
+}
+
+fn table(sessions: &[PersistentSessionInfo]) -> Table<'_, PersistentSessionInfo> {
+    Table::new(sessions)
+        .left("CLIENT", |session| &session.client)
+        .left("NODE", |session| match &session.node {
+            Some(node) => Cell::from(node),
+            None if is_group(session) => Cell::new("group", Tone::Faint),
+            None => Cell::new("offline", Tone::Faint),
+        })
+        .left("EXPIRES", format_expiry)
+        .right("SUBSCRIPTIONS", |session| session.subscriptions)
+        .right("BACKLOG", format_backlog)
+        .right("LAG", |session| session.lag)
+}
+
+/// Formats when the session expires. Expiry does not apply to a connected client or to a shared
+/// subscription group, so those are shown as `-`.
+fn format_expiry(session: &PersistentSessionInfo) -> &str {
+    match (&session.expires, &session.node) {
+        (Some(expires), _) => expires,
+        (None, Some(_)) => "-",
+        (None, None) if is_group(session) => "-",
+        (None, None) => "never",
+    }
+}
+
+/// A shared subscription group is stored as a session whose client ID is its `$share/` filter.
+fn is_group(session: &PersistentSessionInfo) -> bool {
+    session.client.starts_with("$share/")
+}
+
+/// Formats the number of backlog messages: with a `+` if the count is a lower bound, or as `-` if
+/// they were not counted.
+fn format_backlog(session: &PersistentSessionInfo) -> String {
+    match &session.backlog {
+        Some(backlog) if backlog.complete => backlog.messages.to_string(),
+        Some(backlog) => format!("{}+", backlog.messages),
+        None => "-".to_owned(),
+    }
+}
+
+fn details(session: &PersistentSessionInfo) -> Vec<(&'static str, String)> {
+    let node = session.node.as_deref();
+    let backlog = session
+        .backlog
+        .as_ref()
+        .filter(|backlog| backlog.messages > 0);
+    let size_suffix = backlog.map_or_else(String::new, |backlog| {
+        let plus = if backlog.complete { "" } else { "+" };
+        format!(", {}{plus} bytes", backlog.bytes)
+    });
+    let (id_label, node_placeholder) = match is_group(session) {
+        true => ("group", "-"),
+        false => ("client", "- (offline)"),
+    };
+    let mut lines = vec![
+        (id_label, session.client.clone()),
+        ("node", node.unwrap_or(node_placeholder).to_owned()),
+        ("expires", format_expiry(session).to_owned()),
+        (
+            "backlog",
+            format!("{} messages{size_suffix}", format_backlog(session)),
+        ),
+        ("lag", format!("{} messages in the log", session.lag)),
+        ("subscriptions", session.subscriptions.to_string()),
+    ];
+    lines.extend(session.filters.iter().map(|filter| ("", filter.clone())));
+    lines
+}

@@ -1,0 +1,13 @@
+//! What a command prints: its results, its errors and its exit code.
+
+mod failure;
+mod output;
+mod palette;
+mod table;
+mod text;
+
+pub(crate) use self::failure::Failure;
+pub(crate) use self::output::Output;
+pub(crate) use self::palette::{ColorChoice, Palette, Tone};
+pub(crate) use self::table::{Cell, Table};
+pub(crate) use self::text::one_line;
