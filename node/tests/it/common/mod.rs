@@ -1,8 +1,6 @@
 //! A scripted admin API server to run the command line against.
 
-#[path = "../../../admin/tests/it/common/scripted_node.rs"]
-#[allow(dead_code)]
-pub(crate) mod scripted_node;
+mod scripted_node;
 
 use std::path::Path;
 use std::process::Command;
@@ -34,18 +32,14 @@ impl ScriptedServer {
             .await
             .unwrap();
         let (shutdown_tx, shutdown_rx) = oneshot::channel::<()>();
-        let task = tokio::spawn(serve_unix(socket, node.clone(), shutdown_rx.map(|_| ())));
+        let handlers = Arc::clone(&node).handlers();
+        let task = tokio::spawn(serve_unix(socket, handlers, shutdown_rx.map(|_| ())));
         Self {
             node,
             data_dir,
             shutdown_tx,
             task,
         }
-    }
-
-    /// The state-changing API calls that the node has received, in order.
-    pub(crate) fn mutating_calls(&self) -> Vec<String> {
-        self.node.changes()
     }
 
     /// Builds a `quorate` command that connects to this server.
