@@ -1,188 +1,132 @@
-//! The annotated example files printed by `quorate config example`.
-//!
-//! The tests keep the files in step with the schema. They treat any line that contains ` = ` as a
-//! key, whether or not it is commented out.
+//! Generates the annotated files that `quorate config example` prints. The configuration reference
+//! is in turn generated from the example for a single node.
+
+use std::collections::BTreeSet;
+
+use quorate_model::cluster::member::Roles;
+
+use crate::sections::declare::Key;
+use crate::sections::schema::SECTIONS;
+use crate::value::listener_id::{ListenerId, ListenerName};
 
 /// The kind of node that an example configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExampleKind {
-    /// A Raft member that serves no MQTT clients.
     Core,
-    /// A node that serves MQTT clients and is not a Raft member.
     Replicant,
     /// Core and replicant in one process: a standalone broker.
     Single,
 }
 
-/// Returns a commented TOML file with every key that applies to this kind of node.
-pub const fn example(kind: ExampleKind) -> &'static str {
-    match kind {
-        ExampleKind::Core => include_str!("../examples/core.toml"),
-        ExampleKind::Replicant => include_str!("../examples/replicant.toml"),
-        ExampleKind::Single => include_str!("../examples/single.toml"),
-    }
+struct Template {
+    roles: Roles,
+    introduction: &'static str,
+    /// The keys that the example sets, with their TOML values.
+    settings: &'static [(&'static str, &'static str)],
 }
 
-#[cfg(test)]
-mod tests {
-    use std::fs;
+const CORE: Template = Template {
+    roles: Roles::Core,
+    introduction: "\
+# A core of a Quorate cluster. Cores use Raft to replicate membership, routes, client
+# ownership and persistent sessions. Run 1, 3, 5 or 7 of them. For the keys that concern
+# MQTT clients, see `quorate config example replicant`.
+",
+    settings: &[
+        ("node.name", r#""core1@127.0.0.1""#),
+        ("node.roles", r#"["core"]"#),
+    ],
+};
 
-    use quorate_model::cluster::member::Roles;
+const REPLICANT: Template = Template {
+    roles: Roles::Replicant,
+    introduction: "\
+# A replicant of a Quorate cluster. It serves MQTT clients and replicates state from the
+# cores. It is not a Raft member, so adding or removing replicants does not affect the
+# quorum.
+",
+    settings: &[
+        ("node.name", r#""replicant1@127.0.0.1""#),
+        ("node.roles", r#"["replicant"]"#),
+        ("node.token", r#""put-the-token-here""#),
+        ("cluster.discovery_strategy", r#""static""#),
+        (
+            "cluster.static.seeds",
+            r#"["core1@10.0.0.1", "core2@10.0.0.2"]"#,
+        ),
+    ],
+};
 
-    use super::*;
-    use crate::schema::{self, PathKind, ValueType};
-    use crate::{ConfigError, ListenerKind, LoadedConfig, Sources, load};
+const SINGLE: Template = Template {
+    roles: Roles::Both,
+    introduction: "\
+# A standalone Quorate broker: one process with both the core and the replicant role. It
+# can be extended to a cluster later; in production, run the two roles on separate nodes.
+",
+    settings: &[],
+};
 
-    fn load_text(text: &str) -> Result<LoadedConfig, ConfigError> {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("q.toml");
-        fs::write(&path, text).unwrap();
-        load(&Sources {
-            file: Some(path),
-            ..Sources::default()
-        })
-    }
+const USAGE: &str = "\
+#
+# This file lists every key that applies to such a node. A commented-out key shows its
+# default value, unless it is introduced as an example.
+#
+# Any key can also be set by an environment variable (QUORATE_NODE__NAME for node.name) or
+# a flag (--set node.name=...). `quorate config show --origin` prints the effective values
+# and their sources; `quorate config check` validates them.
+";
 
-    #[test]
-    fn examples_load_without_warnings() {
-        for (kind, roles) in [
-            (ExampleKind::Core, Roles::Core),
-            (ExampleKind::Replicant, Roles::Replicant),
-            (ExampleKind::Single, Roles::Both),
-        ] {
-            let loaded = load_text(example(kind)).unwrap();
-            assert_eq!(loaded.config.node.roles, roles);
-            assert_eq!(loaded.warnings, []);
+/// Shown for every kind of listener that has them. Other keys appear only under the first kind.
+const REPEATED_LISTENER_KEYS: [&str; 3] = ["bind", "cert", "key"];
+
+/// Returns a commented TOML file with every key that applies to this kind of node.
+pub fn example(kind: ExampleKind) -> String {
+    let template = match kind {
+        ExampleKind::Core => CORE,
+        ExampleKind::Replicant => REPLICANT,
+        ExampleKind::Single => SINGLE,
+    };
+    let mut text = format!("{}{USAGE}", template.introduction);
+    let mut listener_keys = BTreeSet::new();
+    for section in SECTIONS.iter() {
+        if !section.applies_to(template.roles) {
+            continue;
         }
-    }
-
-    /// Sections that apply only to nodes that serve clients.
-    const CLIENT_SECTIONS: [&str; 5] = ["broker", "listeners", "mqtt", "subscribe", "auth"];
-
-    /// The section that applies only to cores, which store the messages of persistent sessions.
-    const CORE_SECTION: &str = "sessions";
-
-    struct ExampleKey {
-        path: String,
-        is_commented_out: bool,
-        value: String,
-    }
-
-    /// Lists the keys in an example file, including those that are commented out.
-    fn example_keys(text: &str) -> Vec<ExampleKey> {
-        let mut section = String::new();
-        let mut keys = Vec::new();
-        for line in text.lines() {
-            let uncommented = line.strip_prefix("# ").unwrap_or(line);
-            let header = uncommented
-                .strip_prefix('[')
-                .and_then(|rest| rest.strip_suffix(']'));
-            if let Some(header) = header {
-                section = header.to_owned();
-            } else if let Some((name, value)) = uncommented.split_once(" = ") {
-                keys.push(ExampleKey {
-                    path: format!("{section}.{name}"),
-                    is_commented_out: line.starts_with('#'),
-                    value: value.to_owned(),
-                });
-            }
-        }
-        keys
-    }
-
-    #[test]
-    fn example_keys_exist_and_show_defaults() {
-        for kind in [
-            ExampleKind::Core,
-            ExampleKind::Replicant,
-            ExampleKind::Single,
-        ] {
-            for ExampleKey {
-                path,
-                is_commented_out,
-                value,
-            } in example_keys(example(kind))
-            {
-                let parts: Vec<&str> = path.split('.').collect();
-                let PathKind::Key(key) = schema::lookup(&parts) else {
-                    panic!("{kind:?}: {path}");
-                };
-                // A commented-out key must show its default, if it has one. Lists are skipped
-                // because the schema writes their defaults in comma-separated form.
-                let default = key.default.filter(|_| {
-                    !matches!(
-                        key.value_type,
-                        ValueType::StringList | ValueType::NumberList
-                    ) && is_commented_out
-                });
-                if let Some(default) = default {
-                    assert_eq!(value.trim_matches('"'), default, "{kind:?}: {path}");
-                }
+        let path = section.path_with(ListenerName::DEFAULT);
+        // The header alone would create a listener.
+        let is_opt_in = section.is_named() && path != ListenerId::default().section();
+        let prefix = if is_opt_in { "# " } else { "" };
+        text += &format!("\n{}{prefix}[{path}]\n", comment(section.doc));
+        for key in &section.keys {
+            let is_repeated = section.is_named() && !listener_keys.insert(key.name);
+            if !is_repeated || REPEATED_LISTENER_KEYS.contains(&key.name) {
+                let key_path = format!("{path}.{}", key.name);
+                let setting = template.settings.iter().find(|(set, _)| *set == key_path);
+                let lines = assignment(key, setting.map(|(_, value)| *value));
+                text += &format!("\n{}{lines}\n", comment(key.doc));
             }
         }
     }
+    text
+}
 
-    #[test]
-    fn examples_show_every_key() {
-        for kind in [
-            ExampleKind::Core,
-            ExampleKind::Replicant,
-            ExampleKind::Single,
-        ] {
-            let mut paths: Vec<String> = example_keys(example(kind))
-                .into_iter()
-                .map(|key| key.path)
-                .collect();
-            paths.sort_unstable();
-            let duplicate = paths.windows(2).find(|pair| pair[0] == pair[1]);
-            assert_eq!(duplicate, None, "{kind:?}");
-            // `default` is the name that the examples give their listeners.
-            for (path, key) in schema::all_keys("default") {
-                let is_client_key = CLIENT_SECTIONS
-                    .iter()
-                    .any(|section| path.starts_with(section));
-                let is_present = paths.iter().any(|example_path| {
-                    // Keys shared by several listener kinds appear only once.
-                    *example_path == path
-                        || path.starts_with("listeners.")
-                            && example_path.starts_with("listeners.")
-                            && example_path.ends_with(&format!(".{}", key.name))
-                });
-                let expected = match kind {
-                    ExampleKind::Core => !is_client_key,
-                    ExampleKind::Replicant => !path.starts_with(CORE_SECTION),
-                    ExampleKind::Single => true,
-                };
-                assert_eq!(is_present, expected, "{kind:?}: {path}");
-            }
-        }
+fn comment(doc: &str) -> String {
+    let mut text = String::new();
+    for line in doc.lines() {
+        text += &format!("#{line}\n");
     }
+    text
+}
 
-    /// Uncommenting every key must give a configuration that is valid except that the files it
-    /// refers to do not exist here. Loading therefore fails, but only with "cannot read" errors.
-    #[test]
-    fn uncommented_example_is_valid() {
-        let lines = example(ExampleKind::Single).lines().map(|line| {
-            let uncommented = line.strip_prefix("# ").unwrap_or(line);
-            let is_header = uncommented.starts_with('[') && uncommented.ends_with(']');
-            if is_header || uncommented.contains(" = ") {
-                uncommented
-            } else {
-                line
-            }
-        });
-        let text = lines.collect::<Vec<_>>().join("\n");
-        let error = load_text(&text).unwrap_err();
-        for problem in error.problems() {
-            assert!(problem.message().contains("cannot read "), "{problem}");
+fn assignment(key: &Key, setting: Option<&str>) -> String {
+    let name = key.name;
+    match (setting, key.example, key.default) {
+        (Some(value), None, Some(default)) => {
+            format!("# The default is {default}.\n{name} = {value}")
         }
-    }
-
-    #[test]
-    fn every_kind_of_listener_has_an_example() {
-        for kind in ListenerKind::ALL {
-            let header = format!("[listeners.{}.default]", kind.as_str());
-            assert!(example(ExampleKind::Single).contains(&header), "{header}");
-        }
+        (Some(value), _, _) => format!("{name} = {value}"),
+        (None, Some(example), _) => format!("# For example:\n# {name} = {example}"),
+        (None, None, Some(default)) => format!("# {name} = {default}"),
+        (None, None, None) => panic!("`{name}` declares neither a default nor an example"),
     }
 }

@@ -15,6 +15,7 @@ use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::net::{DnsError, NetError};
 use hickory_resolver::proto::op::ResponseCode;
 use hickory_resolver::proto::rr::{self, RData};
+use quorate_conf::{DnsConfig, DnsRecord};
 use tokio::sync::Mutex;
 
 use crate::error::DiscoveryError;
@@ -24,23 +25,6 @@ use crate::strategy::{LookupResult, Strategy};
 const MAX_POSITIVE_TTL: Duration = Duration::from_secs(5);
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DnsConfig {
-    pub name: String,
-    pub record_type: RecordType,
-    /// Transport port of the cores, used with A and AAAA records.
-    pub port: u16,
-    /// Name servers to query. If empty, the system's are used.
-    pub servers: Vec<SocketAddr>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RecordType {
-    A,
-    Aaaa,
-    Srv,
-}
 
 pub struct Dns {
     config: DnsConfig,
@@ -116,9 +100,9 @@ impl Dns {
 
     const fn query_type(&self) -> rr::RecordType {
         match self.config.record_type {
-            RecordType::A => rr::RecordType::A,
-            RecordType::Aaaa => rr::RecordType::AAAA,
-            RecordType::Srv => rr::RecordType::SRV,
+            DnsRecord::A => rr::RecordType::A,
+            DnsRecord::Aaaa => rr::RecordType::AAAA,
+            DnsRecord::Srv => rr::RecordType::SRV,
         }
     }
 
@@ -178,11 +162,11 @@ impl Dns {
         if code == ResponseCode::NXDomain {
             return DiscoveryError::new(format!("the name {name} does not exist (NXDOMAIN)"))
                 .with_hint(match self.config.record_type {
-                    RecordType::Srv => {
+                    DnsRecord::Srv => {
                         "check cluster.dns.name; SRV names look like _quorate._udp.DOMAIN, and \
                          Kubernetes creates them only for named ports"
                     }
-                    RecordType::A | RecordType::Aaaa => {
+                    DnsRecord::A | DnsRecord::Aaaa => {
                         "check cluster.dns.name; a Service in Kubernetes needs clusterIP: None and \
                          publishNotReadyAddresses: true"
                     }

@@ -12,6 +12,7 @@ use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use quorate_conf::ServerUrl;
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -26,21 +27,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Covers the TLS handshake, the request and the whole response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// An HTTP server, displayed as `http://HOST:PORT` or `https://HOST:PORT`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
-    pub is_tls: bool,
-    pub host: String,
-    pub port: u16,
-}
-
-/// PEM files for HTTPS connections.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClientTlsFiles {
-    /// The only trusted CAs; the system's root certificates are not used.
-    pub ca: Option<PathBuf>,
-    /// The client's certificate chain and private key.
-    pub identity: Option<(PathBuf, PathBuf)>,
+/// An HTTP server, displayed as its URL.
+pub(crate) struct Server {
+    pub(crate) url: ServerUrl,
+    /// PEM file with the only trusted CAs; the system's root certificates are not used.
+    pub(crate) ca: Option<PathBuf>,
+    /// PEM files with the client's certificate chain and private key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
 }
 
 #[derive(Debug, Clone)]
@@ -76,11 +69,10 @@ pub(crate) enum HttpError {
 impl Server {
     pub(crate) async fn request(
         &self,
-        files: &ClientTlsFiles,
         request: HttpRequest<'_>,
     ) -> Result<HttpResponse, HttpError> {
-        let tls = self.is_tls.then(|| self.tls_config(files)).transpose()?;
-        let address = (self.host.as_str(), self.port);
+        let tls = self.url.is_tls.then(|| self.tls_config()).transpose()?;
+        let address = (self.url.address.host(), self.url.address.port());
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let stream = stream
             .map_err(|_| String::from("timed out"))
@@ -90,7 +82,7 @@ impl Server {
             match tls {
                 None => self.exchange(stream, request).await,
                 Some(config) => {
-                    let name = ServerName::try_from(self.host.clone());
+                    let name = ServerName::try_from(self.url.address.host().to_owned());
                     let name = name.map_err(|error| self.tls_error(error))?;
                     let connector = TlsConnector::from(Arc::new(config));
                     let stream = connector.connect(name, stream).await;
@@ -118,7 +110,7 @@ impl Server {
         let mut builder = Request::builder()
             .method(request.method)
             .uri(request.path)
-            .header(HOST, format!("{}:{}", self.bracketed_host(), self.port))
+            .header(HOST, self.url.address.to_string())
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json");
         if let Some(authorization) = request.authorization {
@@ -153,9 +145,9 @@ impl Server {
         }
     }
 
-    fn tls_config(&self, files: &ClientTlsFiles) -> Result<ClientConfig, HttpError> {
+    fn tls_config(&self) -> Result<ClientConfig, HttpError> {
         let mut roots = RootCertStore::empty();
-        if let Some(ca) = &files.ca {
+        if let Some(ca) = &self.ca {
             for certificate in read_certificates(ca)? {
                 roots
                     .add(certificate)
@@ -167,7 +159,7 @@ impl Server {
             .with_safe_default_protocol_versions()
             .map_err(|error| self.tls_error(error))?
             .with_root_certificates(roots);
-        let Some((chain, key)) = &files.identity else {
+        let Some((chain, key)) = &self.identity else {
             return Ok(config.with_no_client_auth());
         };
         let private_key =
@@ -194,13 +186,6 @@ impl Server {
             reason: reason.to_string(),
         }
     }
-
-    fn bracketed_host(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]", self.host),
-            false => self.host.clone(),
-        }
-    }
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, HttpError> {
@@ -223,7 +208,6 @@ pub(crate) fn file_error(file: &Path, reason: impl fmt::Display) -> HttpError {
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = if self.is_tls { "https" } else { "http" };
-        write!(f, "{scheme}://{}:{}", self.bracketed_host(), self.port)
+        write!(f, "{}", self.url)
     }
 }

@@ -24,12 +24,11 @@ mod search;
 mod static_seeds;
 mod strategy;
 
-pub use dns::{Dns, DnsConfig, RecordType};
+pub use dns::Dns;
 pub use error::DiscoveryError;
-pub use etcd::{Etcd, EtcdConfig};
-pub use http::{ClientTlsFiles, Server};
-pub use k8s::{AddressType, K8s, K8sConfig};
-pub use mcast::{Mcast, McastConfig};
+pub use etcd::Etcd;
+pub use k8s::K8s;
+pub use mcast::Mcast;
 pub use search::{Search, SearchStatus};
 pub use static_seeds::StaticSeeds;
 pub use strategy::{LocalCore, LookupResult, Strategy};

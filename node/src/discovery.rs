@@ -14,12 +14,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_admin::HealthCheck;
 use quorate_admin::api::{DiscoveredAddress, DiscoveryStatus};
-use quorate_conf::{Config, CoreAddress, DnsRecord, PodAddress, ServerUrl};
+use quorate_conf::{Config, CoreAddress};
 use quorate_core::Platform;
 use quorate_core::{BootstrapDiscovery, BootstrapStatus, DiskError, Phase, ProbeOutcome};
 use quorate_discovery::{
-    AddressType, ClientTlsFiles, Dns, DnsConfig, Etcd, EtcdConfig, K8s, K8sConfig, LocalCore,
-    Mcast, McastConfig, RecordType, Search, SearchStatus, Server, StaticSeeds, Strategy,
+    Dns, Etcd, K8s, LocalCore, Mcast, Search, SearchStatus, StaticSeeds, Strategy,
 };
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::ClusterId;
@@ -233,75 +232,22 @@ fn build_strategy(config: &Config, cookie: Option<&CookieKey>) -> Option<Arc<dyn
             address: config.transport.advertise.to_string(),
         })
     };
-    Some(match &config.cluster.discovery {
+    Some(match config.discovery.clone() {
         quorate_conf::Discovery::Manual => return None,
-        quorate_conf::Discovery::Static { seeds } => Arc::new(StaticSeeds::new(
-            seeds.iter().map(CoreAddress::dial_address).collect(),
+        quorate_conf::Discovery::Static(list) => Arc::new(StaticSeeds::new(
+            list.seeds.iter().map(CoreAddress::dial_address).collect(),
         )),
-        quorate_conf::Discovery::Dns(dns) => Arc::new(Dns::new(DnsConfig {
-            name: dns.name.clone(),
-            record_type: match dns.record_type {
-                DnsRecord::A => RecordType::A,
-                DnsRecord::Aaaa => RecordType::Aaaa,
-                DnsRecord::Srv => RecordType::Srv,
-            },
-            port: dns.port,
-            servers: dns.servers.clone(),
-        })),
+        quorate_conf::Discovery::Dns(dns) => Arc::new(Dns::new(dns)),
         quorate_conf::Discovery::Mcast(mcast) => {
-            let config = McastConfig {
-                group: mcast.group,
-                ports: mcast.ports.clone(),
-                interface: mcast.interface,
-                ttl: u32::from(mcast.ttl),
-                loopback: mcast.loopback,
-                // Configuration validation guarantees a cookie for multicast discovery.
-                secret: cookie?.derive_secret(b"quorate multicast discovery v1"),
-            };
-            Arc::new(Mcast::new(config, local_core()))
+            // Configuration validation guarantees a cookie for multicast discovery.
+            let secret = cookie?.derive_secret(b"quorate multicast discovery v1");
+            Arc::new(Mcast::new(mcast, &secret, local_core()))
         }
         quorate_conf::Discovery::Etcd(etcd) => {
-            let password = etcd
-                .password
-                .as_ref()
-                .map(|password| password.reveal().to_owned());
-            let etcd_config = EtcdConfig {
-                servers: etcd.servers.iter().map(to_server).collect(),
-                prefix: etcd.prefix.clone(),
-                cluster_name: config.cluster.name.to_string(),
-                node_ttl: etcd.node_ttl.get(),
-                credentials: etcd.user.clone().zip(password),
-                tls_files: ClientTlsFiles {
-                    ca: etcd.ca.clone(),
-                    identity: etcd.cert.clone().zip(etcd.key.clone()),
-                },
-            };
-            Arc::new(Etcd::new(etcd_config, local_core()))
+            Arc::new(Etcd::new(etcd, config.cluster.name.as_str(), local_core()))
         }
-        quorate_conf::Discovery::K8s(k8s) => Arc::new(K8s::new(K8sConfig {
-            apiserver: to_server(&k8s.apiserver),
-            service_name: k8s.service_name.clone(),
-            namespace: k8s.namespace.clone(),
-            address_type: match k8s.address_type {
-                PodAddress::Ip => AddressType::Ip,
-                PodAddress::Dns => AddressType::Dns,
-                PodAddress::Hostname => AddressType::Hostname,
-            },
-            suffix: k8s.suffix.clone(),
-            default_port: config.transport.advertise.port(),
-            tls_files: ClientTlsFiles {
-                ca: k8s.apiserver.is_tls.then(|| k8s.ca.clone()),
-                identity: None,
-            },
-            token: Some(k8s.token.clone()),
-        })),
+        quorate_conf::Discovery::K8s(k8s) => {
+            Arc::new(K8s::new(k8s, config.transport.advertise.port()))
+        }
     })
-}
-
-fn to_server(url: &ServerUrl) -> Server {
-    Server {
-        is_tls: url.is_tls,
-        host: url.address.host().to_owned(),
-        port: url.address.port(),
-    }
 }

@@ -86,7 +86,7 @@ async fn serve(config: Config, until_stdin_closes: bool) -> Result<(), Problem> 
             )
             .with_hint("stop the process that uses this port, or change admin.bind")
         })?;
-    let pki = config.transport.pki.as_ref().map(pki::load).transpose();
+    let pki = config.transport.pki().as_ref().map(pki::load).transpose();
     let pki = pki.map_err(|error| problems::from_pki_error(&error))?;
     // The broker starts last, but other components already need its metrics and its links to other
     // nodes (`peers`). Both handles start empty and are passed to the broker later.

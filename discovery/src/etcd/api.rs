@@ -4,16 +4,17 @@
 use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::{Method, StatusCode};
+use quorate_conf::{EtcdConfig, Secret};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::etcd::EtcdConfig;
-use crate::http::{HttpError, HttpRequest};
+use crate::http::{HttpError, HttpRequest, Server};
 
 pub(super) struct EtcdClient {
     pub(super) config: EtcdConfig,
+    servers: Vec<Server>,
     session: Mutex<Session>,
 }
 
@@ -82,8 +83,15 @@ const DEADLINE_EXCEEDED: u32 = 4;
 
 impl EtcdClient {
     pub(super) fn new(config: EtcdConfig) -> Self {
+        let servers = config.servers.iter().map(|url| Server {
+            url: url.clone(),
+            ca: config.ca.clone(),
+            identity: config.cert.clone().zip(config.key.clone()),
+        });
+        let servers = servers.collect();
         Self {
             config,
+            servers,
             session: Mutex::default(),
         }
     }
@@ -212,7 +220,7 @@ impl EtcdClient {
                 response => return parse(&response?),
             }
         }
-        if self.config.credentials.is_some() {
+        if self.config.user.is_some() {
             session.token = Some(self.authenticate(&mut session.preferred_server).await?);
         }
         let token = session.token.clone();
@@ -227,7 +235,8 @@ impl EtcdClient {
         struct AuthResponse {
             token: String,
         }
-        let (name, password) = self.config.credentials.clone().unwrap_or_default();
+        let name = self.config.user.as_deref();
+        let password = self.config.password.as_ref().map(Secret::reveal);
         let request = json!({ "name": name, "password": password }).to_string();
         let response = self.send_with_failover(
             preferred_server,
@@ -248,7 +257,7 @@ impl EtcdClient {
         token: Option<String>,
         body: &[u8],
     ) -> Result<Bytes, EtcdError> {
-        let servers = &self.config.servers;
+        let servers = &self.servers;
         let (mut reasons, mut has_tls_error) = (Vec::new(), false);
         let start = *preferred_server;
         for attempt in 0..servers.len() {
@@ -262,10 +271,7 @@ impl EtcdClient {
                 authorization: token.clone(),
                 body: body.to_vec(),
             };
-            let reason = match servers[index]
-                .request(&self.config.tls_files, request)
-                .await
-            {
+            let reason = match servers[index].request(request).await {
                 Ok(response) if response.status == StatusCode::OK => {
                     *preferred_server = index;
                     return Ok(response.body);

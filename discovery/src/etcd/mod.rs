@@ -15,31 +15,20 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_conf::EtcdConfig;
 use tokio::sync::Mutex;
 
 use self::api::{EtcdClient, EtcdError, LeaseId};
 use crate::error::DiscoveryError;
-use crate::http::{ClientTlsFiles, Server};
 use crate::strategy::{LocalCore, LookupResult, Strategy};
 
 /// Delay before retrying a failed registration; doubles with each failure.
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 
-#[derive(Clone)]
-pub struct EtcdConfig {
-    pub servers: Vec<Server>,
-    pub prefix: String,
-    pub cluster_name: String,
-    /// TTL of the lease, and so how long a crashed core stays listed.
-    pub node_ttl: Duration,
-    /// User name and password.
-    pub credentials: Option<(String, String)>,
-    pub tls_files: ClientTlsFiles,
-}
-
 pub struct Etcd {
     client: EtcdClient,
+    cluster_name: String,
     local_core: Option<LocalCore>,
     /// The etcd lease to which the local core's key is attached, once one has been granted.
     lease: Mutex<Option<LeaseId>>,
@@ -49,9 +38,10 @@ pub struct Etcd {
 
 impl Etcd {
     /// `local_core` is the core to register, or `None` on a node that only looks up cores.
-    pub fn new(config: EtcdConfig, local_core: Option<LocalCore>) -> Self {
+    pub fn new(config: EtcdConfig, cluster_name: &str, local_core: Option<LocalCore>) -> Self {
         Self {
             client: EtcdClient::new(config),
+            cluster_name: cluster_name.to_owned(),
             local_core,
             lease: Mutex::default(),
             registration_error: StdMutex::default(),
@@ -59,18 +49,14 @@ impl Etcd {
     }
 
     fn key(&self, suffix: &str) -> String {
-        let EtcdConfig {
-            prefix,
-            cluster_name,
-            ..
-        } = &self.client.config;
+        let (prefix, cluster_name) = (&self.client.config.prefix, &self.cluster_name);
         format!("{prefix}/{cluster_name}/{suffix}")
     }
 
     /// Keeps the local core registered, and never returns. Renews three times per TTL, so that the
     /// lease survives one failed renewal.
     async fn keep_registered(&self, local_core: &LocalCore) {
-        let ttl = self.client.config.node_ttl;
+        let ttl = self.client.config.node_ttl.get();
         let mut retry_delay = INITIAL_RETRY_DELAY;
         loop {
             let result = self.renew(local_core).await;
@@ -110,7 +96,7 @@ impl Etcd {
         let current_lease = match lease.as_ref() {
             Some(current_lease) => current_lease,
             None => {
-                let seconds = self.client.config.node_ttl.as_secs().max(1);
+                let seconds = self.client.config.node_ttl.get().as_secs().max(1);
                 lease.insert(self.client.grant(seconds).await?)
             }
         };

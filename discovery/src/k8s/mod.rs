@@ -8,17 +8,17 @@
 mod objects;
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::{Method, StatusCode};
+use quorate_conf::{K8sConfig, PodAddress};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use self::objects::{Endpoint, EndpointSlice, EndpointSliceList, Endpoints, Lease, Port, Status};
 use crate::error::DiscoveryError;
-use crate::http::{ClientTlsFiles, HttpError, HttpRequest, HttpResponse, Server, file_error};
+use crate::http::{HttpError, HttpRequest, HttpResponse, Server, file_error};
 use crate::strategy::{LookupResult, Strategy};
 
 const PAGE_SIZE: u32 = 500;
@@ -27,33 +27,10 @@ const TRANSPORT_PORT_NAME: &str = "transport";
 /// Bounds a listing. A Service has at most a few thousand pods.
 const MAX_PAGES: usize = 50;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct K8sConfig {
-    pub apiserver: Server,
-    pub service_name: String,
-    pub namespace: String,
-    pub address_type: AddressType,
-    /// Domain suffix of pod DNS names.
-    pub suffix: String,
-    /// Transport port of the cores, used if the Service has no suitable UDP port.
-    pub default_port: u16,
-    pub tls_files: ClientTlsFiles,
-    /// File with the service account token. Reread for every request, because the kubelet rotates
-    /// it.
-    pub token: Option<PathBuf>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AddressType {
-    Ip,
-    /// The DNS name derived from the pod's IP address: `10-0-0-1.NAMESPACE.SUFFIX`.
-    Dns,
-    /// The DNS name of a StatefulSet pod: `HOSTNAME.SERVICE.NAMESPACE.SUFFIX`.
-    Hostname,
-}
-
 pub struct K8s {
     config: K8sConfig,
+    apiserver: Server,
+    default_port: u16,
 }
 
 /// An RBAC rule that the service account needs, quoted in error hints.
@@ -75,8 +52,18 @@ const LEASES_RULE: RbacRule = RbacRule {
 };
 
 impl K8s {
-    pub const fn new(config: K8sConfig) -> Self {
-        Self { config }
+    /// `default_port` is the transport port of the cores if the Service has no suitable UDP port.
+    pub fn new(config: K8sConfig, default_port: u16) -> Self {
+        let apiserver = Server {
+            url: config.apiserver.clone(),
+            ca: Some(config.ca.clone()),
+            identity: None,
+        };
+        Self {
+            config,
+            apiserver,
+            default_port,
+        }
     }
 
     /// Returns the `host:port` of each pod behind the Service. Pods that are not ready yet are
@@ -92,7 +79,7 @@ impl K8s {
         };
         let mut discovered = LookupResult::default();
         for slice in &slices {
-            let port = transport_port(slice.ports.as_deref()).unwrap_or(self.config.default_port);
+            let port = transport_port(slice.ports.as_deref()).unwrap_or(self.default_port);
             let endpoints = slice.endpoints.iter().flatten();
             for endpoint in
                 endpoints.filter(|endpoint| endpoint.conditions.terminating != Some(true))
@@ -185,14 +172,14 @@ impl K8s {
         } = &self.config;
         let addresses = endpoint.addresses.iter();
         match self.config.address_type {
-            AddressType::Ip => addresses.map(|address| bracket_ipv6(address)).collect(),
-            AddressType::Dns => {
+            PodAddress::Ip => addresses.map(|address| bracket_ipv6(address)).collect(),
+            PodAddress::Dns => {
                 let dashed = addresses.map(|address| address.replace(['.', ':'], "-"));
                 dashed
                     .map(|address| format!("{address}.{namespace}.{suffix}"))
                     .collect()
             }
-            AddressType::Hostname => {
+            PodAddress::Hostname => {
                 let hostname = endpoint.hostname.iter();
                 hostname
                     .map(|name| format!("{name}.{service_name}.{namespace}.{suffix}"))
@@ -252,29 +239,21 @@ impl K8s {
         path: &str,
         body: Vec<u8>,
     ) -> Result<HttpResponse, DiscoveryError> {
-        let authorization = match &self.config.token {
-            Some(file) => {
-                let token = std::fs::read_to_string(file);
-                let token =
-                    token.map_err(|error| self.to_discovery_error(&file_error(file, error)))?;
-                Some(format!("Bearer {}", token.trim()))
-            }
-            None => None,
-        };
+        // Reread for every request, because the kubelet rotates the token.
+        let file = &self.config.token;
+        let token = std::fs::read_to_string(file);
+        let token = token.map_err(|error| self.to_discovery_error(&file_error(file, error)))?;
+        let authorization = Some(format!("Bearer {}", token.trim()));
         let request = HttpRequest {
             method,
             path,
             authorization,
             body,
         };
-        let response = self
-            .config
-            .apiserver
-            .request(&self.config.tls_files, request)
-            .await;
+        let response = self.apiserver.request(request).await;
         let response = response.map_err(|error| self.to_discovery_error(&error))?;
         if response.status.is_server_error() || response.status == StatusCode::TOO_MANY_REQUESTS {
-            let (server, status) = (&self.config.apiserver, response.status);
+            let (server, status) = (&self.apiserver, response.status);
             let message = format!(
                 "{server} is unavailable: {status}{}",
                 status_message_suffix(&response)
@@ -286,13 +265,12 @@ impl K8s {
     }
 
     fn parse<T: DeserializeOwned>(&self, response: &HttpResponse) -> Result<T, DiscoveryError> {
-        serde_json::from_slice(&response.body).map_err(|error| {
-            self.to_discovery_error(&self.config.apiserver.invalid_response(error))
-        })
+        serde_json::from_slice(&response.body)
+            .map_err(|error| self.to_discovery_error(&self.apiserver.invalid_response(error)))
     }
 
     fn rejection_error(&self, response: &HttpResponse, rule: &RbacRule) -> DiscoveryError {
-        let (server, namespace) = (&self.config.apiserver, &self.config.namespace);
+        let (server, namespace) = (&self.apiserver, &self.config.namespace);
         let status = response.status;
         let base_error = DiscoveryError::new(format!(
             "{server} rejected the request: {status}{}",

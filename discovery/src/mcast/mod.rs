@@ -6,12 +6,13 @@ mod message;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use quorate_conf::McastConfig;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -34,21 +35,6 @@ const REJOIN_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before reopening the listening socket after an error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-#[derive(Clone)]
-pub struct McastConfig {
-    pub group: Ipv4Addr,
-    /// A core listens on the first free port; queries are sent to all of them.
-    pub ports: Vec<u16>,
-    /// Address of the local interface; with 0.0.0.0 the system chooses.
-    pub interface: Ipv4Addr,
-    /// The IP time to live of queries, which limits how many routers they cross.
-    pub ttl: u32,
-    /// Whether queries also reach nodes on the same machine.
-    pub loopback: bool,
-    /// HMAC key shared by the nodes of the cluster.
-    pub secret: [u8; 32],
-}
-
 pub struct Mcast {
     config: McastConfig,
     key: hmac::Key,
@@ -60,10 +46,11 @@ pub struct Mcast {
 }
 
 impl Mcast {
-    /// `local_core` is the core to respond for, or `None` on a node that only sends queries.
-    pub fn new(config: McastConfig, local_core: Option<LocalCore>) -> Self {
+    /// `secret` is the HMAC key that the nodes of the cluster share. `local_core` is the core to
+    /// respond for, or `None` on a node that only sends queries.
+    pub fn new(config: McastConfig, secret: &[u8; 32], local_core: Option<LocalCore>) -> Self {
         Self {
-            key: hmac::Key::new(hmac::HMAC_SHA256, &config.secret),
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret),
             config,
             local_core,
             last_seen: Mutex::default(),
@@ -251,6 +238,8 @@ impl Strategy for Mcast {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     #[tokio::test]
@@ -260,13 +249,12 @@ mod tests {
         for (ttl, loopback) in [(1, true), (4, false)] {
             let mcast = Mcast::new(
                 McastConfig {
-                    group: Ipv4Addr::new(239, 192, 0, 1),
-                    ports: vec![4369],
                     interface: Ipv4Addr::LOCALHOST,
                     ttl,
                     loopback,
-                    secret: [0; 32],
+                    ..McastConfig::default()
                 },
+                &[0; 32],
                 None,
             );
             let socket = mcast.bind_socket(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));

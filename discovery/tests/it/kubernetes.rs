@@ -7,33 +7,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use quorate_discovery::{
-    AddressType, ClientTlsFiles, DiscoveryError, K8s, K8sConfig, Server, Strategy,
-};
+use quorate_conf::{K8sConfig, PodAddress};
+use quorate_discovery::{DiscoveryError, K8s, Strategy};
 use serde_json::json;
 
 use crate::servers::api_server::{ApiServer, endpoint_slice};
 
 fn strategy_with(server: &ApiServer, customize: impl FnOnce(&mut K8sConfig)) -> K8s {
     let mut config = K8sConfig {
-        apiserver: Server {
-            is_tls: true,
-            host: "127.0.0.1".to_owned(),
-            port: server.port,
-        },
-        service_name: "quorate-cores".to_owned(),
+        apiserver: format!("https://127.0.0.1:{}", server.port)
+            .parse()
+            .unwrap(),
         namespace: "iot".to_owned(),
-        address_type: AddressType::Ip,
-        suffix: "pod.local".to_owned(),
-        default_port: 4370,
-        tls_files: ClientTlsFiles {
-            ca: Some(server.ca.clone()),
-            identity: None,
-        },
-        token: Some(server.token.clone()),
+        ca: server.ca.clone(),
+        token: server.token.clone(),
+        ..K8sConfig::default()
     };
     customize(&mut config);
-    K8s::new(config)
+    K8s::new(config, 4370)
 }
 
 fn strategy(server: &ApiServer) -> K8s {
@@ -76,7 +67,7 @@ async fn lists_all_pages_and_skips_terminating_pods() {
         })
     };
     assert_eq!(
-        find_addresses(&with_address_type(AddressType::Dns, "pod.cluster.local")).await,
+        find_addresses(&with_address_type(PodAddress::Dns, "pod.cluster.local")).await,
         [
             "10-0-0-1.iot.pod.cluster.local:5000",
             "10-0-0-3.iot.pod.cluster.local:5000"
@@ -84,7 +75,7 @@ async fn lists_all_pages_and_skips_terminating_pods() {
     );
     assert_eq!(
         find_addresses(&with_address_type(
-            AddressType::Hostname,
+            PodAddress::Hostname,
             "svc.cluster.local"
         ))
         .await,
@@ -147,7 +138,7 @@ async fn errors_explain_the_cause_and_the_fix() {
         format!("{url} is unavailable: 503 Service Unavailable, etcdserver: request timed out")
     );
     let missing_token = strategy_with(&server, |config| {
-        config.token = Some(PathBuf::from("/no/token"));
+        config.token = PathBuf::from("/no/token");
     });
     let (message, hint) = find_error(&missing_token).await;
     assert_eq!(
@@ -157,7 +148,7 @@ async fn errors_explain_the_cause_and_the_fix() {
     assert!(hint.contains("cluster.k8s.token"), "{hint}");
     let other = ApiServer::start();
     let wrong_ca = strategy_with(&server, |config| {
-        config.tls_files.ca = Some(other.ca.clone());
+        config.ca = other.ca.clone();
     });
     let (message, hint) = find_error(&wrong_ca).await;
     assert!(

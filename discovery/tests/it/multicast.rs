@@ -5,19 +5,19 @@
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
-use quorate_discovery::{LocalCore, LookupResult, Mcast, McastConfig, Strategy};
+use quorate_conf::McastConfig;
+use quorate_discovery::{LocalCore, LookupResult, Mcast, Strategy};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::node_name::NodeName;
+
+const SECRET: &[u8; 32] = &[7; 32];
 
 fn config(ports: &[u16]) -> McastConfig {
     McastConfig {
         group: Ipv4Addr::new(239, 192, 0, 77),
         ports: ports.to_vec(),
         interface: Ipv4Addr::LOCALHOST,
-        ttl: 1,
-        loopback: true,
-        // The HMAC key that the nodes of one cluster share; any value will do.
-        secret: [7; 32],
+        ..McastConfig::default()
     }
 }
 
@@ -35,22 +35,23 @@ async fn lookup(core: &Mcast, searcher: &Mcast) -> LookupResult {
 /// Retries until the core is found: a lookup waits only for a fixed time, so a busy machine may
 /// need several.
 async fn wait_until_found(config: McastConfig) {
-    let retry_loop = async { while !finds(config.clone(), config.clone()).await {} };
+    let retry_loop = async { while !finds(config.clone(), config.clone(), SECRET).await {} };
     tokio::time::timeout(Duration::from_secs(30), retry_loop)
         .await
         .expect("the core was not found");
 }
 
-/// Whether a core configured with `core` is found by a node configured with `searcher`.
-async fn finds(core: McastConfig, searcher: McastConfig) -> bool {
+/// Whether a core configured with `core` is found by a node configured with `searcher` and
+/// `secret`.
+async fn finds(core: McastConfig, searcher: McastConfig, secret: &[u8; 32]) -> bool {
     let local_core = LocalCore {
         name: NodeName::new("core1@127.0.0.1").unwrap(),
         address: "127.0.0.1:4370".to_owned(),
     };
-    // The second argument of `Mcast::new` is the core to respond for; the searcher has none.
+    // The last argument of `Mcast::new` is the core to respond for; the searcher has none.
     let result = lookup(
-        &Mcast::new(core, Some(local_core)),
-        &Mcast::new(searcher, None),
+        &Mcast::new(core, SECRET, Some(local_core)),
+        &Mcast::new(searcher, secret, None),
     )
     .await;
     // A lookup must warn if, and only if, it finds nothing.
@@ -63,13 +64,11 @@ async fn discovery_requires_matching_secret_group_and_port() {
     let port = free_port();
     let base_config = || config(&[port]);
     wait_until_found(base_config()).await;
-    let mut mismatched = base_config();
-    mismatched.secret[0] = 1;
-    assert!(!finds(base_config(), mismatched).await);
+    assert!(!finds(base_config(), base_config(), &[1; 32]).await);
     let mut mismatched = base_config();
     mismatched.group = Ipv4Addr::new(239, 192, 0, 78);
-    assert!(!finds(base_config(), mismatched).await);
-    assert!(!finds(base_config(), config(&[free_port()])).await);
+    assert!(!finds(base_config(), mismatched, SECRET).await);
+    assert!(!finds(base_config(), config(&[free_port()]), SECRET).await);
 }
 
 #[tokio::test]
@@ -82,7 +81,7 @@ async fn port_in_use_is_skipped() {
         address: "127.0.0.1:4370".to_owned(),
     };
     // With only the occupied port, the core cannot respond, and its own lookup says why.
-    let core = Mcast::new(config(&ports[..1]), Some(local_core));
+    let core = Mcast::new(config(&ports[..1]), SECRET, Some(local_core));
     let warning = lookup(&core, &core).await.warning.unwrap();
     assert!(
         warning
@@ -98,7 +97,10 @@ async fn port_in_use_is_skipped() {
 async fn nonexistent_interface_is_reported() {
     let mut bad_interface = config(&[free_port()]);
     bad_interface.interface = Ipv4Addr::new(192, 0, 2, 1);
-    let error = Mcast::new(bad_interface, None).find().await.unwrap_err();
+    let error = Mcast::new(bad_interface, SECRET, None)
+        .find()
+        .await
+        .unwrap_err();
     assert!(
         error
             .message

@@ -2,12 +2,12 @@
 //! cluster's Raft members), against real BIND and etcd servers. They are ignored by default;
 //! `.ci/full` installs the servers and runs them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_discovery::{
-    ClientTlsFiles, Dns, DnsConfig, Etcd, EtcdConfig, LocalCore, RecordType, Server, Strategy,
-};
+use quorate_conf::{DnsConfig, DnsRecord, EtcdConfig, Secret};
+use quorate_discovery::{Dns, Etcd, LocalCore, Strategy};
 use quorate_model::cluster::node_name::NodeName;
 
 use crate::servers::authority;
@@ -17,12 +17,12 @@ use crate::servers::name_server::NameServer;
 /// TTL of the etcd lease under which a core registers.
 const TTL: Duration = Duration::from_secs(5);
 
-fn dns(server: &NameServer, name: &str, record_type: RecordType) -> Dns {
+fn dns(server: &NameServer, name: &str, record_type: DnsRecord) -> Dns {
     Dns::new(DnsConfig {
         name: name.to_owned(),
         record_type,
-        port: 4370,
         servers: vec![server.address()],
+        ..DnsConfig::default()
     })
 }
 
@@ -59,11 +59,11 @@ async fn dns_resolves_a_aaaa_and_srv_records() {
          _quorate._udp SRV 0 0 5001 core1\n_quorate._udp SRV 0 0 5002 core2\n\
          _quorate._udp SRV 0 0 5003 gone\ncore1 A 10.0.0.1\ncore2 AAAA fd00::2",
     );
-    let a = dns(&server, "cores.test", RecordType::A);
+    let a = dns(&server, "cores.test", DnsRecord::A);
     assert_eq!(find_addresses(&a).await, ["10.0.0.1:4370", "10.0.0.2:4370"]);
-    let aaaa = dns(&server, "cores.test.", RecordType::Aaaa);
+    let aaaa = dns(&server, "cores.test.", DnsRecord::Aaaa);
     assert_eq!(find_addresses(&aaaa).await, ["[fd00::1]:4370"]);
-    let srv = dns(&server, "_quorate._udp.test", RecordType::Srv);
+    let srv = dns(&server, "_quorate._udp.test", DnsRecord::Srv);
     let result = srv.find().await.unwrap();
     let warning = result.warning.unwrap().message;
     assert!(
@@ -75,7 +75,7 @@ async fn dns_resolves_a_aaaa_and_srv_records() {
         find_addresses(&srv).await,
         ["10.0.0.1:5001", "[fd00::2]:5002", "gone.test:5003"]
     );
-    let warning = dns(&server, "core1.test", RecordType::Aaaa)
+    let warning = dns(&server, "core1.test", DnsRecord::Aaaa)
         .find()
         .await
         .unwrap()
@@ -90,7 +90,7 @@ async fn dns_resolves_a_aaaa_and_srv_records() {
 #[ignore = "needs bind9: run by .ci/full"]
 async fn dns_follows_record_changes_and_reports_server_failures() {
     let mut server = NameServer::start("");
-    let cores = dns(&server, "cores.test", RecordType::A);
+    let cores = dns(&server, "cores.test", DnsRecord::A);
     let absent = cores.find().await.unwrap();
     assert!(absent.addresses.is_empty());
     let warning = absent.warning.unwrap();
@@ -104,7 +104,7 @@ async fn dns_follows_record_changes_and_reports_server_failures() {
     server.set_records("cores A 10.0.0.1\ncores A 10.0.0.2");
     wait_for_addresses(&cores, &["10.0.0.1:4370", "10.0.0.2:4370"]).await;
     // The zone `broken` has an invalid zone file, so the server fails all queries for it.
-    let broken = dns(&server, "cores.broken", RecordType::A);
+    let broken = dns(&server, "cores.broken", DnsRecord::A);
     let error = broken.find().await.unwrap_err();
     assert!(
         error.message.contains("failed to resolve cores.broken"),
@@ -127,7 +127,7 @@ async fn dns_falls_back_to_tcp_for_large_responses() {
     let records = (0..100).map(|index| format!("cores A 10.0.1.{index}\n"));
     let server = NameServer::start(&records.collect::<String>());
     assert_eq!(
-        find_addresses(&dns(&server, "cores.test", RecordType::A))
+        find_addresses(&dns(&server, "cores.test", DnsRecord::A))
             .await
             .len(),
         100
@@ -135,18 +135,16 @@ async fn dns_falls_back_to_tcp_for_large_responses() {
 }
 
 fn etcd_config(cluster: &EtcdCluster, is_tls: bool) -> EtcdConfig {
-    let servers = cluster.ports().into_iter().map(|port| Server {
-        is_tls,
-        host: "127.0.0.1".to_owned(),
-        port,
-    });
+    let scheme = if is_tls { "https" } else { "http" };
+    let urls = cluster
+        .ports()
+        .into_iter()
+        .map(|port| format!("{scheme}://127.0.0.1:{port}"));
     EtcdConfig {
-        servers: servers.collect(),
+        servers: urls.map(|url| url.parse().unwrap()).collect(),
         prefix: "iot/quorate".to_owned(),
-        cluster_name: "main".to_owned(),
-        node_ttl: TTL,
-        credentials: None,
-        tls_files: ClientTlsFiles::default(),
+        node_ttl: format!("{}s", TTL.as_secs()).parse().unwrap(),
+        ..EtcdConfig::default()
     }
 }
 
@@ -159,7 +157,7 @@ fn local_core(number: u32) -> LocalCore {
 
 /// Spawns a task that keeps core `number` registered until the task is aborted.
 fn spawn_registered(config: &EtcdConfig, number: u32) -> (Arc<Etcd>, tokio::task::JoinHandle<()>) {
-    let etcd = Arc::new(Etcd::new(config.clone(), Some(local_core(number))));
+    let etcd = Arc::new(Etcd::new(config.clone(), "main", Some(local_core(number))));
     let registrant = Arc::clone(&etcd);
     (
         etcd,
@@ -176,7 +174,7 @@ async fn etcd_lists_cores_while_they_renew_their_leases() {
     let (first, first_task) = spawn_registered(&config, 1);
     let (_second, second_task) = spawn_registered(&config, 2);
     // With no local core to register, this instance only looks up the others.
-    let searcher = Etcd::new(config.clone(), None);
+    let searcher = Etcd::new(config.clone(), "main", None);
     let both = ["10.0.0.1:4370", "10.0.0.2:4370"];
     wait_for_addresses(&searcher, &both).await;
     let keys = server.etcdctl(&["get", "--prefix", "iot/quorate/main/cores/", "--keys-only"]);
@@ -250,14 +248,10 @@ async fn etcd_registration_survives_failover_and_full_outage() {
 async fn etcd_with_tls_and_password_authentication() {
     let dir = tempfile::tempdir().unwrap();
     let [ca, cert, key] = authority::write_certificates(dir.path());
-    let files = ClientTlsFiles {
-        ca: Some(ca.clone()),
-        identity: None,
-    };
     let server = EtcdCluster::start(
         1,
         Some(TlsFiles {
-            ca,
+            ca: ca.clone(),
             cert,
             key,
             requires_client_cert: false,
@@ -279,9 +273,10 @@ async fn etcd_with_tls_and_password_authentication() {
         server.etcdctl(&command.split(' ').collect::<Vec<_>>());
     }
     let config_with = |user: Option<(&str, &str)>, prefix: &str| EtcdConfig {
-        credentials: user.map(|(name, password)| (name.to_owned(), password.to_owned())),
+        user: user.map(|(name, _)| name.to_owned()),
+        password: user.map(|(_, password)| Secret::new(password)),
         prefix: prefix.to_owned(),
-        tls_files: files.clone(),
+        ca: Some(ca.clone()),
         ..etcd_config(&server, true)
     };
     let valid = config_with(Some(("quorate", "whisper")), "iot/quorate");
@@ -311,15 +306,15 @@ async fn etcd_with_tls_and_password_authentication() {
         config_with(Some(("quorate", "wisper")), "iot/quorate"),
         config_with(Some(("quorate", "whisper")), "elsewhere"),
     ] {
-        let error = Etcd::new(invalid, None).find().await.unwrap_err();
+        let error = Etcd::new(invalid, "main", None).find().await.unwrap_err();
         assert!(error.message.starts_with("etcd denied access: "), "{error}");
         assert!(error.hint.unwrap().contains("cluster.etcd.user"));
     }
-    let without_ca = EtcdConfig {
-        tls_files: ClientTlsFiles::default(),
-        ..valid
-    };
-    let error = Etcd::new(without_ca, None).find().await.unwrap_err();
+    let without_ca = EtcdConfig { ca: None, ..valid };
+    let error = Etcd::new(without_ca, "main", None)
+        .find()
+        .await
+        .unwrap_err();
     assert!(error.message.contains("TLS handshake with"), "{error}");
 }
 
@@ -337,16 +332,21 @@ async fn etcd_with_client_certificate_authentication() {
             requires_client_cert: true,
         }),
     );
-    let config_with = |identity| EtcdConfig {
-        tls_files: ClientTlsFiles {
+    let config_with = |identity: Option<(PathBuf, PathBuf)>| {
+        let (cert, key) = identity.unzip();
+        EtcdConfig {
             ca: Some(ca.clone()),
-            identity,
-        },
-        ..etcd_config(&server, true)
+            cert,
+            key,
+            ..etcd_config(&server, true)
+        }
     };
     let (etcd, _task) = spawn_registered(&config_with(Some((cert, key))), 1);
     wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
-    let error = Etcd::new(config_with(None), None).find().await.unwrap_err();
+    let error = Etcd::new(config_with(None), "main", None)
+        .find()
+        .await
+        .unwrap_err();
     let hint = error.hint.unwrap();
     assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
 }
@@ -359,13 +359,13 @@ async fn etcd_allows_only_one_cluster_to_form() {
     let server = EtcdCluster::start(1, None);
     let config = etcd_config(&server, false);
     let claims = (0..10).map(|number| {
-        let etcd = Etcd::new(config.clone(), None);
+        let etcd = Etcd::new(config.clone(), "main", None);
         async move { etcd.claim_cluster(format!("cluster{number}")).await.is_ok() }
     });
     let outcomes = futures::future::join_all(claims).await;
     assert_eq!(outcomes.iter().filter(|succeeded| **succeeded).count(), 1);
     let winner = outcomes.iter().position(|succeeded| *succeeded).unwrap();
-    let etcd = Etcd::new(config, None);
+    let etcd = Etcd::new(config, "main", None);
     etcd.claim_cluster(format!("cluster{winner}"))
         .await
         .unwrap();

@@ -40,7 +40,7 @@ pub(super) fn run(
             let line = user_line(name, &password, *iterations);
             output.line(&line.map_err(|error| Problem::new(Code::Usage, error.to_string()))?)
         }
-        ConfigCommand::Example { kind } => output.text(example(to_config_kind(*kind))),
+        ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use quorate_conf::{HumanDuration, HumanDurationError};
 use quorate_model::limits::{MAX_TOKEN_LIFETIME_MS, MIN_TOKEN_LIFETIME_MS};
 use thiserror::Error;
 
@@ -24,24 +25,15 @@ impl FromStr for Ttl {
     type Err = TtlError;
 
     fn from_str(text: &str) -> Result<Self, TtlError> {
-        let digit_count = text
-            .find(|ch: char| !ch.is_ascii_digit())
-            .filter(|digit_count| *digit_count > 0)
-            .ok_or(TtlError::InvalidFormat)?;
-        let (number, unit) = text.split_at(digit_count);
-        let unit_s: u64 = match unit {
-            "s" => 1,
-            "m" => 60,
-            "h" => 60 * 60,
-            "d" => SECONDS_PER_DAY,
-            _ => return Err(TtlError::InvalidFormat),
+        let duration = match HumanDuration::from_str(text).map(HumanDuration::get) {
+            Ok(duration) if duration.subsec_millis() == 0 => duration,
+            Ok(_) | Err(HumanDurationError::Malformed) => return Err(TtlError::InvalidFormat),
+            Err(_) => return Err(TtlError::OutOfRange),
         };
-        // `number` contains only digits, so parsing can fail only by overflow.
-        let number: u64 = number.parse().map_err(|_| TtlError::OutOfRange)?;
-        let seconds = number.saturating_mul(unit_s);
+        let seconds = duration.as_secs();
         // The command line applies the limits for join tokens to bans too.
         let range = MIN_TOKEN_LIFETIME_MS..=MAX_TOKEN_LIFETIME_MS;
-        if range.contains(&seconds.saturating_mul(1000)) {
+        if range.contains(&(seconds * 1000)) {
             Ok(Self { seconds })
         } else {
             Err(TtlError::OutOfRange)

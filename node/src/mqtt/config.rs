@@ -7,8 +7,8 @@ use quorate_broker::{
     AuthenticationConfig, BrokerConfig, ClientCertificates, ListenerConfig, ListenerTransport,
     SharedStrategy, TlsConfig, TlsVersion, WebSocketConfig,
 };
-use quorate_conf::{Config, MqttConfig};
-use quorate_model::retained::{QoS, RetainedQuota};
+use quorate_conf::{Config, Listener, ListenerKind, MqttConfig, Verify};
+use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 
 /// Builds the broker's configuration. `hash_seed` seeds its hash tables, so that clients cannot
@@ -53,41 +53,41 @@ fn available_cpus() -> usize {
     std::thread::available_parallelism().map_or(1, NonZeroUsize::get)
 }
 
-fn listener_config(listener: &quorate_conf::ListenerConfig) -> ListenerConfig {
-    let max_bytes_rate = listener.max_bytes_rate.map(|rate| rate.bytes());
+fn listener_config(listener: &Listener) -> ListenerConfig {
+    let common = &listener.common;
+    let max_bytes_rate = common.max_bytes_rate.map(|rate| rate.bytes());
     ListenerConfig {
         name: listener.id.to_string(),
-        bind: listener.bind,
-        max_connections: listener.max_connections.get() as usize,
-        max_connect_rate: listener.max_connect_rate,
-        first_packet_timeout: listener.first_packet_timeout.get(),
+        bind: common.bind,
+        max_connections: common.max_connections.get() as usize,
+        max_connect_rate: common.max_connect_rate,
+        first_packet_timeout: common.first_packet_timeout.get(),
         max_bytes_rate: max_bytes_rate.and_then(NonZeroU64::new),
-        max_messages_rate: listener.max_messages_rate,
-        transport: transport(&listener.transport),
+        max_messages_rate: common.max_messages_rate,
+        transport: transport(listener),
     }
 }
 
-fn transport(transport: &quorate_conf::ListenerTransport) -> ListenerTransport {
-    match transport {
-        quorate_conf::ListenerTransport::Stream {
-            proxy_protocol,
+fn transport(listener: &Listener) -> ListenerTransport {
+    match (listener.id.kind, listener.tls.as_ref().map(tls_config)) {
+        (ListenerKind::Quic, Some(tls)) => ListenerTransport::Quic { tls },
+        (_, tls) => ListenerTransport::Stream {
+            proxy_protocol: listener.common.proxy_protocol,
             tls,
-            websocket,
-        } => ListenerTransport::Stream {
-            proxy_protocol: *proxy_protocol,
-            tls: tls.as_ref().map(tls_config),
-            websocket: websocket.as_ref().map(|websocket| WebSocketConfig {
-                path: websocket.path.clone(),
-                max_message_bytes: websocket.max_message_size.bytes(),
-            }),
-        },
-        quorate_conf::ListenerTransport::Quic { tls } => ListenerTransport::Quic {
-            tls: tls_config(tls),
+            websocket: listener
+                .websocket
+                .as_ref()
+                .map(|websocket| WebSocketConfig {
+                    path: websocket.path.clone(),
+                    max_message_bytes: websocket.max_message_size.bytes(),
+                }),
         },
     }
 }
 
 fn tls_config(tls: &quorate_conf::ListenerTls) -> TlsConfig {
+    // Validation guarantees a CA if one is needed. An empty path would fail to load.
+    let ca = tls.client_ca.clone().unwrap_or_default();
     TlsConfig {
         cert: tls.cert.clone(),
         key: tls.key.clone(),
@@ -95,14 +95,10 @@ fn tls_config(tls: &quorate_conf::ListenerTls) -> TlsConfig {
             quorate_conf::TlsVersion::V1_2 => TlsVersion::V1_2,
             quorate_conf::TlsVersion::V1_3 => TlsVersion::V1_3,
         },
-        client_certificates: match &tls.client_certificates {
-            quorate_conf::ClientCertificates::NotRequested => ClientCertificates::NotRequested,
-            quorate_conf::ClientCertificates::Optional { ca } => {
-                ClientCertificates::Optional { ca: ca.clone() }
-            }
-            quorate_conf::ClientCertificates::Required { ca } => {
-                ClientCertificates::Required { ca: ca.clone() }
-            }
+        client_certificates: match tls.verify {
+            Verify::None => ClientCertificates::NotRequested,
+            Verify::Optional => ClientCertificates::Optional { ca },
+            Verify::Required => ClientCertificates::Required { ca },
         },
     }
 }
@@ -120,19 +116,10 @@ const fn shared_strategy(strategy: quorate_conf::SharedStrategy) -> SharedStrate
 
 fn limits(mqtt: &MqttConfig) -> Limits {
     let seconds = |duration: Duration| u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
-    let defaults = Limits::default();
     Limits {
         max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
-        // `max_inflight` limits the unacknowledged messages sent to a client, and `receive_maximum`
-        // those received from it. Converting them fails only for 0, which validation rejects.
-        max_inflight: mqtt
-            .max_inflight
-            .try_into()
-            .unwrap_or(defaults.max_inflight),
-        receive_maximum: mqtt
-            .receive_maximum
-            .try_into()
-            .unwrap_or(defaults.receive_maximum),
+        max_inflight: mqtt.max_inflight,
+        receive_maximum: mqtt.receive_maximum,
         max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
         max_queue_messages: mqtt.max_queue_messages as usize,
         session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
@@ -148,20 +135,18 @@ fn limits(mqtt: &MqttConfig) -> Limits {
         max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
         // The prefix of the Response Information in a CONNACK.
         response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
-        max_qos: match mqtt.max_qos {
-            0 => QoS::AtMostOnce,
-            1 => QoS::AtLeastOnce,
-            _ => QoS::ExactlyOnce,
-        },
+        max_qos: mqtt.max_qos,
         retain_available: mqtt.retain_available,
         wildcard_subscriptions: mqtt.wildcard_subscription,
         shared_subscriptions: mqtt.shared_subscription,
-        ..defaults
+        ..Limits::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_model::retained::QoS;
+
     use super::*;
 
     #[test]

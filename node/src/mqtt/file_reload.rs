@@ -58,10 +58,10 @@ fn reload_users(broker: &Broker) {
 fn certificate_files(config: &Config) -> impl Iterator<Item = &Path> {
     let listeners = config.listeners.enabled.iter();
     listeners
-        .filter_map(|listener| listener.tls())
+        .filter_map(|listener| listener.tls.as_ref())
         .flat_map(|tls| {
             let cert_and_key = [tls.cert.as_path(), tls.key.as_path()];
-            cert_and_key.into_iter().chain(tls.client_certificates.ca())
+            cert_and_key.into_iter().chain(tls.verifying_ca())
         })
 }
 

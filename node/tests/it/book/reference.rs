@@ -58,8 +58,8 @@ Set a key in a TOML file, in the environment (`QUORATE_NODE__NAME` for `node.nam
 (`--set node.name=VALUE`). See [Configure a node](../guides/configure.md) for precedence and units.
 ";
 
-/// The page is generated from the annotated example configuration file. Tests in the `conf` crate
-/// check that this file lists every key and shows the real defaults.
+/// The page is generated from the annotated example file, which the `conf` crate generates from the
+/// declarations of the keys.
 #[test]
 fn configuration_page_is_up_to_date() {
     let mut page = CONFIGURATION_INTRODUCTION.to_owned();
@@ -79,12 +79,9 @@ fn configuration_page_is_up_to_date() {
             }
             page.push_str("| Key | Description |\n| --- | --- |\n");
         } else if let Some((key, value)) = line.split_once(" = ") {
-            // In the example file, "Example;" marks a value that is not the default.
-            assert!(!comment.is_empty(), "{key} has no comment");
-            let description = if comment.contains("Example;") {
-                comment.replace("Example;", &format!("For example, `{value}`;"))
-            } else {
-                format!("{comment}<br>Default: `{value}`")
+            let description = match comment.strip_suffix(" For example:") {
+                Some(comment) => format!("{comment}<br>Example: `{value}`"),
+                None => format!("{comment}<br>Default: `{value}`"),
             };
             writeln!(page, "| `{key}` | {} |", table_cell(&description)).unwrap();
         } else if !line.is_empty() {

@@ -1,0 +1,9 @@
+//! What the operator is told: problems, the origins of values, and suggestions for typos.
+
+mod origin;
+mod problem;
+mod suggest;
+
+pub use origin::{Origin, Origins};
+pub use problem::{ConfigError, Problem};
+pub(crate) use suggest::closest_match;

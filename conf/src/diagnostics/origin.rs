@@ -1,0 +1,59 @@
+//! Records where each configuration value came from, for error messages and `config show --origin`.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+/// A human-readable source of a value: `default`, `/etc/quorate.toml:3`, `env QUORATE_NODE__NAME`
+/// or `--set node.name`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin(Cow<'static, str>);
+
+/// Maps a key path, such as `node.name`, to the origin of its value.
+#[derive(Clone, Debug, Default)]
+pub struct Origins(BTreeMap<String, Origin>);
+
+impl Origin {
+    pub(crate) const DEFAULT: Self = Self(Cow::Borrowed("default"));
+    /// Origin of `transport.advertise` when it is not set explicitly.
+    pub(crate) const NAME_AND_BIND: Self = Self(Cow::Borrowed("from node.name and transport.bind"));
+
+    pub(crate) fn file(path: &Path, line: usize) -> Self {
+        Self(format!("{}:{line}", path.display()).into())
+    }
+
+    pub(crate) fn variable(name: &str) -> Self {
+        Self(format!("env {name}").into())
+    }
+
+    pub(crate) fn flag(key: &str) -> Self {
+        Self(format!("--set {key}").into())
+    }
+
+    /// Origin of an unset value that is derived from the value of `key`.
+    pub(crate) fn derived_from(key: &str) -> Self {
+        Self(format!("from {key}").into())
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
+impl Origins {
+    pub(crate) fn insert(&mut self, key: String, origin: Origin) {
+        self.0.insert(key, origin);
+    }
+
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// Returns the origin of `key`, or `default` if no source sets it.
+    pub fn get(&self, key: &str) -> &Origin {
+        self.0.get(key).unwrap_or(&Origin::DEFAULT)
+    }
+}

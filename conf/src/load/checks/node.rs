@@ -1,0 +1,191 @@
+//! Checks of the node, cluster, transport and admin settings.
+
+use std::collections::BTreeSet;
+
+use quorate_model::cluster::member::Roles;
+
+use super::findings::Findings;
+use crate::diagnostics::{Origin, Problem};
+use crate::load::secrets::{cookie_weakness, permission_warning};
+use crate::sections::Config;
+use crate::sections::cluster::DiscoveryStrategy;
+use crate::sections::discovery::{Discovery, EtcdConfig};
+use crate::sections::schema::entry_path;
+use crate::sections::transport::TransportConfig;
+
+pub(super) fn check(config: &Config, findings: &mut Findings<'_>) {
+    check_discovery(config, findings);
+    check_cookie(config, findings);
+    check_transport(&config.transport, findings);
+    check_secret_files(config, findings);
+    let bind = config.admin.bind;
+    if !bind.ip().to_canonical().is_loopback() {
+        let port = bind.port();
+        findings.reject(
+            "admin.bind",
+            &format!("{bind} is not loopback, and the admin API has no authentication"),
+            &format!("set admin.bind to 127.0.0.1:{port} and access it from this machine"),
+        );
+    }
+}
+
+/// Checks that the discovery strategy suits the node's roles and has the settings it needs.
+fn check_discovery(config: &Config, findings: &mut Findings<'_>) {
+    let (roles, strategy) = (config.node.roles, config.cluster.discovery_strategy);
+    let is_manual = strategy == DiscoveryStrategy::Manual;
+    if is_manual && roles == Roles::Replicant {
+        findings.reject(
+            "cluster.discovery_strategy",
+            "a replicant needs discovery to find cores; `manual` works only for cores",
+            "set cluster.discovery_strategy to \"static\" and list cores in cluster.static.seeds",
+        );
+    }
+    if is_manual && roles.is_core() && config.cluster.bootstrap_expect.is_some() {
+        findings.reject(
+            "cluster.bootstrap_expect",
+            "the `manual` strategy cannot discover other cores to form a cluster with",
+            "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
+        );
+    }
+    // Cores that discover each other authenticate with the cookie, and multicast discovery derives
+    // its own key from it. With the other strategies, a replicant can present a join token instead.
+    let needs_cookie = match strategy {
+        DiscoveryStrategy::Manual => false,
+        DiscoveryStrategy::Mcast => true,
+        _ => roles.is_core(),
+    };
+    if needs_cookie && config.node.cookie.is_none() {
+        let name = strategy.as_str();
+        findings.reject(
+            "cluster.discovery_strategy",
+            &format!("`{name}` requires a shared secret so that nodes can authenticate each other"),
+            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
+        );
+    }
+    match &config.discovery {
+        Discovery::Static(list) if list.seeds.is_empty() => findings.reject(
+            "cluster.discovery_strategy",
+            "`static` requires at least one seed",
+            "set cluster.static.seeds, such as [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
+        ),
+        Discovery::Mcast(mcast) if mcast.ports.is_empty() => findings.reject(
+            "cluster.mcast.ports",
+            "at least one port is required",
+            "remove this key to use ports 4369 and 4370",
+        ),
+        Discovery::Etcd(etcd) => check_etcd(etcd, findings),
+        _ => {}
+    }
+}
+
+fn check_etcd(etcd: &EtcdConfig, findings: &mut Findings<'_>) {
+    if etcd.servers.is_empty() {
+        findings.reject(
+            "cluster.etcd.server",
+            "at least one server is required",
+            "remove this key to use http://127.0.0.1:2379",
+        );
+    }
+    if etcd.servers.iter().any(|server| server.is_tls) && etcd.ca.is_none() {
+        findings.reject(
+            "cluster.etcd.server",
+            "an https:// server requires a CA certificate",
+            "set cluster.etcd.ca to the CA that signed the server's certificate",
+        );
+    }
+    for pair in [["user", "password"], ["cert", "key"]] {
+        let [first, second] = pair.map(|name| format!("cluster.etcd.{name}"));
+        for (key, other) in [(&first, &second), (&second, &first)] {
+            if findings.origins.contains(key) && !findings.origins.contains(other) {
+                findings.reject(
+                    key,
+                    &format!("also requires {other}"),
+                    "set both or neither",
+                );
+            }
+        }
+    }
+}
+
+/// Rejects a weak cookie unless the transport is loopback-only.
+fn check_cookie(config: &Config, findings: &mut Findings<'_>) {
+    let Some(weakness) = config.node.cookie.as_ref().and_then(cookie_weakness) else {
+        return;
+    };
+    let transport = &config.transport;
+    let exposed_address = if !transport.bind.ip().to_canonical().is_loopback() {
+        format!("transport.bind {}", transport.bind)
+    } else if !transport.advertise.is_loopback() {
+        format!("transport.advertise {}", transport.advertise)
+    } else {
+        return;
+    };
+    findings.reject(
+        "node.cookie",
+        &format!("{weakness}, and {exposed_address} is not loopback"),
+        "generate one with `openssl rand -hex 32`, or remove it and use join tokens",
+    );
+}
+
+fn check_transport(transport: &TransportConfig, findings: &mut Findings<'_>) {
+    // A problem with a derived address is reported for the key that it came from.
+    let is_derived = *findings.origins.get("transport.advertise") == Origin::NAME_AND_BIND;
+    let (advertise, host) = (&transport.advertise, transport.advertise.host());
+    if advertise.is_wildcard() && is_derived {
+        findings.reject(
+            "node.name",
+            &format!(
+                "transport.advertise defaults to this host, but peers cannot connect to {host}"
+            ),
+            "set transport.advertise, or use a reachable host in node.name",
+        );
+    } else if advertise.is_wildcard() {
+        findings.reject(
+            "transport.advertise",
+            &format!("peers cannot connect to {advertise}"),
+            "use an address of this machine, such as 10.0.0.1:4370",
+        );
+    }
+    if advertise.port() == 0 && is_derived {
+        findings.reject(
+            "transport.bind",
+            "port 0 selects a random port, which peers would not know",
+            "use a fixed port, or set transport.advertise to the address that peers use",
+        );
+    } else if advertise.port() == 0 {
+        findings.reject(
+            "transport.advertise",
+            "peers cannot connect to port 0",
+            "use the port on which peers reach this node",
+        );
+    }
+    if let Some(pki) = transport.pki() {
+        findings.require_readable("transport.ca", &pki.ca);
+        findings.require_readable("transport.cert", &pki.cert);
+        findings.require_readable("transport.key", &pki.key);
+    }
+    for (name, target) in &transport.dial {
+        if target.is_wildcard() || target.port() == 0 {
+            let key = entry_path("transport.dial", name.as_str());
+            let problem = Problem::new(format!("cannot connect to {target}"));
+            findings.errors.push(problem.at(&key, findings.origins));
+        }
+    }
+}
+
+/// Warns about private keys and the SCRAM user file if other users can read them.
+fn check_secret_files(config: &Config, findings: &mut Findings<'_>) {
+    let tls = config
+        .listeners
+        .enabled
+        .iter()
+        .flat_map(|listener| &listener.tls);
+    let mut files: BTreeSet<_> = tls.map(|tls| &tls.key).collect();
+    files.extend(config.transport.key.iter().chain(&config.auth.scram_users));
+    if let Discovery::Etcd(etcd) = &config.discovery {
+        files.extend(etcd.key.iter());
+    }
+    for file in files {
+        findings.warnings.extend(permission_warning(file));
+    }
+}

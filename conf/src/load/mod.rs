@@ -1,0 +1,94 @@
+//! Turns the sources of a configuration into a validated [`Config`].
+//!
+//! ```text
+//! file, environment, flags    reject unknown keys and values of the wrong TOML type
+//!     v
+//! layers                      one value per key, with its origin; later sources win
+//!     v
+//! resolve                     adds defaults, validates each value, extracts the sections
+//!     v
+//! checks                      rules that span several keys or need the file system
+//! ```
+
+mod checks;
+mod environment;
+mod file;
+mod flags;
+mod layers;
+mod resolve;
+mod secrets;
+mod show;
+mod unknown;
+
+use std::path::PathBuf;
+
+use self::layers::Layers;
+use self::show::Listing;
+use crate::diagnostics::{ConfigError, Origins, Problem};
+use crate::sections::Config;
+
+/// Supplied by the caller: this crate never reads the process's environment or arguments itself.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    /// The configuration file, from `-c FILE`.
+    pub file: Option<PathBuf>,
+    /// Environment variables. Callers should skip those that are not UTF-8, on which
+    /// `std::env::vars` panics.
+    pub env: Vec<(String, String)>,
+    /// The `key=value` arguments of the `--set` flags, in command-line order.
+    pub overrides: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub struct LoadedConfig {
+    pub config: Config,
+    /// Problems that do not prevent the node from starting but should be fixed.
+    pub warnings: Vec<Problem>,
+    pub origins: Origins,
+    listing: Listing,
+}
+
+impl LoadedConfig {
+    /// Renders the effective configuration as TOML with secrets redacted. If `with_origin` is set,
+    /// each line ends in a comment that says where its value came from.
+    pub fn show(&self, with_origin: bool) -> String {
+        self.listing.render(with_origin.then_some(&self.origins))
+    }
+}
+
+/// Reads, merges and validates the configuration. The error lists every problem found.
+pub fn load(sources: &Sources) -> Result<LoadedConfig, ConfigError> {
+    let mut layers = Layers::default();
+    let path = sources.file.as_deref();
+    let file_problem = path.and_then(|path| file::read(&mut layers, path).err());
+    environment::read(&mut layers, &sources.env);
+    flags::read(&mut layers, &sources.overrides);
+    if let Some(problem) = file_problem {
+        // Without the file, validating values would give misleading results. Unknown keys in the
+        // other sources are still reported.
+        layers.problems.insert(0, problem);
+        return Err(ConfigError::new(layers.problems));
+    }
+
+    let keys = resolve::add_defaults(&mut layers);
+    let are_values_valid = resolve::validate(&mut layers, &keys);
+    let missing = checks::missing_keys(&layers);
+    layers.problems.extend(missing);
+    if !are_values_valid {
+        return Err(ConfigError::new(layers.problems));
+    }
+
+    let config = resolve::extract(&mut layers)?;
+    let (problems, warnings) = checks::run(&config, &layers.origins);
+    layers.problems.extend(problems);
+    layers.warnings.extend(warnings);
+    if !layers.problems.is_empty() {
+        return Err(ConfigError::new(layers.problems));
+    }
+    Ok(LoadedConfig {
+        listing: Listing::new(&layers, &keys, config.cluster.discovery_strategy)?,
+        config,
+        warnings: layers.warnings,
+        origins: layers.origins,
+    })
+}

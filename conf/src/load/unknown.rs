@@ -1,0 +1,166 @@
+//! Builds errors, with "did you mean" hints, for unknown configuration keys, sections and
+//! environment variables.
+//!
+//! A *path* is a dotted key split into segments. Listener sections are *named*: their third segment
+//! is chosen by the user, as in `listeners.tcp.NAME.bind`, and is `*` in the schema.
+
+use crate::diagnostics::{Origin, Problem, closest_match};
+use crate::sections::schema::{self, PathKind, SECTIONS, VARIABLE_PREFIX, children};
+use crate::value::listener_id::{ListenerName, ListenerNameError};
+
+/// Variables that belong to the CLI and are not configuration keys.
+pub(super) const CLI_VARIABLES: [&str; 2] = ["QUORATE_ADMIN", "QUORATE_TOKEN"];
+
+/// The error for a `path` that matches no key or section.
+pub(super) fn unknown_path(path: &[&str], origin: &Origin) -> Problem {
+    let noun = if path.len() == 1 { "section" } else { "key" };
+    Problem::new(format!("unknown {noun} `{}`", path.join(".")))
+        .with_origin(origin)
+        .with_hint(hint_for_path(path))
+}
+
+/// The error for assigning a value to a section.
+pub(super) fn section_as_key(path: &[&str], origin: &Origin) -> Problem {
+    let hint = if let Some(intended) = with_listener_name(path) {
+        format!("the listener name is missing: did you mean `{intended}`?")
+    } else if schema::section(path).is_some() {
+        format!("set one of its keys: {}", children(path).join(", "))
+    } else {
+        // A path such as `listeners` only groups other sections and has no keys of its own.
+        format!(
+            "its subsections are {}",
+            schema::section_paths_below(path, ListenerName::DEFAULT).join(", ")
+        )
+    };
+    Problem::new(format!("`{}` is a section, not a key", path.join(".")))
+        .with_origin(origin)
+        .with_hint(hint)
+}
+
+/// If `path` is a listener key that lacks the listener's name, such as `listeners.tcp.bind`,
+/// returns it with a name inserted.
+fn with_listener_name(path: &[&str]) -> Option<String> {
+    let (key, section) = path.split_last()?;
+    let named_path = [section, &[ListenerName::DEFAULT, key]].concat();
+    matches!(schema::lookup(&named_path), PathKind::Key(_)).then(|| named_path.join("."))
+}
+
+/// Suggests a correction for the first unknown segment of `path`.
+fn hint_for_path(path: &[&str]) -> String {
+    // Split `path` after its longest prefix that is a known section.
+    let is_section = |len: &usize| matches!(schema::lookup(&path[..*len]), PathKind::Section);
+    let known_len = (0..path.len()).rev().find(is_section).unwrap_or(0);
+    let (section, rest) = path.split_at(known_len);
+    let [unknown_part, suffix @ ..] = rest else {
+        return String::new();
+    };
+    // Any valid listener name would have matched here, so the name itself is invalid.
+    if schema::has_named_children(section) {
+        return ListenerNameError.to_string();
+    }
+    if let Some(suggestion) = closest_match(unknown_part, children(section)) {
+        return did_you_mean(&[section, &[suggestion]].concat(), suffix);
+    }
+    let key_name = suffix.last().unwrap_or(unknown_part);
+    let candidates = keys_named(key_name, section);
+    if !candidates.is_empty() {
+        return format!("did you mean {}?", candidates.join(" or "));
+    }
+    match section {
+        [] => format!("the sections are {}", children(section).join(", ")),
+        _ => format!(
+            "the keys of [{}] are {}",
+            section.join("."),
+            children(section).join(", ")
+        ),
+    }
+}
+
+/// `suggestion` is the path up to and including the corrected segment; `suffix` is the rest.
+fn did_you_mean(suggestion: &[&str], suffix: &[&str]) -> String {
+    let full_path = [suggestion, suffix].concat();
+    match (schema::lookup(&full_path), schema::lookup(suggestion)) {
+        (PathKind::Key(_), _) => format!("did you mean `{}`?", full_path.join(".")),
+        (_, PathKind::Key(_)) => format!("did you mean `{}`?", suggestion.join(".")),
+        _ => format!("did you mean the section `{}`?", suggestion.join(".")),
+    }
+}
+
+/// Finds keys called `name` in other sections, for a key that the user misplaced in `section`.
+///
+/// If `section` is a listener, returns the key's path for every kind of listener that has it.
+/// Otherwise returns all matches outside the listeners, plus the first kind of listener that
+/// matches, so that the hint stays short.
+fn keys_named(name: &str, section: &[&str]) -> Vec<String> {
+    let listener_name = match section {
+        [_, _, listener] => Some(*listener),
+        _ => None,
+    };
+    let mut paths = Vec::new();
+    let mut found_in_listener = false;
+    for section in SECTIONS.iter().filter(|section| section.has_key(name)) {
+        let is_included = match listener_name {
+            Some(_) => section.is_named(),
+            None => !(section.is_named() && found_in_listener),
+        };
+        found_in_listener |= section.is_named();
+        if is_included {
+            let path = section.path_with(listener_name.unwrap_or(ListenerName::DEFAULT));
+            paths.push(format!("`{path}.{name}`"));
+        }
+    }
+    paths
+}
+
+/// The error for an environment variable that has the configuration prefix but matches no key.
+pub(super) fn unknown_variable(variable: &str) -> Problem {
+    let known = known_variables(variable);
+    let known = known.iter().map(String::as_str);
+    let unprefixed = without_prefix(variable);
+    let suggestion = closest_match(
+        unprefixed,
+        known.clone().chain(CLI_VARIABLES).map(without_prefix),
+    );
+    let section = section_of(variable);
+    let siblings: Vec<&str> = known
+        .filter(|known| section.is_some() && section == section_of(known))
+        .collect();
+    let path = unprefixed.to_lowercase().replace("__", ".");
+    let path: Vec<&str> = path.split('.').collect();
+    let hint = if let Some(intended) = with_listener_name(&path) {
+        let intended = schema::variable_name(&intended);
+        format!("the listener name is missing: did you mean {intended}?")
+    } else if let Some(suggestion) = suggestion {
+        format!("did you mean {VARIABLE_PREFIX}{suggestion}?")
+    } else if !siblings.is_empty() {
+        format!("the variables of this section are {}", siblings.join(", "))
+    } else {
+        let sections = children(&[]).join(", ");
+        format!(
+            "variables are named {VARIABLE_PREFIX}SECTION__KEY, with two underscores; the \
+             sections are {sections}"
+        )
+    };
+    Problem::new(format!("unknown environment variable {variable}")).with_hint(hint)
+}
+
+/// Lists all valid variables, using the listener name in `variable` if it contains a valid one.
+fn known_variables(variable: &str) -> Vec<String> {
+    let name = without_prefix(variable).split("__").nth(2);
+    let name = name.map(str::to_lowercase);
+    let name = name.filter(|name| ListenerName::new(name).is_ok());
+    let paths = schema::all_keys(name.as_deref().unwrap_or(ListenerName::DEFAULT));
+    let variables = paths.iter().map(|(path, _)| schema::variable_name(path));
+    variables.collect()
+}
+
+/// Strips the common prefix, which would make all variables look similar to each other.
+fn without_prefix(variable: &str) -> &str {
+    variable.strip_prefix(VARIABLE_PREFIX).unwrap_or(variable)
+}
+
+fn section_of(variable: &str) -> Option<&str> {
+    without_prefix(variable)
+        .rsplit_once("__")
+        .map(|(section, _)| section)
+}

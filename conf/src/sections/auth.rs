@@ -1,0 +1,23 @@
+//! The `[auth]` section.
+
+use std::path::PathBuf;
+
+use super::declare::section;
+use crate::value::syntax::{boolean, path};
+
+section! {
+    /// Authentication of MQTT clients.
+    pub struct AuthConfig {
+        /// Whether clients may connect without a user name or client certificate. If this is true
+        /// and auth.scram_users is unset, any user name and password are accepted too.
+        #[key(boolean(), default = true)]
+        pub allow_anonymous: bool,
+
+        /// File of users for password and SCRAM-SHA-256 authentication. Each line is
+        /// user:salt:iterations:stored-key:server-key, with the salt and keys in base64; `quorate
+        /// config user NAME` prints such a line. The file is reloaded when it changes. By default,
+        /// there are no users.
+        #[key(path().optional(), example = "/etc/quorate/users")]
+        pub scram_users: Option<PathBuf>,
+    }
+}

@@ -1,0 +1,200 @@
+//! The `[listeners.KIND.NAME]` sections. The kind decides which of these structs a section holds.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+
+use super::declare::{Declared, Key, section};
+use crate::diagnostics::Problem;
+use crate::value::byte_size::ByteSize;
+use crate::value::human_duration::HumanDuration;
+use crate::value::listener_id::{ListenerId, ListenerKind};
+use crate::value::syntax::{
+    boolean, duration, integer, keywords, one_of, path, size, socket_address, string,
+};
+
+/// A node's listeners. Both lists are sorted by kind, then by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListenersConfig {
+    pub enabled: Vec<Listener>,
+    /// Listeners with `enabled = false`. Their other keys are not parsed.
+    pub disabled: Vec<ListenerId>,
+}
+
+/// An enabled listener. The default is `tcp.default`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listener {
+    pub id: ListenerId,
+    pub common: ListenerConfig,
+    /// Present if and only if the kind is `tls`, `wss` or `quic`.
+    pub tls: Option<ListenerTls>,
+    /// Present if and only if the kind is `ws` or `wss`.
+    pub websocket: Option<WebSocketConfig>,
+}
+
+section! {
+    /// MQTT listeners are configured in `[listeners.KIND.NAME]` sections. KIND is tcp, tls, ws, wss
+    /// or quic; NAME consists of lower-case letters, digits and `_`. The listener tcp.default
+    /// exists even if it is not configured. The keys shown for it apply to all kinds unless noted.
+    #[derive(PartialEq, Eq)]
+    pub struct ListenerConfig {
+        /// Address on which the listener accepts clients: UDP for quic listeners, otherwise TCP.
+        /// Use `[::]:PORT` for both IPv6 and IPv4.
+        #[key(socket_address(), default = "0.0.0.0:1883")]
+        pub bind: SocketAddr,
+
+        /// Whether the listener is opened. If false, its other keys are ignored.
+        #[key(boolean(), default = true)]
+        pub enabled: bool,
+
+        /// Maximum number of concurrent connections on the listener. Further connections are closed
+        /// immediately.
+        #[key(integer(1..=u32::MAX), default = 1000000)]
+        pub max_connections: NonZeroU32,
+
+        /// Maximum number of new connections that the listener accepts per second, or "off" for no
+        /// limit. Further connections wait.
+        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        pub max_connect_rate: Option<NonZeroU32>,
+
+        /// Time allowed from accepting a connection to receiving a complete CONNECT packet,
+        /// including the PROXY header and the TLS and WebSocket handshakes.
+        #[key(duration(), default = "15s")]
+        pub first_packet_timeout: HumanDuration,
+
+        /// Maximum number of bytes read per second from one connection, such as "1MB", or "off" for
+        /// no limit. Above the limit, reads pause.
+        #[key(size(1..=1 << 40).or_off(), default = "off")]
+        pub max_bytes_rate: Option<ByteSize>,
+
+        /// Maximum number of PUBLISH packets read per second from one connection, or "off" for no
+        /// limit. Above the limit, reads pause.
+        #[key(integer(1..=u32::MAX).or_off(), default = "off")]
+        pub max_messages_rate: Option<NonZeroU32>,
+
+        /// Whether each connection starts with a PROXY protocol header (version 1 or 2). Enable
+        /// this only if nothing but the proxy can reach the listener, because the header can claim
+        /// any client address. Not available on quic listeners.
+        #[key(boolean(), default = false)]
+        pub proxy_protocol: bool,
+    }
+}
+
+section! {
+    /// MQTT over TLS. This listener and the following ones exist only if their section is present.
+    /// When you add one with TLS, also set listeners.tcp.default.enabled to true or false, or the
+    /// node warns that the plaintext listener is still open.
+    #[derive(PartialEq, Eq)]
+    pub struct ListenerTls {
+        /// PEM file with the server certificate, followed by any intermediate certificates.
+        /// Required on tls, wss and quic listeners.
+        #[key(path(), example = "/etc/quorate/server.pem")]
+        pub cert: PathBuf,
+
+        /// PEM file with the private key of the server certificate. Required on tls, wss and quic
+        /// listeners.
+        #[key(path(), example = "/etc/quorate/server.key")]
+        pub key: PathBuf,
+
+        /// PEM file with the CA certificates that verify client certificates. Unset by default.
+        #[key(path().optional(), example = "/etc/quorate/clients.pem")]
+        pub client_ca: Option<PathBuf>,
+
+        /// Whether clients must present a certificate: "none", "optional" or "required". The last
+        /// two need the listener's client_ca. The default is "required" if client_ca is set and
+        /// "none" otherwise.
+        #[key(one_of(Verify::ALL, Verify::as_str), default = "none", example = "required")]
+        pub verify: Verify,
+
+        /// Lowest TLS version that the listener accepts: "1.2" or "1.3". Not available on quic
+        /// listeners, which always use TLS 1.3.
+        #[key(
+            one_of(TlsVersion::ALL, TlsVersion::as_str),
+            default = "1.2",
+            name = "min_tls_version"
+        )]
+        pub min_version: TlsVersion,
+    }
+}
+
+section! {
+    /// MQTT over WebSocket.
+    #[derive(PartialEq, Eq)]
+    pub struct WebSocketConfig {
+        /// URL path of the WebSocket endpoint.
+        #[key(string(url_path), default = "/mqtt")]
+        pub path: String,
+
+        /// Maximum size of one WebSocket message, at most 1GB. The default is mqtt.max_packet_size
+        /// plus 64KB.
+        #[key(size(1..=1 << 30), default = "1088KB", example = "1088KB")]
+        pub max_message_size: ByteSize,
+    }
+}
+
+keywords! {
+    /// Whether clients must present a certificate.
+    pub enum Verify {
+        None = "none",
+        /// A client may omit its certificate, but one that it presents must be valid.
+        Optional = "optional",
+        Required = "required",
+    }
+}
+
+keywords! {
+    pub enum TlsVersion {
+        V1_2 = "1.2",
+        V1_3 = "1.3",
+    }
+}
+
+impl ListenerTls {
+    /// The CAs that verify client certificates, or `None` if the listener does not request any.
+    pub fn verifying_ca(&self) -> Option<&Path> {
+        self.client_ca
+            .as_deref()
+            .filter(|_| self.verify != Verify::None)
+    }
+}
+
+/// The description and the keys of one kind of listener.
+pub(super) fn declaration(kind: ListenerKind) -> (&'static str, Vec<Key>) {
+    let (doc, bind) = match kind {
+        ListenerKind::Tcp => return (ListenerConfig::DOC, ListenerConfig::keys()),
+        ListenerKind::Tls => (ListenerTls::DOC, r#""0.0.0.0:8883""#),
+        ListenerKind::Ws => (WebSocketConfig::DOC, r#""0.0.0.0:8083""#),
+        ListenerKind::Wss => (
+            " MQTT over WebSocket with TLS. Accepts all keys of the tls and ws listeners.",
+            r#""0.0.0.0:8084""#,
+        ),
+        ListenerKind::Quic => (
+            " MQTT over QUIC (ALPN \"mqtt\", TLS 1.3), on one or several streams. Also accepts\n \
+             client_ca and verify, like a tls listener.",
+            r#""0.0.0.0:14567""#,
+        ),
+    };
+    let mut keys = ListenerConfig::keys();
+    for key in keys.iter_mut().filter(|key| key.name == "bind") {
+        key.default = Some(bind);
+    }
+    if kind.has_tls() {
+        keys.extend(ListenerTls::keys());
+    }
+    if kind.has_websocket() {
+        keys.extend(WebSocketConfig::keys());
+    }
+    if kind == ListenerKind::Quic {
+        keys.retain(|key| !matches!(key.name, "proxy_protocol" | "min_tls_version"));
+    }
+    (doc, keys)
+}
+
+fn url_path(text: &str) -> Result<String, Problem> {
+    let is_allowed = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'?' | b'#');
+    if text.starts_with('/') && text.bytes().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err(Problem::new(format!("`{text}` is not a valid URL path"))
+        .with_hint("use a path such as /mqtt, without `?` or `#`"))
+}

@@ -1,0 +1,35 @@
+//! The declaration of every configuration key. The doc comments of sections and keys are also the
+//! text of the example files and of the configuration reference, so they address the operator.
+
+pub(crate) mod admin;
+pub(crate) mod auth;
+pub(crate) mod broker;
+pub(crate) mod cluster;
+pub(crate) mod declare;
+pub(crate) mod discovery;
+pub(crate) mod listeners;
+pub(crate) mod log;
+pub(crate) mod mqtt;
+pub(crate) mod node;
+pub(crate) mod schema;
+pub(crate) mod sessions;
+pub(crate) mod transport;
+
+/// The validated configuration of a node.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub node: node::NodeConfig,
+    pub cluster: cluster::ClusterConfig,
+    /// The subsection of `cluster` that `cluster.discovery_strategy` selects.
+    pub discovery: discovery::Discovery,
+    pub transport: transport::TransportConfig,
+    pub broker: broker::BrokerConfig,
+    /// Has no enabled listeners on a core-only node.
+    pub listeners: listeners::ListenersConfig,
+    pub mqtt: mqtt::MqttConfig,
+    pub subscribe: broker::SubscribeConfig,
+    pub sessions: sessions::SessionsConfig,
+    pub auth: auth::AuthConfig,
+    pub admin: admin::AdminConfig,
+    pub log: log::LogConfig,
+}

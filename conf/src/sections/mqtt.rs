@@ -1,0 +1,230 @@
+//! The `[mqtt]` section.
+
+use std::num::NonZeroU16;
+
+use quorate_model::retained::QoS;
+use quorate_model::topic::name::TopicName;
+use toml::Value;
+
+use super::declare::section;
+use crate::diagnostics::Problem;
+use crate::value::byte_size::ByteSize;
+use crate::value::human_duration::HumanDuration;
+use crate::value::syntax::{
+    Syntax, ValueType, boolean, duration, float, integer, keywords, one_of, size, string,
+    whole_seconds,
+};
+
+/// The protocol's limit: a five-byte fixed header plus the largest Remaining Length.
+const MAX_PACKET_SIZE: u64 = 5 + 268_435_455;
+/// With smaller packets, the broker could not report an error to a client.
+const MIN_PACKET_SIZE: u64 = 20;
+/// Upper bound for the keys that limit memory use.
+const MAX_MEMORY_BYTES: u64 = 1 << 40;
+/// MQTT requires every server to accept client IDs of this length.
+const MIN_CLIENT_ID_BYTES: u32 = 23;
+/// Each in-flight message needs a packet ID, and the upper half of the IDs is reserved for messages
+/// that persistent sessions read from replicated storage.
+const MAX_INFLIGHT: u32 = i16::MAX as u32;
+/// Maximum length of an MQTT UTF-8 string.
+const MAX_STRING_BYTES: usize = u16::MAX as usize;
+/// Keeps response topics (this prefix plus a client ID) at a reasonable length.
+const MAX_RESPONSE_PREFIX_BYTES: usize = 1024;
+
+section! {
+    /// Protocol limits and optional features, for the clients of all listeners.
+    #[derive(PartialEq)]
+    pub struct MqttConfig {
+        /// Maximum size of a packet from a client, including its header. From 20 to 268435460
+        /// bytes.
+        #[key(size(MIN_PACKET_SIZE..=MAX_PACKET_SIZE), default = "1MB")]
+        pub max_packet_size: ByteSize,
+
+        /// Maximum total size of the partially received packets of all clients on this node. Above
+        /// it, the client with the most buffered bytes is disconnected. A QUIC client with several
+        /// streams may buffer up to one more packet plus 1MB.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
+        pub max_partial_packet_bytes: ByteSize,
+
+        /// Maximum number of sessions on this node, including those of offline clients. At the
+        /// limit, a client that has no session here is accepted only if its session ends with its
+        /// connection.
+        #[key(integer(1..=u32::MAX), default = 1000000)]
+        pub max_sessions: u32,
+
+        /// Maximum number of unacknowledged QoS 1 and 2 messages sent to one client (1 to 32767).
+        /// An MQTT 5 client can lower it with its Receive Maximum.
+        #[key(integer(1..=MAX_INFLIGHT), default = 32)]
+        pub max_inflight: NonZeroU16,
+
+        /// Maximum number of unacknowledged QoS 1 and 2 messages that one MQTT 5 client may send (1
+        /// to 65535). Sent to the client as the server's Receive Maximum.
+        #[key(integer(1..=65535), default = 1024)]
+        pub receive_maximum: NonZeroU16,
+
+        /// Maximum total size of the messages queued in memory for one session. When the queue is
+        /// full, QoS 0 messages are dropped first. QoS 1 and 2 messages for a persistent session
+        /// wait in the message log instead.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1MB")]
+        pub max_queue_bytes: ByteSize,
+
+        /// Maximum number of messages queued in memory for one session. When the queue is full, QoS
+        /// 0 messages are dropped first. QoS 1 and 2 messages for a persistent session wait in the
+        /// message log instead.
+        #[key(integer(1..=u32::MAX), default = 10000)]
+        pub max_queue_messages: u32,
+
+        /// Whether QoS 0 messages are stored for persistent sessions, as QoS 1 and 2 messages are.
+        /// Use the same value on all nodes.
+        #[key(boolean(), default = false)]
+        pub keep_qos_0: bool,
+
+        /// Longest time that a session may outlive its connection, in whole seconds. Longer Session
+        /// Expiry Intervals requested by clients are reduced to this value.
+        #[key(string(whole_seconds), default = "7d")]
+        pub session_expiry_max: HumanDuration,
+
+        /// Session expiry for MQTT 3.1.1 clients that connect with Clean Session 0, since they
+        /// cannot request one. Whole seconds, at most mqtt.session_expiry_max. The default is
+        /// mqtt.session_expiry_max.
+        #[key(string(whole_seconds), default = "7d", example = "1d")]
+        pub session_expiry_v3: HumanDuration,
+
+        /// A client is disconnected after sending nothing for this multiple of its keep-alive
+        /// interval. From 1 to 10.
+        #[key(float(1.0..=10.0), default = 1.5)]
+        pub keepalive_multiplier: f64,
+
+        /// Keep-alive interval imposed on MQTT 5 clients, such as "60s", or "off" to use the one
+        /// they request. Whole seconds, at most 65535s. Older clients always use their own.
+        #[key(u16_seconds().or_off(), default = "off")]
+        pub server_keepalive: Option<u16>,
+
+        /// Maximum length of a client ID in bytes, from 23 to 65535.
+        #[key(integer(MIN_CLIENT_ID_BYTES..=65535), default = 1024)]
+        pub max_client_id_bytes: u16,
+
+        /// Maximum number of levels in a topic name or filter; "a/b" has two.
+        #[key(integer(1..=65535), default = 128)]
+        pub max_topic_levels: u16,
+
+        /// Number of topic aliases that an MQTT 5 client may define. 0 disables them.
+        #[key(integer(0..=65535), default = 64)]
+        pub max_topic_alias: u16,
+
+        /// Maximum number of subscriptions per client.
+        #[key(integer(1..=u32::MAX), default = 100000)]
+        pub max_subscriptions: u32,
+
+        /// Maximum total size of one client's topic filters. The filters of its shared
+        /// subscriptions are additionally limited to 64KB in total.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "16MB")]
+        pub max_subscription_bytes: ByteSize,
+
+        /// Maximum number of retained messages in the cluster. Further messages are delivered to
+        /// subscribers but not retained. Use the same value on all nodes that serve clients.
+        #[key(integer(1..=u32::MAX), default = 1000000)]
+        pub max_retained_messages: u32,
+
+        /// Maximum total size of the retained messages in the cluster, including their topics and
+        /// properties. Further messages are delivered to subscribers but not retained. The cluster
+        /// never retains more than 1GB. Use the same value on all nodes that serve clients.
+        #[key(size(1..=MAX_MEMORY_BYTES), default = "1GB")]
+        pub max_retained_bytes: ByteSize,
+
+        /// Time allowed for closing client connections gracefully when the node stops.
+        #[key(duration(), default = "10s")]
+        pub drain_timeout: HumanDuration,
+
+        /// Highest QoS level that clients may use: 0, 1 or 2.
+        #[key(qos(), default = 2)]
+        pub max_qos: QoS,
+
+        /// Whether clients may publish retained messages.
+        #[key(boolean(), default = true)]
+        pub retain_available: bool,
+
+        /// Whether clients may subscribe to filters that contain the wildcards + or #.
+        #[key(boolean(), default = true)]
+        pub wildcard_subscription: bool,
+
+        /// Whether clients may use shared subscriptions ($share/GROUP/FILTER).
+        #[key(boolean(), default = true)]
+        pub shared_subscription: bool,
+
+        /// How the member of a shared subscription that receives a message is chosen: "random",
+        /// "round_robin", "sticky" (the same member while it is available), "local" (prefer members
+        /// on the node that received the message), "hash_clientid" (by the publisher's client ID)
+        /// or "hash_topic" (by topic).
+        #[key(one_of(SharedStrategy::ALL, SharedStrategy::as_str), default = "round_robin")]
+        pub shared_subscription_strategy: SharedStrategy,
+
+        /// Prefix of the Response Information sent to MQTT 5 clients that request it, for use in
+        /// response topics. The client ID is appended. By default, none is sent.
+        #[key(string(response_prefix).optional(), example = "response/")]
+        pub response_prefix: Option<String>,
+
+        /// Server Reference sent to MQTT 5 clients when the node disconnects all of them, naming
+        /// other servers to use. By default, none is sent.
+        #[key(string(server_reference).optional(), example = "broker2.example.org:1883")]
+        pub server_reference: Option<String>,
+    }
+}
+
+keywords! {
+    /// Selects the member of a shared subscription group that receives a message.
+    pub enum SharedStrategy {
+        Random = "random",
+        RoundRobin = "round_robin",
+        /// The same member as last time, for as long as it is available.
+        Sticky = "sticky",
+        /// Prefers members on the node that received the message.
+        Local = "local",
+        /// By hash of the publisher's client ID.
+        HashClientId = "hash_clientid",
+        HashTopic = "hash_topic",
+    }
+}
+
+fn qos() -> Syntax<QoS> {
+    integer::<u8>(0..=2).map(|level| match level {
+        0 => QoS::AtMostOnce,
+        1 => QoS::AtLeastOnce,
+        _ => QoS::ExactlyOnce,
+    })
+}
+
+fn u16_seconds() -> Syntax<u16> {
+    let parse = |text: &str| -> Result<u16, Problem> {
+        let duration = whole_seconds(text)?;
+        u16::try_from(duration.get().as_secs()).map_err(|_| {
+            Problem::new(format!(
+                "{duration} is more than 65535s, the maximum that MQTT can encode"
+            ))
+        })
+    };
+    Syntax::scalar(ValueType::String, parse, |seconds: &u16| {
+        Value::from(format!("{seconds}s"))
+    })
+}
+
+fn response_prefix(text: &str) -> Result<String, Problem> {
+    let is_too_long = text.len() > MAX_RESPONSE_PREFIX_BYTES;
+    if TopicName::new(text).is_err() || is_too_long || text.contains(char::is_control) {
+        return Err(Problem::new(format!(
+            "must be a topic prefix of 1 to {MAX_RESPONSE_PREFIX_BYTES} bytes without `+` or `#`"
+        ))
+        .with_hint("use a value such as \"response/\", to which the client ID is appended"));
+    }
+    Ok(text.to_owned())
+}
+
+fn server_reference(text: &str) -> Result<String, Problem> {
+    if text.is_empty() || text.len() > MAX_STRING_BYTES || text.contains(char::is_control) {
+        return Err(Problem::new(format!(
+            "must be a single line of 1 to {MAX_STRING_BYTES} bytes"
+        ))
+        .with_hint("list other servers, such as \"broker2.example.org:1883\""));
+    }
+    Ok(text.to_owned())
+}

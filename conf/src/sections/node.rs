@@ -1,0 +1,70 @@
+//! The `[node]` section.
+
+use std::path::PathBuf;
+
+use quorate_model::cluster::member::Roles;
+use quorate_model::cluster::node_name::NodeName;
+use toml::Value;
+
+use super::declare::section;
+use crate::diagnostics::{ConfigError, Problem};
+use crate::value::secret::Secret;
+use crate::value::syntax::{
+    Syntax, ValueType, items_of, node_name, path, secret, string, unknown_value,
+};
+
+section! {
+    /// The identity of this node and its credentials for joining a cluster.
+    pub struct NodeConfig {
+        /// Unique name of this node, as NAME@HOST. HOST is an IP address or domain name at which
+        /// other nodes can reach it. The name cannot be changed once the node has data.
+        #[key(string(node_name), default = "quorate@127.0.0.1")]
+        pub name: NodeName,
+
+        /// Roles of this node: "core", "replicant" or both. A core is a Raft member and stores the
+        /// cluster state and the message log. A replicant serves MQTT clients.
+        #[key(Syntax::new(ValueType::StringList, roles), default = ["core", "replicant"])]
+        pub roles: Roles,
+
+        /// Directory for the node's persistent data. A relative path is resolved against the
+        /// working directory.
+        #[key(path(), default = "quorate-data")]
+        pub data_dir: PathBuf,
+
+        /// Secret shared by all nodes that admits them to the cluster without a join token, given
+        /// inline or as file:///PATH. It must have at least 16 bytes unless the transport is
+        /// loopback-only. Required on cores unless cluster.discovery_strategy is "manual", and on
+        /// all nodes with "mcast". Unset by default.
+        #[key(secret().optional(), example = "file:///etc/quorate/cookie")]
+        pub cookie: Option<Secret>,
+
+        /// Join token that admits a replicant to the cluster, given inline or as file:///PATH.
+        /// Create one with `quorate token create --role replicant` on a core. Keep it valid: the
+        /// node needs it again if it is removed after cluster.autoclean. Not needed if node.cookie
+        /// is set. Unset by default.
+        #[key(secret().optional(), example = "file:///etc/quorate/token")]
+        pub token: Option<Secret>,
+    }
+}
+
+fn roles(value: &Value) -> Result<(Roles, Value), ConfigError> {
+    const NAMES: [&str; 2] = ["core", "replicant"];
+    let given = items_of(value);
+    if let Some(unknown) = given.iter().find(|name| !NAMES.contains(&name.as_str())) {
+        return Err(unknown_value(unknown, &NAMES).into());
+    }
+    let mut names = NAMES.to_vec();
+    names.retain(|name| given.iter().any(|item| item.as_str() == *name));
+    let roles = match names[..] {
+        [] => {
+            let hint = "set node.roles to [\"core\"], or remove it to use both roles";
+            return Err(Problem::new("at least one role is required")
+                .with_hint(hint)
+                .into());
+        }
+        ["core"] => Roles::Core,
+        ["replicant"] => Roles::Replicant,
+        _ => Roles::Both,
+    };
+    Ok((roles, Value::from(names)))
+}

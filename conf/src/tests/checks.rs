@@ -1,0 +1,356 @@
+//! Tests for the validation of node, cluster, transport and admin settings.
+
+use std::fs;
+
+use crate::{ConfigError, Discovery, LoadedConfig, Sources, load};
+
+/// Loads the defaults with the given `--set key=value` overrides.
+fn load_with(overrides: &[&str]) -> Result<LoadedConfig, ConfigError> {
+    load(&Sources {
+        overrides: overrides
+            .iter()
+            .map(|setting| (*setting).to_owned())
+            .collect(),
+        ..Sources::default()
+    })
+}
+
+/// Loads a configuration that must have exactly one problem, and returns its message and hint.
+fn single_problem(overrides: &[&str]) -> (String, String) {
+    let error = load_with(overrides).unwrap_err();
+    let [problem] = error.problems() else {
+        panic!("{error}");
+    };
+    let hint = problem.hint().unwrap_or_default();
+    (problem.message().to_owned(), hint.to_owned())
+}
+
+fn assert_rejected(overrides: &[&str], message: &str, hint: &str) {
+    assert_eq!(
+        single_problem(overrides),
+        (message.to_owned(), hint.to_owned())
+    );
+}
+
+#[test]
+fn replicant_requires_discovery_with_seeds() {
+    let token = "node.token=qrt1-token";
+    assert_rejected(
+        &["node.roles=replicant", token],
+        "cluster.discovery_strategy: a replicant needs discovery to find cores; `manual` works \
+         only for cores (default)",
+        "set cluster.discovery_strategy to \"static\" and list cores in cluster.static.seeds",
+    );
+    let strategy = "cluster.discovery_strategy=static";
+    assert_rejected(
+        &["node.roles=replicant", token, strategy],
+        "cluster.discovery_strategy: `static` requires at least one seed (--set \
+         cluster.discovery_strategy)",
+        "set cluster.static.seeds, such as [\"core1@10.0.0.1\", \"core2@10.0.0.2:4370\"]",
+    );
+    let seeds = "cluster.static.seeds=core1@10.0.0.1,core2@10.0.0.2:5000";
+    let replicant = load_with(&["node.roles=replicant", token, strategy, seeds]).unwrap();
+    let Discovery::Static(list) = replicant.config.discovery else {
+        panic!("{:?}", replicant.config.discovery);
+    };
+    let addresses: Vec<String> = list.seeds.iter().map(|seed| seed.dial_address()).collect();
+    assert_eq!(addresses, ["10.0.0.1:4370", "10.0.0.2:5000"]);
+}
+
+#[test]
+fn discovery_requires_cookie_and_bootstrap_requires_discovery() {
+    assert!(load_with(&["node.roles=core"]).is_ok());
+    let seeds = "cluster.static.seeds=core1@10.0.0.1";
+    let cookie = "node.cookie=0123456789abcdef0123";
+    let bind = "transport.bind=127.0.0.1:4370";
+    for (roles, strategy) in [("core", "static"), ("core", "etcd"), ("replicant", "mcast")] {
+        let overrides = [
+            &format!("node.roles={roles}"),
+            &format!("cluster.discovery_strategy={strategy}"),
+            "node.token=qrt1-token",
+            seeds,
+            bind,
+        ];
+        assert_rejected(
+            &overrides,
+            &format!(
+                "cluster.discovery_strategy: `{strategy}` requires a shared secret so that nodes \
+                 can authenticate each other (--set cluster.discovery_strategy)"
+            ),
+            "set the same node.cookie on all nodes; generate one with `openssl rand -hex 32`",
+        );
+        let with_cookie = [&overrides[..], &[cookie]].concat();
+        assert!(load_with(&with_cookie).is_ok());
+    }
+    assert_rejected(
+        &["cluster.bootstrap_expect=3"],
+        "cluster.bootstrap_expect: the `manual` strategy cannot discover other cores to form a \
+         cluster with (--set cluster.bootstrap_expect)",
+        "set cluster.discovery_strategy, or remove this key to form a single-core cluster",
+    );
+}
+
+/// The keys of a discovery strategy are validated even when that strategy is not selected.
+#[test]
+fn invalid_strategy_values_are_rejected() {
+    for (setting, problem) in [
+        ("dns.name=a b", "`a b` is not a valid domain name"),
+        (
+            "dns.servers=8.8.8.8",
+            "name server `8.8.8.8`: `8.8.8.8` is not an IP address and a port",
+        ),
+        (
+            "mcast.addr=10.0.0.1",
+            "`10.0.0.1` is not an IPv4 multicast address",
+        ),
+        (
+            "mcast.ports=0",
+            "port `0`: `0` is not an integer from 1 to 65535",
+        ),
+        ("mcast.iface=eth0", "`eth0` is not an IPv4 address"),
+        (
+            "etcd.server=etcd:2379",
+            "server `etcd:2379`: server URL must start with http:// or https://",
+        ),
+        (
+            "etcd.node_ttl=2s",
+            "2s is less than 5s; the registration of a busy core could expire",
+        ),
+        (
+            "etcd.prefix=/",
+            "`/` is not a valid prefix: use letters, digits, `/`, `_`, `-` and `.`",
+        ),
+        (
+            "k8s.namespace=a/b",
+            "`a/b` is not a valid Kubernetes name: use 1 to 63 lower-case letters, digits and `-`",
+        ),
+        ("k8s.address_type=name", "unknown value `name`"),
+    ] {
+        let (key, _) = setting.split_once('=').unwrap();
+        let (message, _) = single_problem(&[&format!("cluster.{setting}")]);
+        assert_eq!(
+            message,
+            format!("cluster.{key}: {problem} (--set cluster.{key})")
+        );
+    }
+}
+
+#[test]
+fn selected_strategy_requires_its_settings() {
+    let problem_with = |name: &str, extra_setting: &str| {
+        let strategy = format!("cluster.discovery_strategy={name}");
+        let cookie = "node.cookie=0123456789abcdef0123";
+        single_problem(&[
+            &strategy,
+            cookie,
+            extra_setting,
+            "transport.bind=127.0.0.1:1",
+        ])
+        .0
+    };
+    for (name, extra_setting, message) in [
+        (
+            "dns",
+            "cluster.dns.port=1",
+            "cluster.dns.name: the `dns` strategy requires a name to resolve",
+        ),
+        (
+            "mcast",
+            "cluster.mcast.ports=",
+            "cluster.mcast.ports: at least one port is required",
+        ),
+        (
+            "etcd",
+            "cluster.etcd.server=",
+            "cluster.etcd.server: at least one server is required",
+        ),
+        (
+            "etcd",
+            "cluster.etcd.server=https://etcd",
+            "cluster.etcd.server: an https:// server requires a CA certificate",
+        ),
+        (
+            "etcd",
+            "cluster.etcd.user=root",
+            "cluster.etcd.user: also requires cluster.etcd.password",
+        ),
+        (
+            "etcd",
+            "cluster.etcd.key=/k",
+            "cluster.etcd.key: also requires cluster.etcd.cert",
+        ),
+    ] {
+        let actual = problem_with(name, extra_setting);
+        assert!(actual.starts_with(message), "{actual}");
+    }
+}
+
+#[test]
+fn empty_roles_are_rejected() {
+    for no_roles in ["node.roles=[]", "node.roles="] {
+        assert_rejected(
+            &[no_roles],
+            "node.roles: at least one role is required (--set node.roles)",
+            "set node.roles to [\"core\"], or remove it to use both roles",
+        );
+    }
+}
+
+#[test]
+fn advertising_wildcard_address_is_rejected() {
+    for wildcard in ["0.0.0.0:4370", "[::]:4370"] {
+        assert_rejected(
+            &[&format!("transport.advertise={wildcard}")],
+            &format!(
+                "transport.advertise: peers cannot connect to {wildcard} (--set \
+                 transport.advertise)"
+            ),
+            "use an address of this machine, such as 10.0.0.1:4370",
+        );
+    }
+    assert_rejected(
+        &["node.name=a@::"],
+        "node.name: transport.advertise defaults to this host, but peers cannot connect to :: \
+         (--set node.name)",
+        "set transport.advertise, or use a reachable host in node.name",
+    );
+    assert!(load_with(&["node.name=a@::", "transport.advertise=[::1]:1"]).is_ok());
+}
+
+#[test]
+fn advertising_port_0_is_rejected() {
+    assert_rejected(
+        &["transport.bind=127.0.0.1:0"],
+        "transport.bind: port 0 selects a random port, which peers would not know (--set \
+         transport.bind)",
+        "use a fixed port, or set transport.advertise to the address that peers use",
+    );
+    assert_rejected(
+        &["transport.advertise=10.0.0.1:0"],
+        "transport.advertise: peers cannot connect to port 0 (--set transport.advertise)",
+        "use the port on which peers reach this node",
+    );
+    let behind_a_proxy = ["transport.bind=127.0.0.1:0", "transport.advertise=h:1"];
+    assert!(load_with(&behind_a_proxy).is_ok());
+}
+
+#[test]
+fn dial_override_rejects_wildcard_and_port_0() {
+    for target in ["0.0.0.0:1", "127.0.0.1:0"] {
+        assert_rejected(
+            &[&format!("transport.dial.\"a@h\"={target}")],
+            &format!(
+                "transport.dial.\"a@h\": cannot connect to {target} (--set \
+                 transport.dial.\"a@h\")"
+            ),
+            "",
+        );
+    }
+}
+
+#[test]
+fn udp_transport_and_tcp_admin_may_share_port_number() {
+    assert!(load_with(&["admin.bind=127.0.0.1:4370"]).is_ok());
+}
+
+#[test]
+fn admin_api_must_bind_loopback() {
+    assert_rejected(
+        &["admin.bind=0.0.0.0:18083"],
+        "admin.bind: 0.0.0.0:18083 is not loopback, and the admin API has no authentication \
+         (--set admin.bind)",
+        "set admin.bind to 127.0.0.1:18083 and access it from this machine",
+    );
+    for loopback in ["127.0.0.2:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
+        assert!(load_with(&[&format!("admin.bind={loopback}")]).is_ok());
+    }
+}
+
+#[test]
+fn weak_cookie_is_allowed_only_on_loopback() {
+    let hint = "generate one with `openssl rand -hex 32`, or remove it and use join tokens";
+    for (cookie, weakness) in [
+        ("", "the cookie is empty"),
+        ("changeme", "the cookie is a well-known value"),
+        ("0123456789abcde", "the cookie has 15 bytes, fewer than 16"),
+    ] {
+        let cookie = format!("node.cookie={cookie}");
+        assert_rejected(
+            &[&cookie],
+            &format!(
+                "node.cookie: {weakness}, and transport.bind 0.0.0.0:4370 is not loopback \
+                 (--set node.cookie)"
+            ),
+            hint,
+        );
+        let loopback = "transport.bind=127.0.0.1:4370";
+        assert_rejected(
+            &[&cookie, loopback, "transport.advertise=example.org:1"],
+            &format!(
+                "node.cookie: {weakness}, and transport.advertise example.org:1 is not \
+                 loopback (--set node.cookie)"
+            ),
+            hint,
+        );
+        assert!(load_with(&[&cookie, loopback]).is_ok());
+    }
+    assert!(load_with(&["node.cookie=0123456789abcdef"]).is_ok());
+}
+
+#[test]
+fn redacted_placeholder_is_rejected_as_cookie() {
+    assert_rejected(
+        &["node.cookie=<redacted>"],
+        "node.cookie: `<redacted>` is the placeholder that `config show` prints for the cookie \
+         (--set node.cookie)",
+        "replace it with the actual cookie or file:///path",
+    );
+}
+
+#[test]
+fn transport_ca_cert_and_key_must_be_set_together() {
+    let hint = "set all of ca, cert and key, or none of them to use the cluster's built-in CA";
+    assert_rejected(
+        &["transport.cert=/c"],
+        "transport.cert: also requires transport.ca and transport.key (--set transport.cert)",
+        hint,
+    );
+    assert_rejected(
+        &["transport.key=/k", "transport.ca=/c"],
+        "transport.ca: also requires transport.cert (--set transport.ca)",
+        hint,
+    );
+}
+
+#[test]
+fn transport_certificates_must_be_readable_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    fs::write(path("cert"), "").unwrap();
+    let error = load_with(&[
+        &format!("transport.ca={}", path("none")),
+        &format!("transport.cert={}", path("cert")),
+        &format!("transport.key={}", path("")),
+    ])
+    .unwrap_err();
+    let expected = format!(
+        "transport.ca: cannot read {}: No such file or directory (os error 2) \
+         (--set transport.ca)\n\
+         transport.key: {} is a directory, not a file (--set transport.key)",
+        path("none"),
+        path("")
+    );
+    assert_eq!(error.to_string(), expected);
+}
+
+#[test]
+fn all_problems_are_reported_together() {
+    let error = load_with(&[
+        "node.nmae=x",
+        "node.roles=replicant",
+        "admin.bind=0.0.0.0:1",
+        "transport.bind=127.0.0.1:0",
+    ])
+    .unwrap_err();
+    assert_eq!(error.problems().len(), 4, "{error}");
+}

@@ -1,0 +1,348 @@
+//! Tests for loading `[listeners.KIND.NAME]` sections.
+
+use super::fixture::{Fixture, fixture, keys_of};
+use crate::{Listener, ListenerKind, TlsVersion, Verify};
+
+fn enabled_listeners(fixture: &Fixture) -> Vec<Listener> {
+    fixture.load().unwrap().config.listeners.enabled
+}
+
+/// Describes each enabled listener by ID and address, such as `tcp.default 0.0.0.0:1883`.
+fn describe_listeners(fixture: &Fixture) -> Vec<String> {
+    let listeners = enabled_listeners(fixture);
+    let descriptions = listeners
+        .iter()
+        .map(|listener| format!("{} {}", listener.id, listener.common.bind));
+    descriptions.collect()
+}
+
+/// A fixture whose only enabled listener is `KIND.a`, with its TLS files created. `set` adds a
+/// `--set` flag; `set_in_dir` does the same after expanding `DIR`.
+fn with_tls(kind: &str) -> Fixture {
+    let fixture = fixture().touch("cert").touch("key").touch("ca");
+    let fixture = fixture.set_in_dir(&format!("listeners.{kind}.a.cert=DIR/cert"));
+    fixture
+        .set_in_dir(&format!("listeners.{kind}.a.key=DIR/key"))
+        .set("listeners.tcp.default.enabled=false")
+}
+
+#[test]
+fn default_tcp_listener_exists_unless_core_only() {
+    // A core is a Raft member. Only a node with the replicant role serves MQTT clients by default.
+    for (roles, expected) in [
+        ("core,replicant", &["tcp.default 0.0.0.0:1883"][..]),
+        ("core", &[]),
+    ] {
+        let fixture = fixture().set(&format!("node.roles={roles}"));
+        assert_eq!(describe_listeners(&fixture), expected);
+    }
+    let [listener] = &enabled_listeners(&fixture())[..] else {
+        panic!("expected exactly one listener");
+    };
+    assert_eq!(listener.common.max_connections.get(), 1_000_000);
+    assert_eq!(listener.common.max_connect_rate, None);
+    assert_eq!(listener.common.first_packet_timeout.to_string(), "15s");
+    assert_eq!(listener.common.max_bytes_rate, None);
+    assert_eq!(listener.common.max_messages_rate, None);
+    assert!(!listener.common.proxy_protocol);
+    assert_eq!((&listener.tls, &listener.websocket), (&None, &None));
+}
+
+#[test]
+fn each_named_section_creates_a_listener() {
+    let fixture = fixture()
+        .file(
+            "[listeners.ws.default]\n[listeners.ws.b]\nbind = \"[::1]:2\"\n\
+             [listeners]\ntcp.lan.bind = \"127.0.0.1:3\"\n",
+        )
+        .env("QUORATE_LISTENERS__TCP__BEHIND_PROXY__BIND", "127.0.0.1:4")
+        .env(
+            "QUORATE_LISTENERS__TCP__BEHIND_PROXY__PROXY_PROTOCOL",
+            "true",
+        )
+        .set("listeners.tcp.default.bind=127.0.0.1:5");
+    assert_eq!(
+        describe_listeners(&fixture),
+        [
+            "tcp.behind_proxy 127.0.0.1:4",
+            "tcp.default 127.0.0.1:5",
+            "tcp.lan 127.0.0.1:3",
+            "ws.b [::1]:2",
+            "ws.default 0.0.0.0:8083",
+        ]
+    );
+}
+
+#[test]
+fn listener_keys_merge_across_layers() {
+    let fixture = fixture()
+        .file(
+            "[listeners.tcp.default]\nbind = \"127.0.0.1:1\"\nmax_connections = 5\n\
+             max_connect_rate = 7\nmax_bytes_rate = \"64KB\"\nproxy_protocol = true\n",
+        )
+        .env("QUORATE_LISTENERS__TCP__DEFAULT__MAX_CONNECTIONS", "1_000")
+        .env("QUORATE_LISTENERS__TCP__DEFAULT__MAX_MESSAGES_RATE", "9")
+        .set("listeners.tcp.default.max_connect_rate=off")
+        .set("listeners.tcp.default.first_packet_timeout=3s");
+    let [listener] = &enabled_listeners(&fixture)[..] else {
+        panic!("expected exactly one listener");
+    };
+    assert_eq!(listener.common.max_connections.get(), 1_000);
+    assert_eq!(listener.common.max_connect_rate, None);
+    assert_eq!(listener.common.max_messages_rate.unwrap().get(), 9);
+    assert_eq!(listener.common.max_bytes_rate.unwrap().bytes(), 64 << 10);
+    assert_eq!(listener.common.first_packet_timeout.to_string(), "3s");
+    let origins = fixture.load().unwrap().origins;
+    for (key, expected) in [
+        ("bind", format!("{}:2", fixture.config_path().display())),
+        (
+            "proxy_protocol",
+            format!("{}:6", fixture.config_path().display()),
+        ),
+        (
+            "max_connections",
+            "env QUORATE_LISTENERS__TCP__DEFAULT__MAX_CONNECTIONS".to_owned(),
+        ),
+        (
+            "max_connect_rate",
+            "--set listeners.tcp.default.max_connect_rate".to_owned(),
+        ),
+        ("enabled", "default".to_owned()),
+    ] {
+        let key = format!("listeners.tcp.default.{key}");
+        assert_eq!(origins.get(&key).to_string(), expected, "{key}");
+    }
+}
+
+#[test]
+fn disabled_listener_keys_are_not_validated() {
+    let fixture = fixture()
+        .file("[listeners.tls.a]\nenabled = false\nverify = \"x\"\n")
+        .set("listeners.tcp.default.enabled=false")
+        .set("listeners.tcp.default.bind=x");
+    let listeners = fixture.load().unwrap().config.listeners;
+    assert_eq!(listeners.enabled, []);
+    let disabled: Vec<String> = listeners.disabled.iter().map(ToString::to_string).collect();
+    assert_eq!(disabled, ["tcp.default", "tls.a"]);
+}
+
+#[test]
+fn tls_settings_load_for_tls_wss_and_quic() {
+    for (kind, version) in [
+        ("tls", TlsVersion::V1_2),
+        ("wss", TlsVersion::V1_2),
+        ("quic", TlsVersion::V1_3),
+    ] {
+        let fixture = with_tls(kind);
+        let [listener] = &enabled_listeners(&fixture)[..] else {
+            panic!("expected exactly one listener");
+        };
+        let tls = listener.tls.as_ref().unwrap();
+        assert_eq!(tls.cert, fixture.path_in_dir("cert"));
+        assert_eq!(tls.key, fixture.path_in_dir("key"));
+        assert_eq!(tls.min_version, version);
+        assert_eq!(tls.verify, Verify::None);
+        assert_eq!(listener.websocket.is_some(), kind == "wss");
+        let is_quic = listener.id.kind == ListenerKind::Quic;
+        assert_eq!(is_quic, kind == "quic");
+    }
+    let tls_1_3 = with_tls("tls").set("listeners.tls.a.min_tls_version=1.3");
+    let min_version = enabled_listeners(&tls_1_3)[0]
+        .tls
+        .as_ref()
+        .unwrap()
+        .min_version;
+    assert_eq!(min_version, TlsVersion::V1_3);
+}
+
+#[test]
+fn verify_defaults_to_required_when_client_ca_is_set() {
+    for (has_ca, verify, expected, origin) in [
+        (false, None, "none", "default"),
+        (false, Some("none"), "none", "--set listeners.tls.a.verify"),
+        (true, None, "required", "from listeners.tls.a.client_ca"),
+        (
+            true,
+            Some("required"),
+            "required",
+            "--set listeners.tls.a.verify",
+        ),
+        (
+            true,
+            Some("optional"),
+            "optional",
+            "--set listeners.tls.a.verify",
+        ),
+        (true, Some("none"), "none", "--set listeners.tls.a.verify"),
+    ] {
+        let mut fixture = with_tls("tls");
+        if has_ca {
+            fixture = fixture.set_in_dir("listeners.tls.a.client_ca=DIR/ca");
+        }
+        if let Some(verify) = verify {
+            fixture = fixture.set(&format!("listeners.tls.a.verify={verify}"));
+        }
+        let loaded = fixture.load().unwrap();
+        let tls = loaded.config.listeners.enabled[0].tls.as_ref().unwrap();
+        assert_eq!(tls.verify.as_str(), expected, "{has_ca} {verify:?}");
+        assert_eq!(tls.verifying_ca().is_some(), expected != "none");
+        let actual_origin = loaded.origins.get("listeners.tls.a.verify").to_string();
+        assert_eq!(actual_origin, origin, "{has_ca} {verify:?}");
+    }
+}
+
+#[test]
+fn websocket_message_size_defaults_from_packet_size() {
+    let path_and_size = |fixture: Fixture| {
+        let listeners = enabled_listeners(&fixture);
+        let websocket = listeners
+            .iter()
+            .find_map(|listener| listener.websocket.as_ref())
+            .unwrap();
+        (
+            websocket.path.clone(),
+            websocket.max_message_size.to_string(),
+        )
+    };
+    // The default is `mqtt.max_packet_size` (1MB unless set) plus 64KB.
+    let ws = || fixture().file("[listeners.ws.a]");
+    assert_eq!(
+        path_and_size(ws()),
+        ("/mqtt".to_owned(), "1088KB".to_owned())
+    );
+    let larger = ws().set("mqtt.max_packet_size=2MB");
+    assert_eq!(path_and_size(larger).1, "2112KB");
+    let explicit = ws()
+        .set("listeners.ws.a.max_message_size=3MB")
+        .set("listeners.ws.a.path=/a/b");
+    assert_eq!(
+        path_and_size(explicit),
+        ("/a/b".to_owned(), "3MB".to_owned())
+    );
+}
+
+#[test]
+fn invalid_values_are_rejected() {
+    for (setting, expected) in [
+        (
+            "tcp.a.bind=1883",
+            "`1883` is not an IP address and a port (--set listeners.tcp.a.bind); use IP:PORT, \
+             such as 0.0.0.0:1883 or [::]:1883",
+        ),
+        (
+            "tcp.a.max_connections=0",
+            "`0` is not an integer from 1 to 4294967295 (--set listeners.tcp.a.max_connections)",
+        ),
+        (
+            "tcp.a.max_connect_rate=none",
+            "`none` is not an integer from 1 to 4294967295 (--set \
+             listeners.tcp.a.max_connect_rate); `off` is also accepted",
+        ),
+        (
+            "tcp.a.max_bytes_rate=1MB/s",
+            "expected an integer with a unit of B, KB, MB or GB, such as `64KB` or `1MB` (--set \
+             listeners.tcp.a.max_bytes_rate); `off` is also accepted",
+        ),
+        (
+            "tcp.a.proxy_protocol=yes",
+            "unknown value `yes` (--set listeners.tcp.a.proxy_protocol); \
+             the known values are true, false",
+        ),
+        (
+            "ws.a.path=mqtt",
+            "`mqtt` is not a valid URL path (--set listeners.ws.a.path); use a path such as \
+             /mqtt, without `?` or `#`",
+        ),
+    ] {
+        let key = setting.split('=').next().unwrap();
+        let fixture = fixture().set(&format!("listeners.{setting}"));
+        let fixture = match key {
+            "tcp.a.bind" => fixture,
+            _ => fixture.set("listeners.tcp.a.bind=127.0.0.1:1"),
+        };
+        assert_eq!(fixture.problems(), [format!("listeners.{key}: {expected}")]);
+    }
+}
+
+#[test]
+fn unknown_keys_get_suggestions() {
+    let keys = keys_of(&["listeners", "ws", "a"]);
+    assert!(
+        keys.contains("proxy_protocol") && keys.contains("path") && !keys.contains("client_ca")
+    );
+    let section_as_key = format!(
+        "`listeners.ws.a` is a section, not a key (--set listeners.ws.a); set one of its keys: \
+         {keys}"
+    );
+    for (setting, expected) in [
+        (
+            "listeners.tcp.a.bnid=x",
+            "unknown key `listeners.tcp.a.bnid` (--set listeners.tcp.a.bnid); \
+             did you mean `listeners.tcp.a.bind`?",
+        ),
+        (
+            "listeners.tpc.a.bind=x",
+            "unknown key `listeners.tpc.a.bind` (--set listeners.tpc.a.bind); \
+             did you mean `listeners.tcp.a.bind`?",
+        ),
+        (
+            "listener.tcp.a.bind=x",
+            "unknown key `listener.tcp.a.bind` (--set listener.tcp.a.bind); \
+             did you mean `listeners.tcp.a.bind`?",
+        ),
+        (
+            "listeners.tcp.a.path=x",
+            "unknown key `listeners.tcp.a.path` (--set listeners.tcp.a.path); \
+             did you mean `listeners.ws.a.path` or `listeners.wss.a.path`?",
+        ),
+        (
+            "listeners.quic.a.proxy_protocol=true",
+            "unknown key `listeners.quic.a.proxy_protocol` \
+             (--set listeners.quic.a.proxy_protocol); did you mean \
+             `listeners.tcp.a.proxy_protocol` or `listeners.tls.a.proxy_protocol` or \
+             `listeners.ws.a.proxy_protocol` or `listeners.wss.a.proxy_protocol`?",
+        ),
+        (
+            "listeners.tcp.A.bind=x",
+            "unknown key `listeners.tcp.A.bind` (--set listeners.tcp.A.bind); a listener name \
+             must be at most 32 lower-case letters, digits or single inner `_`, starting with a \
+             letter",
+        ),
+        (
+            "listeners.tcp.bind=x",
+            "`listeners.tcp.bind` is a section, not a key (--set listeners.tcp.bind); the \
+             listener name is missing: did you mean `listeners.tcp.default.bind`?",
+        ),
+        ("listeners.ws.a=x", section_as_key.as_str()),
+        (
+            "listeners=x",
+            "`listeners` is a section, not a key (--set listeners); its subsections are \
+             listeners.tcp.default, listeners.tls.default, listeners.ws.default, \
+             listeners.wss.default, listeners.quic.default",
+        ),
+        (
+            "node.max_connections=1",
+            "unknown key `node.max_connections` (--set node.max_connections); \
+             did you mean `listeners.tcp.default.max_connections`?",
+        ),
+        (
+            "mqtt.max_inflght=1",
+            "unknown key `mqtt.max_inflght` (--set mqtt.max_inflght); \
+             did you mean `mqtt.max_inflight`?",
+        ),
+    ] {
+        assert_eq!(fixture().set(setting).problems(), [expected]);
+    }
+    let file = fixture().file("[listeners.tcp.default]\nmax_conections = 1\n[listeners.http.a]\n");
+    let mut problems = file.problems();
+    problems.sort();
+    assert_eq!(
+        problems,
+        [
+            "unknown key `listeners.http` (FILE:3); \
+             the keys of [listeners] are tcp, tls, ws, wss, quic",
+            "unknown key `listeners.tcp.default.max_conections` (FILE:2); \
+             did you mean `listeners.tcp.default.max_connections`?",
+        ]
+    );
+}

@@ -1,0 +1,10 @@
+//! Tests of what an operator gets from the configuration: values, origins, errors and examples.
+
+mod checks;
+mod client_checks;
+mod example;
+mod fixture;
+mod listeners;
+mod load;
+mod mqtt;
+mod show;
