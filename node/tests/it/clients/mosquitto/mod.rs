@@ -47,7 +47,11 @@ fn run_scenarios(transport: Transport) {
             );
             match skip_reason(scenario) {
                 Some(reason) => println!("skipped {label}: {reason}"),
-                None if panic::catch_unwind(|| run_scenario(scenario, &connector)).is_ok() => {
+                None if panic::catch_unwind(panic::AssertUnwindSafe(|| {
+                    run_scenario(scenario, &connector)
+                }))
+                .is_ok() =>
+                {
                     println!("ok {label}");
                 }
                 None => failed.push(label),
