@@ -10,9 +10,9 @@ use quorate_conf::example;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::args::{ConfigCommand, ExampleKind};
-use super::{Failure, Output};
 use crate::config::load;
 use crate::mqtt;
+use crate::terminal::{Failure, Output};
 
 /// Runs `command`. `dir` is the global `--dir` (the data directory), if given. A command's
 /// `sources` are the configuration file and the `--set KEY=VALUE` overrides.
@@ -40,7 +40,7 @@ pub(super) fn run(
             let line = user_line(name, &password, *iterations);
             output.line(&line.map_err(|error| Problem::new(Code::Usage, error.to_string()))?)
         }
-        ConfigCommand::Example { kind } => output.text(example(to_config_kind(*kind))),
+        ConfigCommand::Example { kind } => output.text(&example(to_config_kind(*kind))),
     }
 }
 

@@ -35,32 +35,28 @@
 //! - `fleet`: thousands of MQTT devices disconnect, fail over or catch up on missed messages.
 //! - `packet_order`: a client's packets take effect in the order in which it sent them.
 //! - `quic_listener`: MQTT over QUIC.
+//! - `admin_handlers`: the admin API endpoints that no other test calls on a real node.
 //! - `monitoring`: the status, readiness and metrics that a node reports.
 //! - `data_dir`: file permissions in the data directory, and an unwritable log.
 //!
 //! Shared code:
 //!
 //! - `support`: starts and controls real node processes and clusters.
-//! - `common`: runs CLI commands, and provides a scripted admin API server.
-//! - `client`: a blocking MQTT client, shared with the broker's tests.
-//! - `connector`: opens the TCP connections for `client`.
+//! - `common`: a scripted admin API server.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
 mod abuse;
+mod admin_handlers;
 mod book;
 mod bootstrap;
 mod ca_rotation;
-#[path = "../../../broker/tests/it/support/client.rs"]
-#[allow(dead_code)]
-mod client;
 mod client_commands;
 mod clients;
 mod cluster;
 mod cluster_commands;
 mod common;
 mod config;
-mod connector;
 mod cookie;
 mod corruption;
 mod crash_points;

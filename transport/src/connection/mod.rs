@@ -8,14 +8,13 @@
 //! - `dial`: races the connection attempts to a node's addresses.
 //! - `hello`, `handshake`: the identity exchange that follows the TLS handshake.
 //! - `directory`: the addresses of nodes.
-//! - `backoff`, `jitter`: delays between attempts.
+//! - `backoff`: delays between attempts.
 
 pub(crate) mod backoff;
 pub(crate) mod dial;
 pub(crate) mod directory;
 pub(crate) mod handshake;
 pub(crate) mod hello;
-pub(crate) mod jitter;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

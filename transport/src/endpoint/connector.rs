@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, VarInt};
 use quorate_model::ids::{Incarnation, NodeId};
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use ring::hmac;
 use tokio::sync::watch;
 
@@ -16,7 +18,6 @@ use crate::config::{MAX_DATAGRAM_BYTES, TransportConfig};
 use crate::connection::directory::PeerDirectory;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::connection::hello::{Hello, Refusal};
-use crate::connection::jitter::Jitter;
 use crate::connection::{Connection, dial};
 use crate::environment::Environment;
 use crate::pki::credentials::{Credentials, CredentialsError};
@@ -46,7 +47,7 @@ pub(crate) struct Connector {
     /// Set when a core (Raft member) reports that this node was removed or its incarnation was
     /// superseded.
     eviction: watch::Sender<Option<Refusal>>,
-    jitter: Mutex<Jitter>,
+    jitter: Mutex<SplitMix64>,
 }
 
 /// Why a connection attempt failed.
@@ -105,7 +106,7 @@ impl Connector {
         )?;
         let connector = Self {
             tasks: TaskGroup::new(Arc::clone(&environment.runtime)),
-            jitter: Mutex::new(Jitter::new(environment.seed)),
+            jitter: Mutex::new(SplitMix64::seed_from_u64(environment.seed)),
             config,
             environment,
             directory,
@@ -196,10 +197,9 @@ impl Connector {
 
     /// A pseudo-random number in `0..1` for spreading out retries.
     pub(crate) fn next_jitter(&self) -> f64 {
-        self.jitter
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .next_f64()
+        let mut jitter = self.jitter.lock().unwrap_or_else(PoisonError::into_inner);
+        // Keep the top 53 bits, which is the precision of an `f64`.
+        (jitter.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// Makes one attempt to connect to `node`, trying all its addresses.

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::page_path;
 use crate::common::run;
+use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
-use crate::two_tier::fixture::TwoTierCluster;
 
 const REGENERATE: &str = "QUORATE_WRITE_GOLDEN=1 cargo test --workspace book::reference";
 
@@ -58,8 +58,8 @@ Set a key in a TOML file, in the environment (`QUORATE_NODE__NAME` for `node.nam
 (`--set node.name=VALUE`). See [Configure a node](../guides/configure.md) for precedence and units.
 ";
 
-/// The page is generated from the annotated example configuration file. Tests in the `conf` crate
-/// check that this file lists every key and shows the real defaults.
+/// The page is generated from the annotated example file, which the `conf` crate generates from the
+/// declarations of the keys.
 #[test]
 fn configuration_page_is_up_to_date() {
     let mut page = CONFIGURATION_INTRODUCTION.to_owned();
@@ -79,12 +79,9 @@ fn configuration_page_is_up_to_date() {
             }
             page.push_str("| Key | Description |\n| --- | --- |\n");
         } else if let Some((key, value)) = line.split_once(" = ") {
-            // In the example file, "Example;" marks a value that is not the default.
-            assert!(!comment.is_empty(), "{key} has no comment");
-            let description = if comment.contains("Example;") {
-                comment.replace("Example;", &format!("For example, `{value}`;"))
-            } else {
-                format!("{comment}<br>Default: `{value}`")
+            let description = match comment.strip_suffix(" For example:") {
+                Some(comment) => format!("{comment}<br>Example: `{value}`"),
+                None => format!("{comment}<br>Default: `{value}`"),
             };
             writeln!(page, "| `{key}` | {} |", table_cell(&description)).unwrap();
         } else if !line.is_empty() {
@@ -168,11 +165,11 @@ fn wait_for_metrics(node: &Node, expected: &str) -> String {
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
     // One node of each role: a core (Raft member) and a replicant, which serves MQTT clients.
-    let cluster = TwoTierCluster::start(dir.path(), 1, 1);
+    let cluster = Cluster::start(dir.path(), 1, 1);
     // Some metrics appear only once their component has started: wait for the per-shard metrics of
     // the core's message log, and for those of the replicant's MQTT broker.
-    let core_metrics = wait_for_metrics(&cluster.cores.nodes[0], "{shard=");
-    let replicant_metrics = wait_for_metrics(&cluster.replicants[0].node, "quorate_connections");
+    let core_metrics = wait_for_metrics(&cluster.cores[0], "{shard=");
+    let replicant_metrics = wait_for_metrics(&cluster.replicants[0], "quorate_connections");
 
     let mut metrics = BTreeMap::<&str, MetricDescription>::new();
     for (role, text) in [("cores", &core_metrics), ("replicants", &replicant_metrics)] {

@@ -374,8 +374,6 @@ fn founding_member(node: u64) -> Member {
         key: [0; 32],
         addresses: Vec::new(),
         version: "sim".to_owned(),
-        // Staggers the election timeouts, as in `Node::config`.
-        election_slot: Some((node - 1) as u32),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
         // The node is not leaving the cluster.

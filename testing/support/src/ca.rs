@@ -1,0 +1,123 @@
+//! A throwaway certificate authority that issues server and client certificates for one test.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+};
+use rustls::crypto::ring::default_provider;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
+use tempfile::TempDir;
+
+/// Keeps `ca.pem`, `server.pem` and `server.key` in a temporary directory, deleted on drop.
+pub struct TestCa {
+    dir: TempDir,
+    issuer: Issuer<'static, KeyPair>,
+    certificate: CertificateDer<'static>,
+}
+
+/// A client certificate chain and its private key.
+pub struct ClientIdentity {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl TestCa {
+    /// Generates a CA and issues a first server certificate.
+    pub fn generate() -> Self {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "Quorate test CA");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let certificate = params.self_signed(&key).unwrap();
+        let ca = Self {
+            dir: tempfile::tempdir().unwrap(),
+            issuer: Issuer::new(params, key),
+            certificate: certificate.der().clone(),
+        };
+        fs::write(ca.file_path("ca.pem"), certificate.pem()).unwrap();
+        ca.issue_server_certificate();
+        ca
+    }
+
+    /// Issues a new certificate for 127.0.0.1, overwriting `server.pem` and `server.key`.
+    pub fn issue_server_certificate(&self) -> CertificateDer<'static> {
+        // No Common Name: etcd's gateway rejects a client certificate that has one.
+        let (certificate, key) = self.issue("127.0.0.1", DnType::OrganizationName);
+        let [_, certificate_path, key_path] = self.files();
+        fs::write(certificate_path, certificate.pem()).unwrap();
+        fs::write(&key_path, key.serialize_pem()).unwrap();
+        // The node warns about private keys that other users can read.
+        fs::set_permissions(key_path, Permissions::from_mode(0o600)).unwrap();
+        certificate.der().clone()
+    }
+
+    pub fn issue_client_identity(&self, name: &str) -> ClientIdentity {
+        let (certificate, key) = self.issue(name, DnType::CommonName);
+        ClientIdentity {
+            chain: vec![certificate.der().clone()],
+            key: PrivateKeyDer::Pkcs8(key.serialize_der().into()),
+        }
+    }
+
+    /// `name` becomes the alternative name, and the subject's only attribute.
+    fn issue(&self, name: &str, attribute: DnType) -> (rcgen::Certificate, KeyPair) {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(attribute, name);
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        (certificate, key)
+    }
+
+    pub fn file_path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// The paths of the CA certificate, the server certificate and the server key.
+    pub fn files(&self) -> [PathBuf; 3] {
+        ["ca.pem", "server.pem", "server.key"].map(|name| self.file_path(name))
+    }
+
+    /// The settings that make a listener, such as `tls.default`, present the server certificate.
+    pub fn listener_settings(&self, listener: &str) -> [String; 2] {
+        let [_, cert, key] = self.files();
+        [
+            format!("listeners.{listener}.cert={}", cert.display()),
+            format!("listeners.{listener}.key={}", key.display()),
+        ]
+    }
+
+    pub fn client_config(&self) -> Arc<ClientConfig> {
+        self.client_config_with(rustls::DEFAULT_VERSIONS, None, &[])
+    }
+
+    /// Returns a TLS client configuration that trusts this CA.
+    pub fn client_config_with(
+        &self,
+        versions: &[&'static SupportedProtocolVersion],
+        identity: Option<ClientIdentity>,
+        alpn: &[&str],
+    ) -> Arc<ClientConfig> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.certificate.clone()).unwrap();
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_protocol_versions(versions)
+            .unwrap()
+            .with_root_certificates(roots);
+        let mut config = match identity {
+            Some(ClientIdentity { chain, key }) => {
+                builder.with_client_auth_cert(chain, key).unwrap()
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
+        Arc::new(config)
+    }
+}

@@ -1,0 +1,434 @@
+//! A node under test: runs `quorate node start` as a child process, and controls and inspects it
+//! through signals, the admin API, its log file and `/proc`.
+
+use std::fs::{self, OpenOptions};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use quorate_admin::api::{
+    ClusterStatus, CreateTokenRequest, HistoryEvent, NodeState, Phase, TokenRole,
+};
+use quorate_admin::{AdminClient, ClientError};
+use quorate_faults::files::raise_open_file_limit;
+use rustix::process::Signal;
+
+use crate::command::{CommandOutput, quorate, run_to_exit, signal};
+use crate::ports::free_port;
+use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_until};
+
+/// Timeout for requests for the status, the token list and the HTTP endpoints. Other admin API
+/// requests use the longer `WAIT_TIMEOUT`.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const HOUR_S: u64 = 3_600;
+
+/// Setting that shortens the cluster's timeouts, so that tests run faster.
+pub const FAST_TIMING: &str = "cluster.timing=fast";
+
+/// The configuration of a node and, while it runs, its process. Dropping it kills the process, and
+/// prints the end of the log if the test is panicking.
+pub struct Node {
+    /// The full node name, as `NAME@HOST`.
+    pub name: String,
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The UDP port for traffic between nodes.
+    pub transport_port: u16,
+    /// The HTTP port that serves `/readyz` and `/metrics`.
+    pub admin_port: u16,
+    /// Additional `key=value` settings, each passed with `--set`. They override the name and
+    /// addresses derived from the fields above.
+    pub settings: Vec<String>,
+    /// Name of the protocol step at which the process crashes: a variant of `FaultPoint` in
+    /// `quorate_core`, such as `JoinAdmitted`. Takes effect at the next start.
+    pub crash_at: Option<&'static str>,
+    pub environment: Vec<(&'static str, String)>,
+    pub config_file: Option<PathBuf>,
+    /// Linux network namespace to run in. `None` uses that of the test process.
+    pub namespace: Option<String>,
+    /// File to which the node's stderr is appended, across restarts.
+    pub log_path: PathBuf,
+    mqtt_address: Option<SocketAddr>,
+    child: Option<Child>,
+}
+
+impl Node {
+    /// Configures a core (a Raft member) with free ports and a data directory under `base_dir`,
+    /// without starting it.
+    pub fn new(base_dir: &Path, short_name: &str) -> Self {
+        // Some systems refuse an unlimited soft limit; tests then adapt to the current one.
+        let _ = raise_open_file_limit();
+        Self {
+            name: format!("{short_name}@127.0.0.1"),
+            dir: base_dir.join(short_name),
+            transport_port: free_port(),
+            admin_port: free_port(),
+            settings: vec!["node.roles=core".to_owned()],
+            crash_at: None,
+            environment: Vec::new(),
+            config_file: None,
+            namespace: None,
+            log_path: base_dir.join(format!("{short_name}.log")),
+            mqtt_address: None,
+            child: None,
+        }
+    }
+
+    /// Starts a core and waits until it has formed a single-node cluster.
+    pub fn start_standalone(base_dir: &Path, short_name: &str) -> Self {
+        let mut node = Self::new(base_dir, short_name);
+        node.start();
+        node.wait_until_member();
+        node
+    }
+
+    /// Starts a single-node cluster with both roles, and waits until its MQTT listener is open.
+    pub fn start_serving(base_dir: &Path, short_name: &str, settings: Vec<String>) -> Self {
+        let mut node = Self::new(base_dir, short_name);
+        node.settings = settings;
+        node.listen_mqtt();
+        node.start();
+        node.wait_until_member();
+        wait_for_listener(node.mqtt_address());
+        node
+    }
+
+    /// Configures a replicant that joins through `seeds`, a comma-separated list of core addresses.
+    pub fn replicant(base_dir: &Path, short_name: &str, seeds: &str, token: &str) -> Self {
+        let mut node = Self::new(base_dir, short_name);
+        node.settings = vec![
+            "node.roles=replicant".to_owned(),
+            format!("node.token={token}"),
+            "cluster.discovery_strategy=static".to_owned(),
+            format!("cluster.static.seeds={seeds}"),
+        ];
+        node
+    }
+
+    /// Adds a setting that binds the default TCP listener to a free port.
+    pub fn listen_mqtt(&mut self) {
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        self.settings
+            .push(format!("listeners.tcp.default.bind={address}"));
+        self.mqtt_address = Some(address);
+    }
+
+    pub fn mqtt_address(&self) -> SocketAddr {
+        self.mqtt_address.expect("the node has no MQTT listener")
+    }
+
+    fn command(&self) -> Command {
+        let mut command = quorate(&["node", "start", "--dir"]);
+        if let Some(namespace) = &self.namespace {
+            // `ip netns exec` replaces itself with the node, so the child's PID is the node's.
+            let node_command = command;
+            command = Command::new("ip");
+            command.args(["netns", "exec", namespace]);
+            command
+                .arg(node_command.get_program())
+                .args(node_command.get_args());
+        }
+        command.arg(&self.dir);
+        if let Some(config) = &self.config_file {
+            command.arg("--config").arg(config);
+        }
+        let base_settings = [
+            format!("node.name={}", self.name),
+            format!("transport.bind=127.0.0.1:{}", self.transport_port),
+            format!("admin.bind=127.0.0.1:{}", self.admin_port),
+        ];
+        if let Some(point) = self.crash_at {
+            command.env("CRASH_QUORATE_AT", point);
+        }
+        let environment = self.environment.iter();
+        command.envs(environment.map(|(name, value)| (name, value)));
+        for setting in base_settings.iter().chain(&self.settings) {
+            command.arg("--set").arg(setting);
+        }
+        command
+    }
+
+    pub fn start(&mut self) {
+        assert!(self.child.is_none(), "{} is already running", self.name);
+        let log_file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&self.log_path);
+        let mut command = self.command();
+        // The pipe closes when the test process exits, so the node cannot outlive it.
+        command.arg("--until-stdin-closes").stdin(Stdio::piped());
+        command.stdout(Stdio::null()).stderr(log_file.unwrap());
+        self.child = Some(command.spawn().unwrap());
+    }
+
+    /// Runs a node that is expected to fail at startup, and returns its exit code and output. If it
+    /// starts after all, it exits at once because its stdin is empty, so the test does not hang.
+    pub fn start_expecting_failure(&self) -> CommandOutput {
+        let mut command = self.command();
+        command.arg("--until-stdin-closes");
+        run_to_exit(command, "")
+    }
+
+    fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the node is not running").id()
+    }
+
+    /// Kills the process with SIGKILL and waits for it to exit.
+    pub fn kill(&mut self) {
+        let mut child = self.child.take().expect("the node is not running");
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    /// Suspends the process with SIGSTOP.
+    pub fn pause(&self) {
+        signal(self.pid(), Signal::STOP);
+    }
+
+    /// Resumes the process with SIGCONT.
+    pub fn resume(&self) {
+        signal(self.pid(), Signal::CONT);
+    }
+
+    /// Starts a graceful shutdown without waiting for it.
+    pub fn send_sigterm(&self) {
+        signal(self.pid(), Signal::TERM);
+    }
+
+    /// Sends SIGTERM and waits for the process to exit.
+    pub fn terminate(&mut self) -> ExitStatus {
+        self.send_sigterm();
+        let mut child = self.child.take().expect("the node is not running");
+        wait_until(&format!("{} exits after SIGTERM", self.name), || {
+            child.try_wait().unwrap().ok_or("still running".to_owned())
+        })
+    }
+
+    /// Waits for the process to exit, without sending it a signal.
+    pub fn wait_for_exit(&mut self) {
+        let mut child = self.child.take().expect("the node was not started");
+        wait_until(&format!("{} exits", self.name), || {
+            child.try_wait().unwrap().ok_or("still running".to_owned())
+        });
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        let child = self.child.as_mut();
+        child.is_some_and(|child| child.try_wait().unwrap().is_none())
+    }
+
+    /// The node's address as `NAME@HOST:PORT`, the format of `node join --core`.
+    pub fn core_address(&self) -> String {
+        format!("{}:{}", self.name, self.transport_port)
+    }
+
+    pub fn admin_client(&self) -> AdminClient {
+        AdminClient::unix(self.dir.join("admin.sock"))
+    }
+
+    pub fn status(&self) -> Result<ClusterStatus, String> {
+        let client = self.admin_client();
+        let response = block_on_timeout(READ_TIMEOUT, client.status());
+        flatten_response(&self.name, response)
+    }
+
+    /// The leader that this node currently knows of. Uses `/readyz`, which responds from local
+    /// state; `status` queries the other nodes and so waits for those that are down.
+    pub fn known_leader(&self) -> Option<String> {
+        let response = self.http_get("/readyz?verbose")?;
+        let mut lines = response.lines();
+        let leader = lines.find_map(|line| line.strip_prefix("[+] leader: "))?;
+        Some(leader.to_owned())
+    }
+
+    /// Sends a GET request to the admin port and returns the raw response, including its headers.
+    pub fn http_get(&self, path: &str) -> Option<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.admin_port)).ok()?;
+        stream.set_read_timeout(Some(READ_TIMEOUT)).ok()?;
+        let request =
+            format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).ok()?;
+        Some(response)
+    }
+
+    /// The value of a metric. `name` must include the labels, if there are any.
+    pub fn metric(&self, name: &str) -> u64 {
+        let response = self.http_get("/metrics").expect("the node did not respond");
+        let mut lines = response.lines();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let value = value.unwrap_or_else(|| panic!("no {name} in {response}"));
+        value.trim().parse().unwrap()
+    }
+
+    /// The cluster's last 1,000 membership events, such as a node joining or going down.
+    pub fn history(&self) -> Vec<HistoryEvent> {
+        let client = self.admin_client();
+        flatten_response(
+            &self.name,
+            block_on_timeout(WAIT_TIMEOUT, client.history(1_000)),
+        )
+        .unwrap()
+    }
+
+    /// The IDs of the cluster's join tokens, the credentials that admit new nodes.
+    pub fn token_ids(&self) -> Result<Vec<String>, String> {
+        let client = self.admin_client();
+        let tokens = flatten_response(
+            &self.name,
+            block_on_timeout(READ_TIMEOUT, client.list_tokens()),
+        )?;
+        Ok(tokens.into_iter().map(|token| token.id).collect())
+    }
+
+    /// Creates a join token and returns its secret.
+    pub fn create_token(&self, role: TokenRole, ttl_s: u64) -> String {
+        let client = self.admin_client();
+        let created = block_on_timeout(
+            WAIT_TIMEOUT,
+            client.create_token(CreateTokenRequest { role, ttl_s }),
+        );
+        let created = flatten_response(&self.name, created).unwrap();
+        created.token.expose().to_owned()
+    }
+
+    pub fn create_core_token(&self) -> String {
+        self.create_token(TokenRole::Core, HOUR_S)
+    }
+
+    /// Runs a `quorate` CLI command against this node, with an empty stdin.
+    pub fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
+        let mut command = quorate(arguments);
+        command.arg("--dir").arg(&self.dir);
+        run_to_exit(command, "")
+    }
+
+    /// Asks this node to join the cluster of the core at address `core` (see `core_address`), using
+    /// the join token `token`.
+    pub fn join(&self, core: &str, token: &str) -> CommandOutput {
+        self.run_cli(&["node", "join", "--core", core, "--token", token])
+    }
+
+    /// Waits until the node is a member of a cluster that has a leader and a quorum. Panics if the
+    /// process exits.
+    #[track_caller]
+    pub fn wait_until_member(&mut self) -> ClusterStatus {
+        wait_until(
+            &format!("{} is a member of a cluster with a leader", self.name),
+            || {
+                assert!(
+                    self.is_running(),
+                    "{} exited:\n{}",
+                    self.name,
+                    self.log_tail()
+                );
+                let status = self.status()?;
+                // The status is `stale` if no leader or no quorum is reachable.
+                let is_member = status.this_node.phase == Phase::Member
+                    && status.leader.is_some()
+                    && !status.stale
+                    && status.nodes.iter().any(|node| node.name == self.name);
+                is_member
+                    .then(|| status.clone())
+                    .ok_or(format!("{status:?}"))
+            },
+        )
+    }
+
+    /// Waits until a replicant serves clients.
+    #[track_caller]
+    pub fn wait_ready(&self) {
+        wait_until(&format!("{} is ready", self.name), || {
+            let status = self.status()?;
+            let own_status = status.nodes.iter().find(|node| node.name == self.name);
+            match own_status.map(|own_status| own_status.state) {
+                // The node reports itself ready shortly before its MQTT listener opens.
+                Some(NodeState::Ready) if TcpStream::connect(self.mqtt_address()).is_ok() => Ok(()),
+                _ => Err(format!("{status:?}\n{}", self.log_tail())),
+            }
+        });
+    }
+
+    /// Current resident set size of the process.
+    pub fn rss_kb(&self) -> u64 {
+        self.memory_kb("VmRSS:")
+    }
+
+    /// Peak resident set size since the start or the last `reset_peak_rss`.
+    pub fn peak_rss_kb(&self) -> u64 {
+        self.memory_kb("VmHWM:")
+    }
+
+    /// Resets the peak to the current resident set size; see proc_pid_clear_refs(5).
+    pub fn reset_peak_rss(&self) {
+        fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
+    }
+
+    fn memory_kb(&self, label: &str) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix(label));
+        let kb = line.unwrap().trim().strip_suffix(" kB");
+        kb.unwrap().parse().unwrap()
+    }
+
+    /// User and system CPU time of the process.
+    pub fn cpu_time(&self) -> Duration {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).unwrap();
+        // utime and stime are fields 14 and 15 of proc_pid_stat(5), in ticks of 10 ms. Count from
+        // the end of field 2, the parenthesised process name, which may contain spaces.
+        let (_, after_name) = stat.rsplit_once(')').unwrap();
+        let fields = after_name.split_whitespace().skip(11).take(2);
+        let ticks: u64 = fields.map(|field| field.parse::<u64>().unwrap()).sum();
+        Duration::from_millis(ticks * 10)
+    }
+
+    /// Number of open file descriptors, including sockets.
+    pub fn open_files(&self) -> usize {
+        let files = fs::read_dir(format!("/proc/{}/fd", self.pid()));
+        files.unwrap().count()
+    }
+
+    /// Everything that the node has logged, across restarts, up to 16 MiB.
+    pub fn full_log(&self) -> String {
+        // Limit the read: `log_path` may be an endless device such as `/dev/full`.
+        let mut bytes = Vec::new();
+        let log_file = fs::File::open(&self.log_path).map(|log_file| log_file.take(1 << 24));
+        let _ = log_file.and_then(|mut log_file| log_file.read_to_end(&mut bytes));
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// The last 60 lines of the log.
+    pub fn log_tail(&self) -> String {
+        let text = self.full_log();
+        let lines: Vec<_> = text.lines().collect();
+        lines[lines.len().saturating_sub(60)..].join("\n")
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("--- log of {}:\n{}", self.name, self.log_tail());
+        }
+        if let Some(child) = &mut self.child {
+            // The process may have exited already.
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// Turns a timeout (the outer error) or an API error into a message that names the node.
+fn flatten_response<T, E>(
+    name: &str,
+    response: Result<Result<T, ClientError>, E>,
+) -> Result<T, String> {
+    match response {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(format!("{name}: {error}")),
+        Err(_) => Err(format!("{name}: request timed out")),
+    }
+}
