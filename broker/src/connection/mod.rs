@@ -1,78 +1,90 @@
-//! The state of one client connection: socket, lifecycle phase and buffers. Each connection is
-//! owned by one reactor (event-loop thread).
+//! Client connections. [`Connections`] owns those of one reactor and moves their bytes; it does not
+//! interpret packets.
 //!
+//! - `listener`: the settings, certificates and connection count of one listener.
 //! - `socket`: a TCP stream or, for a QUIC client, one end of a Unix socket pair. A separate task
 //!   relays bytes between the other end and the QUIC connection.
 //! - `layers`: optional rate limiting, PROXY protocol, TLS and WebSocket.
 //! - `pending_connect`: a client between CONNECT and CONNACK.
 //! - `sequencer`: a queue for incoming packets that cannot be processed yet.
 //! - `output`: the outgoing buffer.
+//! - `partial_packets`: limits the memory for partly received packets.
 
 mod layers;
+mod listener;
 mod output;
+mod partial_packets;
 mod pending_connect;
 mod sequencer;
 mod socket;
+mod table;
 
 use std::net::SocketAddr;
 
-pub(crate) use layers::{Layers, LayersBuilder, RateLimiter};
-pub(crate) use output::{ConnectionOutbox, Output, OutputPool, WriteStatus};
+use layers::Layers;
+pub(crate) use listener::Listener;
+pub use listener::ListenerError;
+use output::Output;
+pub(crate) use output::{ConnectionOutbox, NullOutbox, OutputPool};
+pub(crate) use partial_packets::PartialPacketTotals;
 pub(crate) use pending_connect::{AuthStage, Authenticating, PendingConnect};
 use quorate_mqtt::time::MonotonicTime;
-pub(crate) use sequencer::{BacklogBudget, Barriers, Sequencer};
-pub(crate) use socket::{Peeked, Socket};
+use sequencer::Sequencer;
+pub(crate) use sequencer::{Barriers, QueuedPacket};
+use socket::Peeked;
+pub(crate) use socket::Socket;
+pub(crate) use table::{Connections, Received, key_for_token};
 
-use crate::session_table::SessionKey;
+use crate::ids::{ConnectionKey, SessionKey};
 
-/// Identifies a connection in its reactor's slab. The generation distinguishes successive
-/// connections in the same slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ConnectionKey {
-    pub(crate) slot: u32,
-    pub(crate) generation: u32,
-}
-
-impl ConnectionKey {
-    /// Placeholder for a connection that has no slot yet.
-    pub(crate) const NONE: Self = Self {
-        slot: u32::MAX,
-        generation: 0,
-    };
-}
+/// The first byte of a DISCONNECT.
+const DISCONNECT_HEADER: u8 = 0xe0;
+/// The packet type of a PUBLISH, in the upper four bits of its first byte.
+const PUBLISH_TYPE: u8 = 3;
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) key: ConnectionKey,
+    key: ConnectionKey,
     /// Index of the accepting listener in the configuration.
-    pub(crate) listener: u16,
-    pub(crate) socket: Socket,
+    listener: u16,
+    socket: Socket,
     /// The client's address, taken from the PROXY header if there is one.
     pub(crate) peer: SocketAddr,
     /// `None` for plain MQTT without a rate limit.
-    pub(crate) layers: Option<Box<Layers>>,
+    layers: Option<Box<Layers>>,
     pub(crate) phase: Phase,
     /// Unprocessed input: a partial packet, or packets that were read before reads were paused.
-    pub(crate) input: Vec<u8>,
+    input: Vec<u8>,
     /// `None` while there is nothing to send.
-    pub(crate) output: Option<Box<Output>>,
+    output: Option<Box<Output>>,
     /// Whether the connection is in the reactor's list of connections to flush.
-    pub(crate) is_dirty: bool,
+    is_dirty: bool,
     /// The socket may have unread data, so it must be read again without waiting for an event.
-    pub(crate) may_have_unread: bool,
-    /// Reads are paused by backpressure: too many undelivered messages, or too many changes to the
-    /// cluster state that Raft has not committed yet. `input` may contain complete packets.
-    pub(crate) is_paused: bool,
+    may_have_unread: bool,
+    /// Set while reads are paused by backpressure. `input` may then contain complete packets.
+    pause: Option<PauseReason>,
     /// Packets that have been read but must wait for earlier ones to complete. For example, a
     /// PUBLISH waits until the client's preceding SUBSCRIBE has been acknowledged.
     pub(crate) sequencer: Sequencer,
     /// The client has closed its sending side, so the connection ends once the socket is drained.
     /// This is recorded because the socket reports it only once, possibly together with the last
     /// bytes.
-    pub(crate) is_half_closed: bool,
+    is_half_closed: bool,
     /// The socket was reset or a write failed. Nothing more is written, but input that has
     /// already arrived is still read.
-    pub(crate) has_failed: bool,
+    has_failed: bool,
+}
+
+/// Why a connection is not read. The first reason holds until it ends; any other that applies by
+/// then pauses the connection again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseReason {
+    /// The proposal queue or another reactor's mailbox is full.
+    NodeFull,
+    /// The client publishes faster than a peer or the message log can absorb.
+    DestinationCongested,
+    /// The next packet must wait, and the connection's packet queue cannot take it.
+    Stalled,
 }
 
 /// The lifecycle phase of a connection.
@@ -107,6 +119,76 @@ pub(crate) enum Phase {
 }
 
 impl Connection {
+    /// The client must send its CONNECT by `deadline`.
+    pub(crate) fn new(
+        listener: usize,
+        socket: Socket,
+        peer: SocketAddr,
+        layers: Option<Box<Layers>>,
+        deadline: MonotonicTime,
+    ) -> Self {
+        Self {
+            // The key is assigned when a reactor adopts the connection.
+            key: ConnectionKey {
+                slot: u32::MAX,
+                generation: 0,
+            },
+            listener: listener as u16,
+            socket,
+            peer,
+            layers,
+            phase: Phase::AwaitingConnect { deadline },
+            input: Vec::new(),
+            output: None,
+            is_dirty: false,
+            may_have_unread: false,
+            pause: None,
+            sequencer: Sequencer::default(),
+            is_half_closed: false,
+            has_failed: false,
+        }
+    }
+
+    /// Only QUIC connections reach the reactor through a bridge.
+    pub(crate) const fn is_quic(&self) -> bool {
+        self.socket.is_bridge()
+    }
+
+    pub(crate) const fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
+    pub(crate) const fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing { .. })
+    }
+
+    /// Whether input is held up by the handling of CONNECT or by backpressure.
+    pub(crate) fn is_input_blocked(&self) -> bool {
+        self.phase.blocks_input() || self.is_paused()
+    }
+
+    /// Whether a packet is waiting, either in the packet queue or because it could not be queued.
+    fn has_waiting_packet(&self) -> bool {
+        self.sequencer.has_queued_packets() || self.pause == Some(PauseReason::Stalled)
+    }
+
+    /// Whether a client that awaits its CONNACK has closed the connection or sent DISCONNECT. If
+    /// its next packet is known to be a PUBLISH, returns false even after a close, so that the
+    /// message is still handled.
+    pub(crate) fn has_hung_up(&self) -> bool {
+        // With layers, the socket's bytes need not be MQTT, so peeking at it would not help.
+        let peeked = match self.input.first() {
+            Some(byte) => Peeked::Byte(*byte),
+            None if self.layers.is_some() => Peeked::Unknown,
+            None => self.socket.peek(),
+        };
+        match peeked {
+            Peeked::Eof | Peeked::Byte(DISCONNECT_HEADER) => true,
+            Peeked::Byte(byte) => self.is_half_closed && byte >> 4 != PUBLISH_TYPE,
+            Peeked::Unknown => self.is_half_closed,
+        }
+    }
+
     /// Whether the client presented a certificate that this node or its proxy has verified.
     pub(crate) fn has_verified_cert(&self) -> bool {
         let layers = self.layers.as_ref();
@@ -122,7 +204,7 @@ impl Connection {
     }
 
     /// Number of bytes waiting to be sent.
-    pub(crate) fn pending_bytes(&self) -> usize {
+    fn pending_bytes(&self) -> usize {
         self.output
             .as_ref()
             .map_or(0, |output| output.pending_bytes())
@@ -142,13 +224,13 @@ impl Connection {
 
 impl Phase {
     /// Temporary value for moving a phase out with `mem::replace`.
-    pub(crate) const PLACEHOLDER: Self = Self::Closing {
+    const PLACEHOLDER: Self = Self::Closing {
         is_write_shut_down: false,
         deadline: MonotonicTime::NEVER,
     };
 
     /// Whether input must wait for a migration, a password check or a claim to finish.
-    pub(crate) fn blocks_input(&self) -> bool {
+    fn blocks_input(&self) -> bool {
         match self {
             Self::Migrating { .. } | Self::Claiming(_) => true,
             Self::Authenticating(authenticating) => authenticating.stage.is_password(),

@@ -255,6 +255,19 @@ impl Outbox for ConnectionOutbox<'_> {
     }
 }
 
+/// The outbox of a session whose client is offline: always full, and discards all packets.
+pub(crate) struct NullOutbox;
+
+impl Outbox for NullOutbox {
+    fn has_room(&self) -> bool {
+        false
+    }
+
+    fn send(&mut self, _: &Packet<'_>) {}
+
+    fn send_message(&mut self, _: &PublishHead<'_>, _: &MessageRef<'_>) {}
+}
+
 #[cfg(test)]
 #[path = "output_memory_tests.rs"]
 mod memory_tests;

@@ -1,38 +1,35 @@
 //! Decides which of a connection's incoming packets must wait for earlier ones, and queues them in
-//! the connection's *backlog*.
+//! the connection's *packet queue*.
 //!
 //! | packet | waits for |
 //! | --- | --- |
 //! | PINGREQ, PUBACK, PUBREC, PUBCOMP | nothing |
-//! | PUBLISH | the backlog; earlier SUBACKs and UNSUBACKs; at QoS 2, the node's lease |
-//! | SUBSCRIBE, UNSUBSCRIBE | the backlog; in a persistent session, earlier PUBACKs and PUBRECs |
+//! | PUBLISH | the queue; earlier SUBACKs and UNSUBACKs; at QoS 2, the node's lease |
+//! | SUBSCRIBE, UNSUBSCRIBE | the queue; in a persistent session, earlier PUBACKs and PUBRECs |
 //! | UNSUBSCRIBE | also the delivery of what the session published to itself |
-//! | any other | the backlog |
+//! | any other | the queue |
 //!
 //! The waits make packets take effect in the order in which the client sent them, even though
 //! subscribing and publishing complete asynchronously. The acknowledgements in the second column
 //! are those that the broker has yet to send. No wait depends on further input from the client, so
 //! pausing reads cannot deadlock.
 //!
-//! The *lease* is the time-limited permission to serve clients that a node gets from the cluster's
-//! leader. A node whose lease may have expired is *fenced*. A *change* is a SUBSCRIBE or
-//! UNSUBSCRIBE.
+//! A *change* is a SUBSCRIBE or UNSUBSCRIBE.
 
 use std::collections::VecDeque;
-use std::mem;
 
 use quorate_mqtt::codec::frame::Frame;
 
-/// Backlog limit per connection. A single packet may exceed it.
+/// Queue limit per connection. A single packet may exceed it.
 const MAX_CONNECTION_BYTES: usize = 256 * 1024;
-/// Limit for all backlogs of a reactor (event-loop thread).
+/// Limit for all packet queues of a reactor (event-loop thread).
 const MAX_REACTOR_BYTES: usize = 32 * 1024 * 1024;
-/// Charged per packet on top of its size, which bounds the work of draining a backlog.
+/// Charged per packet on top of its size, which bounds the work of draining a queue.
 const PACKET_OVERHEAD: usize = 256;
 
-/// Bytes charged to all backlogs of a reactor.
+/// Bytes charged to all packet queues of a reactor.
 #[derive(Debug, Default)]
-pub(crate) struct BacklogBudget(usize);
+pub(crate) struct PacketQueueBudget(usize);
 
 /// State outside the connection that packets may have to wait for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,28 +61,25 @@ impl QueuedPacket {
     }
 }
 
-/// Per-connection queue (the backlog) of packets that were read but cannot be processed yet.
+/// Per-connection queue of packets that were read but cannot be processed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Sequencer {
     /// `None` while empty, to keep idle connections small.
-    backlog: Option<Box<Backlog>>,
+    queue: Option<Box<PacketQueue>>,
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets that are being processed and have not been
-    /// answered yet. Those still in the backlog are counted in `Backlog::changes`.
+    /// answered yet. Those still in the queue are counted in `PacketQueue::changes`.
     pending_changes: u32,
-    /// The client has disconnected. The connection ends once the backlog has drained.
+    /// The client has disconnected. The connection ends once the queue has drained.
     is_closed: bool,
-    /// The connection is ending and its backlog is being *flushed*: queued packets are released in
+    /// The connection is ending and its queue is being *flushed*: queued packets are released in
     /// order, without waiting for acknowledgements or `Barriers`.
     is_flushing: bool,
-    /// Reads are paused at a packet that must wait and could not be queued. The reactor pauses and
-    /// resumes the reads; this flag only records the reason.
-    is_stalled: bool,
 }
 
 #[derive(Debug, Default)]
-struct Backlog {
+struct PacketQueue {
     packets: VecDeque<QueuedPacket>,
-    /// Total `cost` of `packets`, which is also charged to the `BacklogBudget`.
+    /// Total `cost` of `packets`, which is also charged to the `PacketQueueBudget`.
     bytes: usize,
     /// Number of SUBSCRIBE and UNSUBSCRIBE packets in `packets`.
     changes: usize,
@@ -95,7 +89,7 @@ impl Sequencer {
     /// A cheap first check: if it returns false, so would [`Self::must_wait`].
     #[inline]
     pub(crate) const fn may_delay(&self, frame: Frame<'_>, is_fenced: bool) -> bool {
-        self.has_backlog()
+        self.has_queued_packets()
             || self.pending_changes > 0
             || is_fenced
             || frame.is_subscription_change()
@@ -104,10 +98,10 @@ impl Sequencer {
     /// Whether a packet that was just read has to be queued.
     pub(crate) fn must_wait(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         let is_unordered = frame.is_acknowledgement() || frame.is_ping();
-        !is_unordered && (self.has_backlog() || self.is_blocked(frame, barriers))
+        !is_unordered && (self.has_queued_packets() || self.is_blocked(frame, barriers))
     }
 
-    /// Whether the packet would have to wait even at the front of the backlog.
+    /// Whether the packet would have to wait even at the front of the queue.
     fn is_blocked(&self, frame: Frame<'_>, barriers: Barriers) -> bool {
         if frame.is_publish() {
             (self.pending_changes > 0 && !self.is_flushing)
@@ -120,34 +114,25 @@ impl Sequencer {
         }
     }
 
-    /// Whether the backlog starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued or
-    /// unanswered. While the node is fenced, a QoS 0 PUBLISH may overtake such a backlog, because
+    /// Whether the queue starts with a QoS 2 PUBLISH and no SUBSCRIBE or UNSUBSCRIBE is queued or
+    /// unanswered. While the node is fenced, a QoS 0 PUBLISH may overtake such a queue, because
     /// MQTT orders messages only within a QoS level.
     pub(crate) fn waits_only_for_lease(&self) -> bool {
-        self.backlog.as_ref().is_some_and(|backlog| {
-            let front = backlog.packets.front();
+        self.queue.as_ref().is_some_and(|queue| {
+            let front = queue.packets.front();
             self.pending_changes == 0
-                && backlog.changes == 0
+                && queue.changes == 0
                 && front.is_some_and(|packet| packet.frame().is_qos2_publish())
         })
     }
 
     pub(crate) fn has_queued_qos2(&self) -> bool {
-        let mut packets = self.backlog.iter().flat_map(|backlog| &backlog.packets);
+        let mut packets = self.queue.iter().flat_map(|queue| &queue.packets);
         packets.any(|packet| packet.frame().is_qos2_publish())
     }
 
-    pub(crate) const fn is_stalled(&self) -> bool {
-        self.is_stalled
-    }
-
-    pub(crate) const fn has_backlog(&self) -> bool {
-        self.backlog.is_some()
-    }
-
-    /// Whether any packet is waiting, either in the backlog or because it could not be queued.
-    pub(crate) const fn is_waiting(&self) -> bool {
-        self.has_backlog() || self.is_stalled
+    pub(crate) const fn has_queued_packets(&self) -> bool {
+        self.queue.is_some()
     }
 
     /// Records that a SUBSCRIBE or UNSUBSCRIBE has started and awaits its acknowledgement.
@@ -161,18 +146,18 @@ impl Sequencer {
 
     /// Queues a packet. Returns false if there is no room. A DISCONNECT does not count against the
     /// connection's limit, because nothing follows it.
-    pub(crate) fn push(&mut self, frame: Frame<'_>, budget: &mut BacklogBudget) -> bool {
+    pub(crate) fn push(&mut self, frame: Frame<'_>, budget: &mut PacketQueueBudget) -> bool {
         let bytes = cost(frame);
-        let backlog = self.backlog.as_ref();
-        let is_full = backlog.is_some_and(|backlog| backlog.bytes + bytes > MAX_CONNECTION_BYTES);
+        let queue = self.queue.as_ref();
+        let is_full = queue.is_some_and(|queue| queue.bytes + bytes > MAX_CONNECTION_BYTES);
         if (is_full && !frame.is_disconnect()) || budget.0 + bytes > MAX_REACTOR_BYTES {
             return false;
         }
         budget.0 += bytes;
-        let backlog = self.backlog.get_or_insert_default();
-        backlog.bytes += bytes;
-        backlog.changes += usize::from(frame.is_subscription_change());
-        backlog.packets.push_back(QueuedPacket {
+        let queue = self.queue.get_or_insert_default();
+        queue.bytes += bytes;
+        queue.changes += usize::from(frame.is_subscription_change());
+        queue.packets.push_back(QueuedPacket {
             first_byte: frame.first_byte,
             body: frame.body.into(),
         });
@@ -184,20 +169,20 @@ impl Sequencer {
     pub(crate) fn pop(
         &mut self,
         barriers: Barriers,
-        budget: &mut BacklogBudget,
+        budget: &mut PacketQueueBudget,
     ) -> Option<QueuedPacket> {
-        let front = self.backlog.as_ref()?.packets.front()?;
+        let front = self.queue.as_ref()?.packets.front()?;
         if !self.is_flushing && self.is_blocked(front.frame(), barriers) {
             return None;
         }
-        let backlog = self.backlog.as_mut()?;
-        let packet = backlog.packets.pop_front()?;
+        let queue = self.queue.as_mut()?;
+        let packet = queue.packets.pop_front()?;
         let frame = packet.frame();
         budget.0 -= cost(frame);
-        backlog.bytes -= cost(frame);
-        backlog.changes -= usize::from(frame.is_subscription_change());
-        if backlog.packets.is_empty() {
-            self.backlog = None;
+        queue.bytes -= cost(frame);
+        queue.changes -= usize::from(frame.is_subscription_change());
+        if queue.packets.is_empty() {
+            self.queue = None;
         }
         Some(packet)
     }
@@ -205,14 +190,14 @@ impl Sequencer {
     /// Drops the queued packets for which `keep` returns false.
     pub(crate) fn retain(
         &mut self,
-        budget: &mut BacklogBudget,
+        budget: &mut PacketQueueBudget,
         mut keep: impl FnMut(Frame<'_>) -> bool,
     ) {
-        let Some(backlog) = self.backlog.take() else {
+        let Some(queue) = self.queue.take() else {
             return;
         };
-        budget.0 -= backlog.bytes;
-        for packet in &backlog.packets {
+        budget.0 -= queue.bytes;
+        for packet in &queue.packets {
             if keep(packet.frame()) {
                 // Cannot fail, because the packet was within the limits before.
                 self.push(packet.frame(), budget);
@@ -220,24 +205,15 @@ impl Sequencer {
         }
     }
 
-    pub(crate) fn clear(&mut self, budget: &mut BacklogBudget) {
+    pub(crate) fn clear(&mut self, budget: &mut PacketQueueBudget) {
         self.retain(budget, |_| false);
-    }
-
-    pub(crate) const fn stall(&mut self) {
-        self.is_stalled = true;
-    }
-
-    /// Ends a stall. Returns `true` if the connection was stalled.
-    pub(crate) fn unstall(&mut self) -> bool {
-        mem::take(&mut self.is_stalled)
     }
 
     pub(crate) const fn is_closed(&self) -> bool {
         self.is_closed
     }
 
-    /// Records that the client has disconnected. The backlog is kept, so that it can still drain.
+    /// Records that the client has disconnected. The queue is kept, so that it can still drain.
     pub(crate) const fn close(&mut self) {
         self.is_closed = true;
     }
@@ -247,7 +223,7 @@ impl Sequencer {
     }
 }
 
-/// The bytes that a queued packet counts against the backlog limits.
+/// The bytes that a queued packet counts against the queue limits.
 const fn cost(frame: Frame<'_>) -> usize {
     frame.body.len() + PACKET_OVERHEAD
 }
@@ -269,7 +245,7 @@ mod tests {
 
     #[test]
     fn only_acks_and_pings_overtake_a_waiting_publish() {
-        let (mut sequencer, mut budget) = (Sequencer::default(), BacklogBudget::default());
+        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
         let no_barriers = Barriers::default();
         sequencer.begin_change();
         assert!(!sequencer.must_wait(SUBSCRIBE, no_barriers));
@@ -294,8 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn backlog_is_bounded_per_connection_and_per_reactor() {
-        let (mut sequencer, mut budget) = (Sequencer::default(), BacklogBudget::default());
+    fn queue_is_bounded_per_connection_and_per_reactor() {
+        let (mut sequencer, mut budget) = (Sequencer::default(), PacketQueueBudget::default());
         for _ in 0..MAX_CONNECTION_BYTES / PACKET_OVERHEAD {
             assert!(sequencer.push(PUBLISH, &mut budget));
         }
@@ -303,7 +279,7 @@ mod tests {
         assert!(sequencer.push(DISCONNECT, &mut budget));
         sequencer.clear(&mut budget);
         assert_eq!(budget.0, 0);
-        assert!(!sequencer.push(PUBLISH, &mut BacklogBudget(MAX_REACTOR_BYTES)));
-        assert!(!sequencer.has_backlog());
+        assert!(!sequencer.push(PUBLISH, &mut PacketQueueBudget(MAX_REACTOR_BYTES)));
+        assert!(!sequencer.has_queued_packets());
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use quorate_model::ids::Offset;
 
-use crate::persistent_session::ReadState;
-use crate::session_table::SessionKey;
+use crate::ids::SessionKey;
+use crate::session::ReadState;
 
 /// The sessions of one reactor (broker thread) that expect an echo.
 #[derive(Debug, Default)]

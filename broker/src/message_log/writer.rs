@@ -13,12 +13,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use quorate_model::ids::{Epoch, Revision, SessionId};
 use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
 use quorate_model::state::command::Command;
-use quorate_mqtt::message::SessionNumber;
 use quorate_mqtt::session::AckToken;
 
-use crate::peers::PendingAckId;
-use crate::session_addr::ReactorNumber;
-use crate::session_table::SessionKey;
+use crate::ids::{PendingAckId, ReactorNumber, SessionHandle};
 
 /// The size limit of one batch, unless a single message is larger.
 const MAX_BATCH_BYTES: usize = 1024 * 1024;
@@ -35,10 +32,7 @@ pub(crate) enum LogWaiter {
     Message(PendingAckId),
     /// A PUBREL that waits for its PUBCOMP.
     Release {
-        /// The session's key in its reactor's table. Keys are reused after a session ends.
-        session: SessionKey,
-        /// Never reused, so it shows whether `session` still refers to the same session.
-        session_number: SessionNumber,
+        session: SessionHandle,
         /// Identifies the PUBREL to answer.
         ack_token: AckToken,
     },

@@ -24,9 +24,9 @@ pub(crate) struct ReceivedBatch {
 #[derive(Debug)]
 pub(crate) struct BatchKey {
     pub(crate) receiver: Arc<PeerReceiver>,
-    pub(super) link_id: u64,
-    pub(super) lane: u8,
-    pub(super) seq: u64,
+    pub(crate) link_id: u64,
+    pub(crate) lane: u8,
+    pub(crate) seq: u64,
 }
 
 /// Tracks which of a peer's batches have been received and acknowledged.
@@ -48,7 +48,7 @@ struct State {
 
 /// How an incoming batch relates to those already received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BatchStatus {
+pub(crate) enum BatchStatus {
     New,
     /// Already received.
     Duplicate,
@@ -59,7 +59,7 @@ pub(super) enum BatchStatus {
 }
 
 impl PeerReceiver {
-    pub(super) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId) -> Self {
         Self {
             node,
             state: Mutex::default(),
@@ -67,7 +67,7 @@ impl PeerReceiver {
     }
 
     /// Starts or resumes a link. A higher ID resets the state; a lower one is ignored.
-    pub(super) fn open(&self, link_id: u64) {
+    pub(crate) fn open(&self, link_id: u64) {
         let mut state = self.lock();
         if state.link_id < link_id {
             *state = State {
@@ -79,14 +79,14 @@ impl PeerReceiver {
 
     /// The highest acknowledged sequence number in each lane, which tells the peer what to resend
     /// after a reconnect.
-    pub(super) fn acks(&self) -> BatchAcks {
+    pub(crate) fn acks(&self) -> BatchAcks {
         self.lock().acks.clone()
     }
 
     /// Calls `deliver` if the batch is the next one in its lane. After a reconnect, the old
     /// connection may still be read while the new one resends the same batches, so `deliver` runs
     /// under the lock to keep the order.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &self,
         link_id: u64,
         lane: u8,
@@ -116,7 +116,7 @@ impl PeerReceiver {
     }
 
     /// Records that the batch's messages have been delivered to the local sessions.
-    pub(super) fn ack(&self, link_id: u64, lane: u8, seq: u64) {
+    pub(crate) fn ack(&self, link_id: u64, lane: u8, seq: u64) {
         let mut state = self.lock();
         if state.link_id == link_id {
             state.acks.record(link_id, lane, seq);

@@ -16,7 +16,7 @@ use quorate_model::ids::Origin;
 use tokio::sync::Notify;
 
 use super::batch::{BatchAcks, BatchWriter, Frame, HEADER_BYTES};
-use crate::session_addr::ReactorNumber;
+use crate::ids::{PendingAckId, ReactorNumber};
 
 /// Once this much is unacknowledged, clients that publish to the peer are paused.
 const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
@@ -25,15 +25,6 @@ const CONGESTION_BYTES: usize = 8 * 1024 * 1024;
 const FULL_BYTES: usize = 256 * 1024 * 1024;
 /// No further batch is added to a write once it has reached this size.
 const MAX_SEND_BYTES: usize = 256 * 1024;
-
-/// Identifies a client's publish whose PUBACK or PUBREC is held back, for example until a peer has
-/// acknowledged the message. `index` is its slot in the sending reactor's table of such publishes,
-/// and `generation` distinguishes successive uses of that slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PendingAckId {
-    pub(crate) index: u32,
-    pub(crate) generation: u32,
-}
 
 /// The backpressure level of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,10 +74,10 @@ pub(crate) struct PeerSender {
     /// The destination node and its incarnation.
     pub(crate) peer: Origin,
     /// Higher than the ID of any earlier link of this node.
-    pub(super) link_id: u64,
+    pub(crate) link_id: u64,
     state: Mutex<State>,
     /// Notified when there is something to send or the link is closed.
-    pub(super) changed: Notify,
+    pub(crate) changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -165,13 +156,13 @@ impl PeerSender {
 
     /// Queues an ack for a batch that the peer sent on its own link. `link_id` identifies that
     /// link, not this one.
-    pub(super) fn queue_ack(&self, link_id: u64, lane: u8, seq: u64) {
+    pub(crate) fn queue_ack(&self, link_id: u64, lane: u8, seq: u64) {
         self.lock().outgoing_acks.record(link_id, lane, seq);
         self.changed.notify_one();
     }
 
     /// Requeues acks that may have been lost when a connection failed.
-    pub(super) fn queue_acks(&self, acks: &BatchAcks) {
+    pub(crate) fn queue_acks(&self, acks: &BatchAcks) {
         for (lane, seq) in &acks.lanes {
             self.queue_ack(acks.link_id, *lane, *seq);
         }
@@ -179,7 +170,7 @@ impl PeerSender {
 
     /// Makes the next `take_probe_due` return true. Called when the peer cannot reach this node
     /// directly.
-    pub(super) fn mark_suspect(&self) {
+    pub(crate) fn mark_suspect(&self) {
         self.lock().is_suspect = true;
     }
 
@@ -187,7 +178,7 @@ impl PeerSender {
     /// alive. A probe is due if the peer was marked suspect, or if batches are in flight and no ack
     /// has arrived since the previous call. Called periodically; each call clears `is_suspect` and
     /// `made_progress`.
-    pub(super) fn take_probe_due(&self) -> bool {
+    pub(crate) fn take_probe_due(&self) -> bool {
         let mut state = self.lock();
         let made_progress = mem::take(&mut state.made_progress);
         let mut lanes = state.lanes.values();
@@ -196,21 +187,21 @@ impl PeerSender {
     }
 
     /// Marks all unacknowledged batches as unsent, to resend them on a new connection.
-    pub(super) fn rewind(&self) {
+    pub(crate) fn rewind(&self) {
         for lane in self.lock().lanes.values_mut() {
             lane.sent = 0;
         }
     }
 
     /// Returns whether any ack or batch is waiting to be sent.
-    pub(super) fn has_unsent(&self) -> bool {
+    pub(crate) fn has_unsent(&self) -> bool {
         let state = self.lock();
         let mut lanes = state.lanes.values();
         !state.outgoing_acks.lanes.is_empty() || lanes.any(|lane| lane.sent < lane.batches.len())
     }
 
     /// Appends the next frames to send, if any, to `frames`.
-    pub(super) fn take_frames(&self, frames: &mut Vec<Bytes>) {
+    pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) {
         let mut state = self.lock();
         let acks = mem::take(&mut state.outgoing_acks);
         if !acks.lanes.is_empty() {
@@ -229,7 +220,7 @@ impl PeerSender {
     }
 
     /// Handles the peer's cumulative acks: frees the batches and returns their waiters.
-    pub(super) fn handle_acks(&self, acks: &BatchAcks) -> PeerEvents {
+    pub(crate) fn handle_acks(&self, acks: &BatchAcks) -> PeerEvents {
         let mut events = PeerEvents::default();
         if acks.link_id != self.link_id {
             // The acks are for an earlier link.
@@ -266,7 +257,7 @@ impl PeerSender {
     }
 
     /// Records that the peer could not be reached directly.
-    pub(super) fn mark_unreachable(&self) -> PeerEvents {
+    pub(crate) fn mark_unreachable(&self) -> PeerEvents {
         let mut state = self.lock();
         let previous_load = state.load();
         state.is_unreachable = true;
@@ -278,7 +269,7 @@ impl PeerSender {
 
     /// Closes the link, because the cluster has marked the peer down, and returns the
     /// unacknowledged batches.
-    pub(super) fn close(&self) -> PeerEvents {
+    pub(crate) fn close(&self) -> PeerEvents {
         let mut events = PeerEvents::default();
         {
             let mut state = self.lock();
@@ -299,11 +290,11 @@ impl PeerSender {
     }
 
     /// Returns whether the peer has acknowledged all batches.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lock().bytes == 0
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.lock().is_closed
     }
 

@@ -18,7 +18,7 @@ use super::accept::{AcceptState, ConnectionPermit, serve};
 use super::bridge::propagate_panic;
 use super::config::server_config;
 use crate::shared::Shared;
-use crate::token_bucket::TokenBucket;
+use crate::util::TokenBucket;
 
 /// Limit on each wait during shutdown: for connections to flush their output, then for the endpoint
 /// to become idle.

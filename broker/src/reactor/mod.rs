@@ -1,7 +1,7 @@
 //! The reactor: a broker thread whose event loop serves its own MQTT connections and sessions.
 //!
 //! One iteration of the loop is a *turn*. A turn handles all input before it writes, so that socket
-//! writes and *proposals* (commands for the Raft-replicated cluster state) are batched:
+//! writes and proposals are batched:
 //!
 //! ```text
 //! poll --> read, decode, session, route --> output buffers --> propose, forward, write
@@ -9,233 +9,92 @@
 //!   `--------------------------------------------------------------------'
 //! ```
 //!
-//! A session never leaves its reactor. Reactors interact only through their mailboxes (event
-//! queues) and `Shared`, which holds the *router* (the node's subscription table), the proposal
-//! queue, the links to *peers* (other nodes) and the *message log*, the replicated store of
-//! messages for persistent sessions.
-//!
-//! To serve a client, a node *claims* its client ID in the cluster state. A claim's *epoch* is the
-//! Raft index at which it committed, and the claim with the highest epoch wins.
-//!
-//! `impl Reactor` is split by subject:
-//!
-//! - Event loop: `events`, `poll_timeout`, `proposal_results`, `session_output`.
-//! - Socket I/O: `accept`, `migrate`, `read`, `write`, `layered_io`, `partial_packets`,
-//!   `packet_backlog`, `close`.
-//! - CONNECT: `connect`, `authenticate`, `reauthenticate`, `refuse`, `bans`.
-//! - PUBLISH: `publish`, `dispatch` (to other reactors), `forward` and `receive` (to and from
-//!   peers), `pending_acks`, `wills`.
-//! - Subscriptions: `subscribe`, `unsubscribe`, `pending_subscriptions`.
-//! - Retained messages: `retained_replay`, `retained_quota`, `late_subscribers`.
-//! - Persistent sessions: `session_claim`, `log_append`, `log_read`, `resume`, `checkpoint`,
-//!   `shared_groups`.
-//! - Cluster and admin API: `resync`, `describe`.
+//! The reactor owns the components and passes each input to the handler that it concerns. It is the
+//! only place that sees them all, so it also runs their [`Effect`]s, and it holds the loops that
+//! must stop between two items to do so. A session never leaves its reactor; reactors interact only
+//! through their mailboxes and the parts in [`Shared`].
 
-mod accept;
-mod authenticate;
-mod bans;
-mod checkpoint;
-mod clock;
-mod close;
-mod connect;
-mod describe;
-mod dispatch;
-mod events;
-mod forward;
-mod late_subscribers;
-mod layered_io;
-mod log_append;
-mod log_read;
-mod migrate;
-mod null_outbox;
-mod packet_backlog;
-mod partial_packets;
-mod pending_acks;
-mod pending_subscriptions;
-mod poll_timeout;
-mod proposal_results;
-mod publish;
-mod read;
-mod reauthenticate;
-mod receive;
-mod refuse;
-mod resume;
-mod resync;
-mod retained_quota;
-mod retained_replay;
-mod session_claim;
-mod session_output;
-mod shared_groups;
-mod subscribe;
-mod unsubscribe;
-mod wills;
-mod write;
-
-use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{io, mem};
 
-pub(crate) use accept::ListenerSocket;
-pub(crate) use clock::Clock;
-use dispatch::DispatchBuffers;
-use forward::Forwarding;
-pub(crate) use log_append::AppendSlot;
-use log_read::LogState;
-pub(crate) use log_read::{LogStamp, LoggedMessage};
 use mio::{Events, Poll, Token};
-use null_outbox::NullOutbox;
-use pending_acks::PendingAcks;
-use pending_subscriptions::{PendingSubscribes, PendingUnsubscribe, RepeatedRequests};
-use quorate_model::ids::Epoch;
+use quorate_model::ids::{Epoch, Revision};
+use quorate_model::message_log::Assignment;
 use quorate_model::session::client_id::ClientId;
-use quorate_model::state::command::Command;
-use quorate_mqtt::message::SessionNumber;
-use quorate_mqtt::session::{Context, Input, Output as SessionOutput};
+use quorate_model::state::notice::Notice;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::codec::decode;
+use quorate_mqtt::codec::frame::Frame;
+use quorate_mqtt::message::MessageRef;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input, Output};
 use quorate_mqtt::time::MonotonicTime;
-use resync::RetryItem;
-use retained_replay::MAX_SCANNED_TOPICS_PER_TURN;
-use shared_groups::GroupConsumers;
-pub(crate) use unsubscribe::Unsubscription;
-use wills::DeferredRelease;
-pub(crate) use wills::DueWill;
 
-use crate::connection::{
-    BacklogBudget, Connection, ConnectionKey, ConnectionOutbox, OutputPool, Phase,
+use crate::cluster::NOTICE_TIMEOUT;
+use crate::connect::{self, ClaimHandler, HandshakeHandler, Handshakes, WaitingClaims};
+use crate::connection::{Connections, PauseReason, Received, key_for_token};
+use crate::delivery::{self, DeliveryHandler, LocalDelivery};
+use crate::forwarding::{ForwardHandler, Forwarder};
+use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
+use crate::ingress::{AcceptHandler, Acceptor, ListenerSocket, Next, PacketHandler};
+use crate::mailbox::{Dispatch, ReactorEvent, Recipient};
+use crate::message_log::TailBatch;
+use crate::ownership::{self, LifecycleHandler, Ownership, OwnershipHandler, Releases};
+use crate::peers::{ReceivedBatch, read_messages};
+use crate::persistent::{
+    AppendHandler, Appender, CheckpointHandler, Checkpoints, GroupConsumers, GroupHandler,
+    LogReader, ReadHandler,
 };
-use crate::deadlines::Deadlines;
-use crate::metrics::LocalCounters;
-use crate::partial_packets::{PRE_CONNECT_LIMIT_BYTES, PartialPacketBudget};
-use crate::peers::NOTICE_TIMEOUT;
-use crate::proposals::Continuation;
-use crate::routing::{Recipients, Router, RouterCache};
-use crate::session_addr::{ReactorNumber, SessionAddr};
-use crate::session_table::{SessionKey, SessionTable};
+use crate::proposals::{Continuation, ProposalResult};
+use crate::publish::{PublishHandler, Publishes};
+use crate::retained::{ReplayHandler, Replays};
+use crate::session::Sessions;
 use crate::shared::Shared;
-use crate::slab::Slab;
+use crate::subscribe::{SubscribeHandler, Subscriptions};
+use crate::turn::{Effect, Timer, Turn};
+use crate::util::handler;
 
 /// Poll token of the mailbox's waker.
 pub(crate) const WAKER: Token = Token(usize::MAX);
-/// Poll tokens below this value identify listeners; the rest identify connections.
-const FIRST_CONNECTION_TOKEN: usize = 1 << 16;
 const MAX_EVENTS_PER_POLL: usize = 1024;
 /// Non-blocking polls made before writing, so that input arriving meanwhile shares the writes.
 const EXTRA_POLLS_PER_TURN: usize = 2;
-/// Size of the read buffer, which limits a single read from one connection.
-const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// An output buffer of this size is written without waiting for the end of the turn.
-const EARLY_FLUSH_BYTES: usize = 64 * 1024;
+/// How often to poll for conditions that have no wake-up, such as progress during shutdown.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a reactor without connections waits for the other conditions in `is_finished`, counted
+/// from when it started to drain.
+const MAX_DRAIN_WAIT_MS: u64 = 1_000;
 
-/// The state of one broker thread.
+/// The components are listed from the lowest layer up.
 pub(crate) struct Reactor {
-    number: ReactorNumber,
     poll: Poll,
     shared: Arc<Shared>,
-    listeners: Vec<ListenerSocket>,
-    connections: Slab<Connection>,
-    /// Generation of the next `ConnectionKey`, which distinguishes reuses of a slab slot.
-    next_generation: u32,
-    /// CONNECT packets received so far; orders competing connections of one client.
-    connect_count: u64,
-    /// Round-robin position for spreading handshakes over the reactors.
-    last_assigned_reactor: usize,
-    /// Limits the memory for partly received packets of clients that have not completed CONNECT.
-    pre_connect_budget: PartialPacketBudget,
-    /// Limits the memory for partly received packets of connected clients.
-    connected_budget: PartialPacketBudget,
-    sessions: SessionTable,
-    /// This reactor's cache of the router's recent topic lookups.
-    router_cache: RouterCache,
-    /// The pending timers.
-    deadlines: Deadlines,
-    /// SUBSCRIBE packets that have not been acknowledged yet.
-    pending_subscribes: PendingSubscribes,
-    /// UNSUBSCRIBE packets that have not been acknowledged yet.
-    pending_unsubscribes: Slab<PendingUnsubscribe>,
-    /// Subscriptions that were requested again while the cluster was still registering their topic
-    /// filter. If the earlier request fails, it must not remove them.
-    repeated_requests: RepeatedRequests,
-    /// Messages buffered for other reactors.
-    outgoing: DispatchBuffers,
-    /// Messages buffered for peers, and the publishers paused by congested peers.
-    forwarding: Forwarding,
-    /// Publishes that wait for peers or the message log before they can be acknowledged.
-    pending_acks: PendingAcks,
-    /// This reactor's progress in reading the message log, and its sessions' pending checkpoints.
-    log: LogState,
-    /// The shared subscriptions for which this reactor reads the message log.
+    turn: Turn,
+    connections: Connections,
+    sessions: Sessions,
+    delivery: LocalDelivery,
+    forwarder: Forwarder,
+    replays: Replays,
+    appender: Appender,
+    checkpoints: Checkpoints,
+    log_reader: LogReader,
     groups: GroupConsumers,
-    /// Clients recently claimed by other nodes, each with the epoch of that claim. Used to detect
-    /// that one of this node's claims was superseded before its reply arrived.
-    recent_takeovers: VecDeque<(ClientId, Epoch)>,
-    /// Commands to propose again when the retry timer fires. Most belong to a *resync*, which
-    /// registers this node's clients and topic filters with the cluster again.
-    resync_retries: Vec<RetryItem>,
-    /// Commands that publish a will or give up a claim, held back while a resync claims the client
-    /// ID again, because they must carry the new claim's epoch.
-    deferred_releases: Vec<DeferredRelease>,
-    /// This node's lease (its time-limited permission from the leader to serve clients) may have
-    /// expired, so other nodes may own its clients. No publish is acknowledged while this is set.
-    is_fenced: bool,
-    /// Metric increments, added to the shared metrics at the end of each turn.
-    counters: LocalCounters,
-    /// The time of the latest poll.
-    now: MonotonicTime,
-    /// Connections with output to write.
-    dirty: Vec<ConnectionKey>,
-    /// Some output buffer has reached `EARLY_FLUSH_BYTES`.
-    needs_early_flush: bool,
-    /// Connections whose socket may hold unread data; read again after the next poll.
-    readable: Vec<ConnectionKey>,
-    /// Connections that are not read because the proposal queue or another reactor's mailbox is
-    /// full.
-    paused: Vec<ConnectionKey>,
-    /// Connections whose *backlog* may be able to proceed. A backlog holds received packets that
-    /// wait for an earlier one to complete, such as a PUBLISH behind an unacknowledged SUBSCRIBE.
-    woken_backlogs: Vec<ConnectionKey>,
-    /// Bytes held in the backlogs of all of this reactor's connections.
-    backlog_budget: BacklogBudget,
-    /// Whether the packet being handled has led to a proposal. A full proposal queue pauses a
-    /// connected client only if that client adds to the queue.
-    has_proposed: Cell<bool>,
-    /// Connections to move, at the end of the turn, to the reactor that their client ID hashes to.
-    migrating: Vec<(ConnectionKey, ReactorNumber)>,
-    /// Sessions whose *replay* (sending the retained messages for a new subscription) waits for
-    /// `retained_scan_budget`. Here and below, the `SessionNumber`, which is never reused, shows
-    /// whether the key still refers to the same session.
-    scheduled_replays: VecDeque<(SessionKey, SessionNumber)>,
-    /// Sessions whose replay waits for a retained message to appear in this node's copy of the
-    /// cluster state, keyed by that message's sequence number in
-    /// [`PendingRetained`](crate::pending_retained::PendingRetained).
-    blocked_replays: BTreeMap<u64, Vec<(SessionKey, SessionNumber)>>,
-    /// Number of retained topics that may still be scanned in this turn.
-    retained_scan_budget: usize,
-    /// Sessions that dropped a QoS 1 or 2 message because their queue was full. Their clients are
-    /// disconnected, so that they notice the loss.
-    overflowed: Vec<(SessionKey, SessionNumber)>,
-    scratch: Scratch,
-    /// The broker is shutting down, and this reactor is disconnecting its clients.
-    is_draining: bool,
+    publishes: Publishes,
+    subscriptions: Subscriptions,
+    releases: Releases,
+    ownership: Ownership,
+    handshakes: Handshakes,
+    claims: WaitingClaims,
+    acceptor: Acceptor,
+    /// Messages from the log that are held back while this node is fenced, because other nodes may
+    /// own their sessions by now.
+    withheld_events: Vec<ReactorEvent>,
     /// When this reactor began to disconnect its clients for shutdown.
     drain_started_at: MonotonicTime,
-}
-
-/// Buffers reused across turns to avoid allocation.
-#[derive(Default)]
-struct Scratch {
-    /// The buffer for socket reads.
-    input: Vec<u8>,
-    /// Input after TLS decryption.
-    plaintext: Vec<u8>,
-    /// The subscribers that match the message being routed.
-    recipients: Recipients,
-    /// The encoded MQTT 5 properties of the PUBLISH being handled.
-    properties: Vec<u8>,
-    /// Spare output buffers. A connection holds one only while it has something to send.
-    outputs: OutputPool,
 }
 
 impl Reactor {
@@ -245,66 +104,41 @@ impl Reactor {
         shared: Arc<Shared>,
         listeners: Vec<ListenerSocket>,
     ) -> io::Result<Self> {
-        let mut reactor = Self {
-            number,
-            poll,
-            router_cache: Router::new_cache(),
-            outgoing: DispatchBuffers::new(shared.mailboxes.len()),
-            forwarding: Forwarding::new(),
-            pending_acks: PendingAcks::default(),
-            log: LogState::default(),
+        let config = &shared.config;
+        Ok(Self {
+            turn: Turn::new(number, shared.clock.now(), Arc::clone(&shared.proposals)),
+            connections: Connections::new(
+                poll.registry().try_clone()?,
+                config,
+                Arc::clone(&shared.listeners),
+                &shared.partial_packets,
+                Arc::clone(&shared.metrics),
+            ),
+            sessions: Sessions::new(config.hash_seed, config.limits.clone()),
+            delivery: LocalDelivery::new(number, shared.mailboxes.len()),
+            forwarder: Forwarder::new(),
+            replays: Replays::default(),
+            appender: Appender::default(),
+            checkpoints: Checkpoints::default(),
+            log_reader: LogReader::default(),
             groups: GroupConsumers::default(),
-            recent_takeovers: VecDeque::new(),
-            resync_retries: Vec::new(),
-            deferred_releases: Vec::new(),
-            is_fenced: false,
-            now: shared.clock.now(),
-            sessions: SessionTable::new(shared.config.hash_seed),
-            pre_connect_budget: PartialPacketBudget::new(
-                PRE_CONNECT_LIMIT_BYTES,
-                Arc::clone(&shared.pre_connect_partial_bytes),
-            ),
-            connected_budget: PartialPacketBudget::new(
-                shared.config.max_partial_packet_bytes,
-                Arc::clone(&shared.connected_partial_bytes),
-            ),
-            shared,
-            listeners,
-            connections: Slab::new(),
-            next_generation: 0,
-            connect_count: 0,
-            last_assigned_reactor: 0,
-            deadlines: Deadlines::default(),
-            pending_subscribes: PendingSubscribes::new(),
-            pending_unsubscribes: Slab::new(),
-            repeated_requests: RepeatedRequests::default(),
-            counters: LocalCounters::default(),
-            dirty: Vec::new(),
-            needs_early_flush: false,
-            readable: Vec::new(),
-            paused: Vec::new(),
-            woken_backlogs: Vec::new(),
-            backlog_budget: BacklogBudget::default(),
-            has_proposed: Cell::new(false),
-            migrating: Vec::new(),
-            scheduled_replays: VecDeque::new(),
-            blocked_replays: BTreeMap::new(),
-            retained_scan_budget: 0,
-            overflowed: Vec::new(),
-            scratch: Scratch {
-                input: vec![0; READ_BUFFER_BYTES],
-                ..Scratch::default()
-            },
-            is_draining: false,
+            publishes: Publishes::new(),
+            subscriptions: Subscriptions::default(),
+            releases: Releases::default(),
+            ownership: Ownership::default(),
+            handshakes: Handshakes::default(),
+            claims: WaitingClaims::default(),
+            acceptor: Acceptor::new(listeners, poll.registry())?,
+            withheld_events: Vec::new(),
             drain_started_at: MonotonicTime::NEVER,
-        };
-        reactor.register_listeners()?;
-        Ok(reactor)
+            poll,
+            shared,
+        })
     }
 
     pub(crate) fn spawn(self) -> io::Result<JoinHandle<io::Result<()>>> {
         std::thread::Builder::new()
-            .name(format!("reactor-{}", self.number.index()))
+            .name(format!("reactor-{}", self.turn.reactor().index()))
             .spawn(move || self.run())
     }
 
@@ -312,14 +146,14 @@ impl Reactor {
     fn run(mut self) -> io::Result<()> {
         let mut events = Events::with_capacity(MAX_EVENTS_PER_POLL);
         while !self.is_finished() {
-            let was_draining = self.is_draining;
+            let was_draining = self.turn.is_draining();
             self.turn(&mut events, self.poll_timeout())?;
-            if self.is_draining && !was_draining {
+            if self.turn.is_draining() && !was_draining {
                 // This turn handled the shutdown request. Tell the other reactors: each waits for
                 // the rest to get this far before it exits, because they may still send it
                 // messages.
-                self.shared.drained_reactors.fetch_add(1, Ordering::SeqCst);
-                self.drain_started_at = self.now;
+                self.shared.mailboxes.mark_drained();
+                self.drain_started_at = self.turn.now();
             }
         }
         self.shared.metrics.reactors.fetch_sub(1, Ordering::Relaxed);
@@ -333,7 +167,7 @@ impl Reactor {
         timeout: Option<Duration>,
     ) -> io::Result<()> {
         self.poll(events, timeout)?;
-        self.retained_scan_budget = MAX_SCANNED_TOPICS_PER_TURN;
+        self.replays.start_turn();
         self.handle_events(events);
         for _ in 0..EXTRA_POLLS_PER_TURN {
             self.poll(events, Some(Duration::ZERO))?;
@@ -343,28 +177,27 @@ impl Reactor {
             self.handle_events(events);
         }
         self.run_expired_timers();
-        self.continue_scheduled_replays();
-        self.drain_woken_backlogs();
-        self.disconnect_overflowed();
-        // A checkpoint commits a persistent session's progress to the cluster state. Urgent ones
-        // cannot wait for the checkpoint timer.
-        self.run_urgent_checkpoints();
-        // Send what the turn has queued for the cluster state, the message log, other reactors,
-        // peers and clients, in that order.
-        self.shared.propose();
-        self.shared.write_log();
-        self.flush_dispatches();
-        self.send_peer_batches();
-        self.flush_outputs();
+        self.replay_handler().advance_scheduled();
+        for key in self.connections.take_woken() {
+            self.drain_packet_queue(key);
+        }
+        let overflowed = self.delivery.take_overflowed();
+        self.disconnect_each(overflowed, DisconnectReason::new(ReasonCode::QuotaExceeded));
+        self.checkpoint_handler().run_urgent();
+        self.send_queued();
+        while let Some(dirty) = self.connections.take_dirty() {
+            dirty.into_iter().for_each(|key| self.write(key));
+        }
         // Writing may have closed connections, which can queue more commands and messages.
-        self.shared.propose();
-        self.shared.write_log();
-        self.flush_dispatches();
-        self.send_peer_batches();
-        // Read the message log for the sessions that have fallen behind it.
-        self.start_catch_up_reads();
-        self.migrate_connections();
-        self.counters.flush_to(&self.shared.metrics);
+        self.send_queued();
+        self.log_reader
+            .start_catch_up_reads(self.turn.reactor(), &self.shared);
+        // Connections move last, when nothing else refers to them.
+        self.connections.migrate(|owner, connection| {
+            let event = ReactorEvent::MigratedConnection(Box::new(connection));
+            self.shared.mailboxes[owner.index()].push(event);
+        });
+        self.turn.counters().flush_to(&self.shared.metrics);
         Ok(())
     }
 
@@ -378,12 +211,45 @@ impl Reactor {
         }
     }
 
+    /// Returns `None` to block until an event arrives.
+    fn poll_timeout(&self) -> Option<Duration> {
+        if self.connections.has_pending_input() || self.replays.has_scheduled() {
+            return Some(Duration::ZERO);
+        }
+        let now = self.shared.clock.now();
+        let next_timer = self.turn.next_deadline();
+        let next_timer =
+            next_timer.map(|deadline| Duration::from_millis(now.millis_until(deadline)));
+        // No event signals that the other reactors have drained, or that a replay is unblocked.
+        let must_poll = self.turn.is_draining() || self.replays.has_blocked();
+        next_timer
+            .into_iter()
+            .chain(must_poll.then_some(POLL_INTERVAL))
+            .min()
+    }
+
+    /// Whether the event loop can exit: all connections are closed, persistent sessions have been
+    /// marked offline, and no other reactor can still put a shared-subscription message into this
+    /// one's mailbox.
+    fn is_finished(&self) -> bool {
+        if !self.turn.is_draining() || !self.connections.is_empty() {
+            return false;
+        }
+        let mailboxes = &self.shared.mailboxes;
+        let is_idle = mailboxes.are_all_drained()
+            && mailboxes[self.turn.reactor().index()].is_empty()
+            && !self.sessions.is_any_going_offline();
+        // The timeout covers a reactor that has panicked and so never drains.
+        is_idle || self.turn.now() >= self.drain_started_at.plus_millis(MAX_DRAIN_WAIT_MS)
+    }
+
     fn handle_events(&mut self, events: &Events) {
-        let previous_poll = std::mem::replace(&mut self.now, self.shared.clock.now());
-        if !self.is_fenced && !self.shared.has_lease_at(self.now) {
+        let (previous_poll, now) = (self.turn.now(), self.shared.clock.now());
+        self.turn.set_now(now);
+        if !self.turn.is_fenced() && !self.shared.lease.is_valid_at(now) {
             self.set_fenced(true);
         }
-        if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= self.now {
+        if previous_poll.plus_millis(NOTICE_TIMEOUT.as_millis() as u64) <= now {
             // When another node claims a client, a notice in the mailbox tells this reactor to end
             // the session, and the takeover waits at most `NOTICE_TIMEOUT` for that. The thread may
             // have stalled for that long, so its clients may be on other nodes by now. Handle the
@@ -391,112 +257,775 @@ impl Reactor {
             self.drain_mailbox();
         }
         for event in events {
-            self.on_io_event(event);
+            if event.token() == WAKER {
+                self.drain_mailbox();
+            } else if let Some(key) = key_for_token(event.token()) {
+                if self.connections.on_event(key, event, &mut self.turn) {
+                    self.read(key);
+                }
+            } else {
+                self.accept_handler().accept(event.token().0);
+            }
         }
-        for key in std::mem::take(&mut self.readable) {
+        for key in self.connections.take_readable() {
             self.read(key);
         }
     }
 
-    fn on_io_event(&mut self, event: &mio::event::Event) {
-        match event.token() {
-            WAKER => self.drain_mailbox(),
-            Token(listener) if listener < FIRST_CONNECTION_TOKEN => self.accept(listener),
-            token => {
-                let key = key_for_token(token);
-                let Some(connection) = self.connection(key) else {
-                    return;
-                };
-                connection.is_half_closed |= event.is_read_closed();
-                if connection.is_paused && (event.is_error() || event.is_write_closed()) {
-                    // A paused connection is not read, so no read would report the error.
-                    return self.on_socket_error(key);
+    // From the socket to the handler of a packet.
+
+    /// Reads once from the connection and handles all complete packets.
+    fn read(&mut self, key: ConnectionKey) {
+        if self.packet_handler().pause_if_full(key) {
+            return;
+        }
+        let mut buffers = self.connections.take_read_buffers();
+        if let Some(received) = self.connections.read(key, &mut buffers, &mut self.turn) {
+            self.handle_input(key, received);
+        }
+        self.connections.recycle_read_buffers(buffers);
+        self.settle();
+    }
+
+    fn resume_reads(&mut self, key: ConnectionKey) {
+        if let Some(received) = self.connections.take_buffered_input(key, self.turn.now()) {
+            self.handle_input(key, received);
+        }
+    }
+
+    fn handle_input(&mut self, key: ConnectionKey, received: Received<'_>) {
+        let (bytes, mut consumed) = (received.bytes(), 0);
+        while consumed < bytes.len() {
+            match self.packet_handler().next(key, &bytes[consumed..]) {
+                Next::Packet { frame, len } => {
+                    self.handle_packet(key, frame);
+                    consumed += len;
                 }
-                if event.is_writable() {
-                    self.mark_dirty(key);
-                }
-                if event.is_readable() || event.is_read_closed() || event.is_error() {
-                    self.read(key);
+                Next::Skip(len) => consumed += len,
+                Next::Wait => break,
+                Next::Malformed(error) => {
+                    self.handshake_handler().on_decode_error(key, error);
+                    self.run_effects();
+                    consumed = bytes.len();
                 }
             }
         }
+        let evicted = self.packet_handler().finish(key, received, consumed);
+        self.disconnect_each(evicted, DisconnectReason::new(ReasonCode::QuotaExceeded));
+        self.run_effects();
     }
 
-    /// Queues a command for the cluster; `Shared::propose` sends the queue later in the turn. The
-    /// reply is handled according to `continuation`.
-    fn propose(&self, command: Command, continuation: Continuation) {
-        self.has_proposed.set(true);
-        self.shared
-            .proposals
-            .add(command, self.number, continuation);
-    }
-
-    /// Returns the address that identifies one of this reactor's sessions throughout the node.
-    const fn session_addr(&self, session: SessionKey) -> SessionAddr {
-        SessionAddr {
-            reactor: self.number,
-            session,
-        }
-    }
-
-    /// Returns `None` if the connection has closed, even if its slot has been reused.
-    fn connection(&mut self, key: ConnectionKey) -> Option<&mut Connection> {
-        let connection = self.connections.get_mut(key.slot)?;
-        (connection.key == key).then_some(connection)
-    }
-
-    /// Feeds an input to a session's state machine. Packets that the session sends go to its
-    /// connection, if it has one. The returned output is the action that the reactor must take
-    /// next; the caller normally passes it to `on_session_output`.
+    /// Handles a packet, and applies backpressure if it added to a full proposal queue.
     #[inline]
-    fn drive_session<'a>(&mut self, key: SessionKey, input: Input<'a>) -> SessionOutput<'a> {
-        let entry = &mut self.sessions[key];
-        let context = Context {
-            now: self.now,
-            limits: &self.shared.config.limits,
-        };
-        let connection = entry.connection;
-        let Some(connection) = connection.and_then(|key| self.connections.get_mut(key.slot)) else {
-            return entry.session.handle(context, input, &mut NullOutbox);
-        };
-        let mut outbox = ConnectionOutbox {
-            version: entry.session.negotiated().version,
-            max_packet_bytes: entry.session.negotiated().max_packet_bytes,
-            output: &mut connection.output,
-            pool: &mut self.scratch.outputs,
-        };
-        let output = entry.session.handle(context, input, &mut outbox);
-        if let Some(buffer) = &connection.output {
-            self.needs_early_flush |= buffer.pending_bytes() >= EARLY_FLUSH_BYTES;
-            if !connection.is_dirty {
-                connection.is_dirty = true;
-                self.dirty.push(connection.key);
-            }
+    fn handle_packet(&mut self, key: ConnectionKey, frame: Frame<'_>) {
+        self.turn.take_has_proposed();
+        let session = self.connections.session(key);
+        match session {
+            Some(session) => self.handle_session_packet(key, session, frame),
+            None => self.handshake_handler().on_packet(key, frame),
         }
-        output
+        self.run_effects();
+        if let Some(session) = session {
+            // An acknowledgement may have let the session send more of its queue.
+            self.on_session_progress(session, frame.is_acknowledgement());
+        }
+        if self.turn.take_has_proposed() && self.shared.proposals.is_full() {
+            self.connections
+                .pause(key, PauseReason::NodeFull, &self.turn);
+        }
     }
 
-    /// Schedules the connection for writing in this turn.
-    fn mark_dirty(&mut self, key: ConnectionKey) {
-        let Some(connection) = self.connection(key) else {
+    #[inline]
+    fn handle_session_packet(&mut self, key: ConnectionKey, session: SessionKey, frame: Frame<'_>) {
+        let version = self.sessions[session].session.negotiated().version;
+        let input = match decode(version, frame) {
+            Ok(packet) => Input::Packet(packet),
+            Err(error) => return self.handshake_handler().on_decode_error(key, error),
+        };
+        match self
+            .sessions
+            .drive(session, input, &mut self.connections, self.turn.now())
+        {
+            Output::Nothing => {}
+            Output::Publish(inbound) => self.publish_handler().on_publish(session, &inbound),
+            Output::Subscribe(request) => self
+                .subscribe_handler()
+                .on_subscribe(key, session, &request),
+            Output::Unsubscribe(request) => {
+                // The messages that a resumed session has buffered must not follow the UNSUBACK.
+                self.read_handler().flush_merge(session);
+                self.subscribe_handler()
+                    .on_unsubscribe(key, session, &request);
+            }
+            Output::Authenticate(auth) => self
+                .handshake_handler()
+                .on_reauthenticate(key, session, &auth),
+            Output::Release(ack_token, reason) => {
+                if !self
+                    .checkpoint_handler()
+                    .hold_pubcomp(session, ack_token, reason)
+                {
+                    self.append_handler().release(session, ack_token, reason);
+                }
+            }
+            Output::CheckpointNeeded => self
+                .checkpoints
+                .schedule_urgent(self.sessions.handle(session)),
+            Output::ResumeDelivery => {
+                self.log_reader
+                    .resume(session, &mut self.sessions, &self.shared);
+            }
+            Output::Close(_) => self.lifecycle_handler().close(key),
+            output => panic!("unexpected session output for a packet: {output:?}"),
+        }
+    }
+
+    /// Reports the session's queue to its groups, and continues its replays.
+    #[inline]
+    fn on_session_progress(&mut self, session: SessionKey, has_acked: bool) {
+        if let Some(entry) = self.sessions.get_mut(session) {
+            let acked_at = has_acked.then_some(self.turn.now());
+            delivery::report_queue(&self.shared, self.turn.addr(session), entry, acked_at);
+            if entry.retained_cursors.is_some() {
+                self.replay_handler().advance(session);
+            }
+        }
+    }
+
+    /// Handles queued packets until one must wait or backpressure sets in.
+    fn drain_packet_queue(&mut self, key: ConnectionKey) {
+        let was_stalled = self.connections.unpause(key, PauseReason::Stalled);
+        while let Some(packet) = self.packet_handler().next_queued(key) {
+            self.handle_packet(key, packet.frame());
+            self.settle();
+        }
+        if self.connections.is_close_deferred(key) && !self.connections.has_queued_packets(key) {
+            self.run_effect(Effect::Close(key));
+        } else if was_stalled {
+            self.resume_reads(key);
+        }
+    }
+
+    /// Handles the queued packets of a connection that is about to end, as far as backpressure
+    /// allows. If the connection's close was deferred, also closes it.
+    fn flush_packet_queue(&mut self, key: ConnectionKey) {
+        if self.connections.has_queued_packets(key) {
+            self.connections.set_flushing(key, true);
+            self.drain_packet_queue(key);
+            self.connections.set_flushing(key, false);
+            if self.connections.is_close_deferred(key) {
+                self.run_effect(Effect::Close(key));
+            }
+        }
+    }
+
+    /// Flushes the packet queue of `client`'s current connection before a newer one takes over.
+    /// `is_superseded` is given the local session's epoch, and returns false if the takeover is
+    /// outdated.
+    fn flush_before_takeover(
+        &mut self,
+        client: &ClientId,
+        is_superseded: impl FnOnce(Epoch) -> bool,
+    ) {
+        if let Some(session) = self.sessions.find(client)
+            && is_superseded(self.sessions[session].epoch)
+            && let Some(key) = self.sessions[session].connection
+        {
+            // A client with a persistent session retransmits its queued QoS 2 messages to the new
+            // owner, so flushing them here would duplicate them.
+            let is_persistent = self.sessions[session].persistent.is_some();
+            if !(is_persistent && self.connections.has_queued_qos2(key)) {
+                self.flush_packet_queue(key);
+            }
+        }
+    }
+
+    fn unpause(&mut self, reason: PauseReason) {
+        for key in self.connections.take_paused(reason) {
+            if self.connections.unpause(key, reason) {
+                self.connections.wake(key);
+                self.resume_reads(key);
+            }
+        }
+    }
+
+    // From the output buffers to the sockets.
+
+    /// Sends what the turn has queued for the cluster state, the log, other reactors and peers.
+    fn send_queued(&mut self) {
+        self.shared.proposer.submit();
+        self.shared.log.write();
+        self.delivery.dispatches().flush(&self.shared.mailboxes);
+        self.forward_handler().send_batches();
+        self.run_effects();
+    }
+
+    fn write(&mut self, key: ConnectionKey) {
+        if let Some(written) = self.connections.write(key, &mut self.turn) {
+            if let Some(session) = written.flushed_session {
+                self.on_writable(session);
+            }
+            if self.connections.finish_write(key, &written) {
+                self.sessions
+                    .extend_keep_alive(key, &mut self.connections, &mut self.turn);
+            }
+        }
+    }
+
+    /// Lets the session send its retransmissions and queued messages.
+    fn on_writable(&mut self, session: SessionKey) {
+        if self.sessions[session].session.has_unsent_messages() {
+            self.sessions.notify(
+                session,
+                Input::Writable,
+                &mut self.connections,
+                &mut self.turn,
+            );
+            self.run_effects();
+        }
+        self.on_session_progress(session, false);
+    }
+
+    /// Runs the effects, and writes large output buffers early, so that their connections can take
+    /// more messages in this turn.
+    #[inline]
+    fn settle(&mut self) {
+        self.run_effects();
+        if let Some(large) = self.connections.take_large_outputs() {
+            large.into_iter().for_each(|key| self.write(key));
+        }
+    }
+
+    // Effects, timers, events and proposal results.
+
+    #[inline]
+    fn run_effects(&mut self) {
+        if let Some(mut effects) = self.turn.take_effects() {
+            effects.drain(..).for_each(|effect| self.run_effect(effect));
+            self.turn.recycle_effects(effects);
+        }
+    }
+
+    fn run_effect(&mut self, effect: Effect) {
+        match effect {
+            Effect::Close(key) => self.lifecycle_handler().close(key),
+            Effect::Abort(key) => self.lifecycle_handler().abort(key),
+            Effect::Claim(key) => self.claim(key),
+            Effect::ResumeLogReads(session) => {
+                if self.sessions.contains(session) {
+                    self.log_reader
+                        .resume(session.key, &mut self.sessions, &self.shared);
+                }
+            }
+            Effect::ResumePublishers => {
+                self.forwarder.forget_congestion();
+                self.unpause(PauseReason::DestinationCongested);
+            }
+            Effect::Redispatch(undelivered) => {
+                for redispatch in undelivered {
+                    let message = MessageRef::from_shared(&redispatch.message);
+                    self.forward_handler()
+                        .redispatch(&message, redispatch.group);
+                }
+            }
+            Effect::PublishWill(will) => self.publish_handler().publish_will(&will),
+            Effect::ConfirmPublish {
+                ack_id,
+                fallback_peers,
+            } => self.publish_handler().confirm(ack_id, fallback_peers),
+            Effect::Abandon(continuation) => self.on_proposal_result(ProposalResult {
+                continuation,
+                reply: None,
+                revision: Revision::default(),
+            }),
+        }
+        self.run_effects();
+    }
+
+    fn run_expired_timers(&mut self) {
+        while let Some(timers) = self.turn.take_expired_timers() {
+            timers.into_iter().for_each(|timer| self.on_timer(timer));
+        }
+    }
+
+    fn on_timer(&mut self, timer: Timer) {
+        match timer {
+            Timer::Listener(listener) => self.accept_handler().on_timer(usize::from(listener)),
+            Timer::Connect(key) => self.handshake_handler().on_timer(key),
+            Timer::SessionHandover(key) => self.claim_handler().on_handover_timer(key),
+            Timer::RateLimit(key) => {
+                self.connections.end_throttle(key);
+                self.resume_reads(key);
+            }
+            Timer::DeferredClose(key) => self.flush_packet_queue(key),
+            Timer::FailedSocket(key) => self.lifecycle_handler().abort(key),
+            Timer::Linger(key) => self.connections.on_linger_timer(key, self.turn.now()),
+            Timer::Session(session, _) => {
+                if self.sessions.disarm_timer(session, timer) {
+                    self.lifecycle_handler().tick(session);
+                }
+            }
+            Timer::ResyncRetry => self.ownership_handler().on_retry_timer(),
+            Timer::UnsubscribeRetry => self.subscribe_handler().on_retry_timer(),
+            Timer::ResumeMerge(session, _) => self.read_handler().on_merge_timer(session, timer),
+            Timer::Checkpoint => self.checkpoint_handler().on_timer(),
+            Timer::IdleCheckpoint => self.checkpoint_handler().on_idle_timer(),
+            Timer::GroupFetch => self.group_handler().on_timer(),
+        }
+        self.run_effects();
+    }
+
+    fn drain_mailbox(&mut self) {
+        let batch = self.shared.mailboxes[self.turn.reactor().index()].take();
+        if batch.was_congested {
+            // Senders may have paused because this mailbox was full.
+            self.shared
+                .peers
+                .notify_capacity_available(&self.shared.mailboxes);
+        }
+        for event in batch.events {
+            self.on_mailbox_event(event);
+        }
+    }
+
+    fn on_mailbox_event(&mut self, event: ReactorEvent) {
+        match event {
+            _ if self.turn.is_fenced() && event.is_for_persistent_sessions() => {
+                self.withheld_events.push(event);
+            }
+            ReactorEvent::NewSocket(socket) => self.accept_handler().on_quic_accepted(socket),
+            ReactorEvent::MigratedConnection(connection) => {
+                if let Some(key) = self.connections.adopt(*connection, &mut self.turn) {
+                    self.resume_reads(key);
+                }
+            }
+            ReactorEvent::PasswordChecked { connection, user } => self
+                .handshake_handler()
+                .on_password_checked(connection, user),
+            ReactorEvent::CapacityAvailable => {
+                self.delivery
+                    .dispatches()
+                    .refresh_congestion(&self.shared.mailboxes);
+                self.unpause(PauseReason::NodeFull);
+            }
+            ReactorEvent::BackpressureChanged => self.turn.emit(Effect::ResumePublishers),
+            ReactorEvent::ProposalResults(results) => {
+                results
+                    .into_iter()
+                    .for_each(|result| self.on_proposal_result(result));
+                self.forward_handler().forward_to_late_subscribers();
+            }
+            ReactorEvent::ReplyCountMismatch { commands, replies } => {
+                panic!(
+                    "cluster sent {replies} replies to {commands} commands; expected \
+                     a reply for each command"
+                )
+            }
+            ReactorEvent::Dispatches(dispatches) => self.on_dispatches(dispatches),
+            ReactorEvent::PeerBatch(batch) => self.on_peer_batch(&batch),
+            ReactorEvent::PeerAcked(ack_ids) => {
+                let mut handler = self.publish_handler();
+                ack_ids.into_iter().for_each(|id| handler.confirm(id, 0));
+            }
+            ReactorEvent::UnackedBatches(batches) => {
+                for batch in batches {
+                    self.forward_handler().redispatch_unacked(batch);
+                }
+            }
+            ReactorEvent::LogWriteDone {
+                waiters,
+                is_written,
+            } => {
+                for waiter in waiters {
+                    self.publish_handler().on_log_written(waiter, is_written);
+                    self.run_effects();
+                }
+            }
+            ReactorEvent::LogEndKnown => self.claim_handler().on_log_end_known(),
+            ReactorEvent::TailBatch(batch) => self.on_tail_batch(&batch),
+            ReactorEvent::CatchUp { shard, response } => {
+                self.read_handler().on_catch_up(shard, response.as_ref());
+            }
+            ReactorEvent::GroupAssignment {
+                group,
+                shard,
+                response,
+            } => self.on_group_assignment(&group, shard, response),
+            ReactorEvent::GroupMemberJoined(group) => {
+                self.group_handler().on_member_connected(&group);
+            }
+            ReactorEvent::Notice(notice, _guard) => self.on_notice(notice),
+            ReactorEvent::Banned(bans) => {
+                let banned = connect::banned_sessions(
+                    &bans,
+                    &self.sessions,
+                    &self.connections,
+                    &self.shared,
+                );
+                // The Banned reason code is valid only in CONNACK.
+                self.disconnect_each(
+                    banned,
+                    DisconnectReason::new(ReasonCode::AdministrativeAction),
+                );
+            }
+            ReactorEvent::Describe {
+                client,
+                detailed,
+                reply,
+            } => {
+                if let Some(report) = self.sessions.describe(&client, detailed, &self.connections) {
+                    // The requester may have stopped waiting.
+                    let _ = reply.try_send(report);
+                }
+            }
+            ReactorEvent::Resync(guard) => {
+                // These publishes may have missed subscribers on other nodes.
+                for ack_id in self.publishes.take_withheld() {
+                    self.publish_handler().fail(ack_id);
+                    self.run_effects();
+                }
+                self.ownership_handler().resync(&guard);
+            }
+            // The event may be stale, so check the lease against the current time.
+            ReactorEvent::LeaseChanged => {
+                self.set_fenced(!self.shared.lease.is_valid_at(self.shared.clock.now()));
+            }
+            ReactorEvent::RedirectClients => self.disconnect_all(ReasonCode::UseAnotherServer),
+            ReactorEvent::Drain => self.drain(),
+        }
+        self.run_effects();
+    }
+
+    fn on_notice(&mut self, notice: Notice) {
+        match notice {
+            // `epoch` is that of the new owner.
+            Notice::TakenOver { client, epoch } => {
+                self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
+                self.ownership_handler().on_takeover(client, epoch);
+            }
+            // Here `epoch` is this node's own, hence `<=`.
+            Notice::HandoverRequested { client, epoch } => {
+                self.flush_before_takeover(&client, |local_epoch| local_epoch <= epoch);
+                self.ownership_handler()
+                    .on_handover_requested(&client, epoch);
+            }
+            Notice::HandoverComplete { client } => self.claim_handler().on_handover_done(&client),
+            Notice::WillDue {
+                client,
+                epoch,
+                will,
+            } => ownership::request_orphaned_will(client, epoch, &will, &mut self.turn),
+            Notice::Kicked { client, epoch } => self.ownership_handler().on_kicked(&client, epoch),
+        }
+        self.run_effects();
+    }
+
+    /// Resumes the operation that waited for a command.
+    fn on_proposal_result(&mut self, result: ProposalResult) {
+        let ProposalResult {
+            continuation,
+            reply,
+            revision,
+        } = result;
+        let is_granted = !matches!(reply, None | Some(Reply::Rejected(_)));
+        match continuation {
+            Continuation::Nothing => {}
+            Continuation::Claim {
+                connection, client, ..
+            } => self.on_claim_reply(connection, client, reply),
+            Continuation::Reclaim(reclaim) => {
+                self.ownership_handler().on_reclaim_result(reclaim, reply);
+            }
+            Continuation::Will(will) => self
+                .ownership_handler()
+                .on_will_result(*will, reply.as_ref()),
+            Continuation::ResyncRoute { filter, guard } => self
+                .ownership_handler()
+                .on_route_result(filter, guard, reply.as_ref()),
+            Continuation::Route(slot) => self.subscribe_handler().on_route_result(slot, is_granted),
+            Continuation::Subscription { slot, .. } => self
+                .subscribe_handler()
+                .on_subscription_result(slot, is_granted.then_some(revision)),
+            Continuation::Unsubscription(removal) => self
+                .subscribe_handler()
+                .on_unsubscribe_result(*removal, is_granted),
+            Continuation::Checkpoint {
+                session,
+                checkpoint_seq,
+            } => {
+                let released =
+                    self.checkpoint_handler()
+                        .on_result(session, checkpoint_seq, reply.as_ref());
+                for pubcomp in released {
+                    self.append_handler()
+                        .release(session.key, pubcomp.ack_token, pubcomp.reason);
+                }
+            }
+            Continuation::Retain {
+                append_slot,
+                publisher,
+                forwarded_to,
+            } => {
+                if let Some(slot) = append_slot {
+                    self.publish_handler().unblock_append(slot);
+                    self.run_effects();
+                }
+                self.publish_handler()
+                    .on_retain_result(publisher, forwarded_to, reply.as_ref());
+            }
+        }
+        self.run_effects();
+    }
+
+    // Batches of messages, during which large outputs are written.
+
+    fn on_dispatches(&mut self, dispatches: Vec<Dispatch>) {
+        for Dispatch { message, recipient } in dispatches {
+            let message = MessageRef::from_shared(&message);
+            match recipient {
+                Recipient::Subscribers => self.delivery_handler().deliver_dispatched(&message),
+                Recipient::GroupMember {
+                    target,
+                    session_number,
+                } => self
+                    .forward_handler()
+                    .deliver_to_member(&message, target, session_number),
+            }
+            self.settle();
+        }
+    }
+
+    fn on_peer_batch(&mut self, batch: &ReceivedBatch) {
+        let from = batch.key.receiver.node;
+        let result = read_messages(&batch.messages, self.turn.now(), |received| {
+            self.forward_handler().receive(from, &received);
+            self.settle();
+        });
+        if let Err(error) = result {
+            self.shared.inbox.report_rejected_frame(from, &error);
+        }
+        // Ack without waiting for messages passed on to a third node: two nodes waiting for each
+        // other would deadlock.
+        self.shared.peers.ack_batch(&batch.key);
+    }
+
+    fn on_tail_batch(&mut self, batch: &TailBatch) {
+        self.read_handler().start_tail_batch(batch);
+        for fetched in batch.batch.messages() {
+            self.read_handler().deliver_tail_message(batch, &fetched);
+            self.settle();
+        }
+        self.read_handler().finish_tail_batch(batch);
+    }
+
+    fn on_group_assignment(
+        &mut self,
+        group: &TopicFilter,
+        shard: u8,
+        response: Option<Option<Assignment>>,
+    ) {
+        // If this node is fenced, the messages may have been reassigned to other nodes, so
+        // treat the fetch as failed.
+        let response = response.filter(|_| !self.turn.is_fenced());
+        if !self.groups.on_response(group, shard, response.as_ref()) {
+            return;
+        }
+        if let Some(assignment) = response.flatten() {
+            for fetched in assignment.batch.messages() {
+                self.group_handler()
+                    .deliver(group, shard, &fetched, assignment.is_redelivery);
+                self.settle();
+            }
+        }
+        self.group_handler().fetch_again(group, shard);
+    }
+
+    // Sequences that alternate between components and a connection's packets.
+
+    fn claim(&mut self, key: ConnectionKey) {
+        if let Some(previous) = self.claim_handler().admit(key) {
+            // An unread DISCONNECT on the client's previous connection would otherwise be missed,
+            // and its will published by mistake.
+            self.read(previous);
+            if self.connections.is_close_deferred(previous) {
+                self.flush_packet_queue(previous);
+            }
+        }
+        self.claim_handler().claim(key);
+    }
+
+    fn on_claim_reply(&mut self, key: ConnectionKey, client: ClientId, reply: Option<Reply>) {
+        if let Some(epoch) = reply.as_ref().and_then(ownership::granted_epoch)
+            && self.connections.pending_connect(key).is_some()
+        {
+            self.flush_before_takeover(&client, |local_epoch| local_epoch < epoch);
+        }
+        let Some(granted) = self.claim_handler().on_reply(key, client, reply) else {
             return;
         };
-        if !connection.is_dirty {
-            connection.is_dirty = true;
-            self.dirty.push(key);
+        // The previous connection's messages go to other members while the client is offline.
+        self.run_effects();
+        let Some((session, session_present)) = self.claim_handler().attach(key, granted) else {
+            return;
+        };
+        self.run_effects();
+        self.on_writable(session);
+        self.log_reader
+            .resume(session, &mut self.sessions, &self.shared);
+        if session_present {
+            self.log_reader
+                .start_merge(session, &mut self.sessions, &mut self.turn);
+        }
+        // Handle the packets that the client has sent after its CONNECT.
+        self.resume_reads(key);
+    }
+
+    fn set_fenced(&mut self, is_fenced: bool) {
+        if self.turn.is_fenced() && !is_fenced {
+            // Queued packets may have waited for the lease.
+            self.connections.wake_all();
+        }
+        self.turn.set_fenced(is_fenced);
+        if is_fenced {
+            return self.claim_handler().refuse_all();
+        }
+        for ack_id in self.publishes.take_withheld() {
+            self.publish_handler().confirm(ack_id, 0);
+        }
+        for event in mem::take(&mut self.withheld_events) {
+            self.on_mailbox_event(event);
         }
     }
-}
 
-/// Packs the key's generation into the high 32 bits and its slot, offset past the listeners'
-/// tokens, into the low 32 bits.
-const fn token_for_key(key: ConnectionKey) -> Token {
-    Token((key.generation as usize) << 32 | (key.slot as usize + FIRST_CONNECTION_TOKEN))
-}
+    fn disconnect_each(&mut self, sessions: Vec<SessionHandle>, reason: DisconnectReason<'_>) {
+        for session in sessions {
+            if self.sessions.contains(session) {
+                self.lifecycle_handler().disconnect(session.key, reason);
+                self.run_effects();
+            }
+        }
+    }
 
-const fn key_for_token(token: Token) -> ConnectionKey {
-    ConnectionKey {
-        slot: ((token.0 & 0xffff_ffff) - FIRST_CONNECTION_TOKEN) as u32,
-        generation: (token.0 >> 32) as u32,
+    /// Disconnects every connected client, after handling its queued packets.
+    fn disconnect_all(&mut self, reason: ReasonCode) {
+        let shared = Arc::clone(&self.shared);
+        let disconnect = DisconnectReason {
+            server_reference: shared.config.server_reference.as_deref(),
+            ..DisconnectReason::new(reason)
+        };
+        for session in self.sessions.handles() {
+            if let Some(key) = self
+                .sessions
+                .resolve(session)
+                .and_then(|entry| entry.connection)
+            {
+                self.flush_packet_queue(key);
+            }
+        }
+        self.disconnect_each(self.sessions.handles(), disconnect);
+    }
+
+    /// Starts shutdown: stops accepting connections and disconnects all clients.
+    fn drain(&mut self) {
+        self.turn.start_draining();
+        self.acceptor.close(self.poll.registry());
+        self.disconnect_all(ReasonCode::ServerShuttingDown);
+        // Connected clients are now `Closing`; the others have not completed their CONNECT.
+        for key in self
+            .connections
+            .keys_where(|connection| !connection.is_closing())
+        {
+            self.connections.remove(key);
+        }
+    }
+
+    // Each handler borrows its own component and those of the lower layers that it calls.
+
+    fn delivery_handler(&mut self) -> DeliveryHandler<'_> {
+        handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+    }
+
+    fn forward_handler(&mut self) -> ForwardHandler<'_> {
+        handler!(self => ForwardHandler {
+            shared, turn, connections, sessions, delivery, forwarder
+        })
+    }
+
+    fn replay_handler(&mut self) -> ReplayHandler<'_> {
+        handler!(self => ReplayHandler { shared, turn, connections, sessions, delivery, replays })
+    }
+
+    fn append_handler(&mut self) -> AppendHandler<'_> {
+        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+    }
+
+    fn checkpoint_handler(&mut self) -> CheckpointHandler<'_> {
+        CheckpointHandler {
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            dispatched: self.log_reader.dispatched(),
+            checkpoints: &mut self.checkpoints,
+        }
+    }
+
+    fn read_handler(&mut self) -> ReadHandler<'_> {
+        handler!(self => ReadHandler {
+            shared, turn, connections, sessions, delivery, checkpoints, log_reader
+        })
+    }
+
+    fn group_handler(&mut self) -> GroupHandler<'_> {
+        handler!(self => GroupHandler { shared, turn, connections, sessions, delivery, groups })
+    }
+
+    fn publish_handler(&mut self) -> PublishHandler<'_> {
+        handler!(self => PublishHandler {
+            shared, turn, connections, sessions, delivery, forwarder, appender, log_reader,
+            publishes
+        })
+    }
+
+    fn subscribe_handler(&mut self) -> SubscribeHandler<'_> {
+        handler!(self => SubscribeHandler {
+            shared, turn, connections, sessions, delivery, replays, subscriptions
+        })
+    }
+
+    fn lifecycle_handler(&mut self) -> LifecycleHandler<'_> {
+        handler!(self => LifecycleHandler {
+            shared, turn, connections, sessions, log_reader, releases
+        })
+    }
+
+    fn ownership_handler(&mut self) -> OwnershipHandler<'_> {
+        handler!(self => OwnershipHandler {
+            shared, turn, connections, sessions, log_reader, releases, ownership
+        })
+    }
+
+    fn handshake_handler(&mut self) -> HandshakeHandler<'_> {
+        handler!(self => HandshakeHandler { shared, turn, connections, sessions, handshakes })
+    }
+
+    fn claim_handler(&mut self) -> ClaimHandler<'_> {
+        handler!(self => ClaimHandler {
+            shared, turn, connections, sessions, log_reader, releases, ownership, claims
+        })
+    }
+
+    fn accept_handler(&mut self) -> AcceptHandler<'_> {
+        handler!(self => AcceptHandler { shared, turn, connections, acceptor })
+    }
+
+    fn packet_handler(&mut self) -> PacketHandler<'_> {
+        PacketHandler {
+            shared: &self.shared,
+            turn: &mut self.turn,
+            connections: &mut self.connections,
+            sessions: &mut self.sessions,
+            log_reader: &self.log_reader,
+            is_mailbox_congested: self.delivery.dispatches().is_congested(),
+        }
     }
 }

@@ -18,7 +18,7 @@ use quorate_mqtt::session::GroupNumber;
 use super::redispatch::RedispatchReason;
 use super::subscriber::Subscriber;
 use crate::config::SharedStrategy;
-use crate::session_addr::SessionAddr;
+use crate::ids::SessionAddr;
 
 #[derive(Debug)]
 pub(super) struct Group {
@@ -42,12 +42,12 @@ pub(super) struct Member {
     pub(super) session_number: SessionNumber,
     pub(super) is_connected: AtomicBool,
     /// Zero if no messages are queued for the member. Otherwise it is one more than the number of
-    /// messages assigned since `set_backlogged` last reset it. It is not the queue length: it is
+    /// messages assigned since `set_busy` last reset it. It is not the queue length: it is
     /// reset as the member consumes messages, so it grows large only for a stalled member.
-    backlog: AtomicU32,
+    load: AtomicU32,
 }
 
-/// How many connected members are compared when looking for the smallest backlog.
+/// How many connected members are compared when looking for the smallest load.
 const MAX_CANDIDATES: usize = 64;
 
 impl Member {
@@ -56,7 +56,7 @@ impl Member {
             subscriber,
             session_number,
             is_connected: AtomicBool::new(true),
-            backlog: AtomicU32::new(0),
+            load: AtomicU32::new(0),
         }
     }
 
@@ -64,8 +64,8 @@ impl Member {
         self.is_connected.load(Ordering::Relaxed)
     }
 
-    fn backlog(&self) -> u32 {
-        self.backlog.load(Ordering::Relaxed)
+    fn load(&self) -> u32 {
+        self.load.load(Ordering::Relaxed)
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) struct SelectionContext<'a> {
 
 impl SelectionContext<'_> {
     /// Returns whether a member has refused the message, because its queue is full or the message
-    /// is too large. Others may refuse it too, so all are tried in turn, whatever their backlog.
+    /// is too large. Others may refuse it too, so all are tried in turn, whatever their load.
     ///
     /// `QueueFull` applies to a message straight from a publisher, and `LoggedMessageRefused` to
     /// one read from the replicated log that stores messages for persistent sessions.
@@ -141,15 +141,13 @@ impl Group {
         }
     }
 
-    /// Resets a member's backlog count to 1 if messages are queued for it, and to 0 otherwise.
+    /// Resets a member's load to 1 if messages are queued for it, and to 0 otherwise.
     /// Called when the member's queue becomes non-empty or empty, and periodically in between as
     /// long as its client acknowledges messages.
-    pub(super) fn set_backlogged(&self, addr: SessionAddr, is_backlogged: bool) {
+    pub(super) fn set_busy(&self, addr: SessionAddr, is_busy: bool) {
         if let Some(index) = self.index_of(addr) {
-            let backlog = u32::from(is_backlogged);
-            self.members[index]
-                .backlog
-                .store(backlog, Ordering::Relaxed);
+            let load = u32::from(is_busy);
+            self.members[index].load.store(load, Ordering::Relaxed);
         }
     }
 
@@ -157,10 +155,10 @@ impl Group {
         self.members.iter().any(Member::is_connected)
     }
 
-    /// Returns whether some connected member has no backlog.
+    /// Returns whether some connected member is not busy.
     pub(super) fn has_ready_member(&self) -> bool {
         let mut members = self.members.iter();
-        members.any(|member| member.is_connected() && member.backlog() == 0)
+        members.any(|member| member.is_connected() && member.load() == 0)
     }
 
     fn index_of(&self, addr: SessionAddr) -> Option<usize> {
@@ -170,7 +168,7 @@ impl Group {
     }
 
     /// Chooses the member for a message, preferring connected ones. Among those it prefers the
-    /// member with the smallest backlog, unless the strategy ties the message to a member or
+    /// member with the smallest load, unless the strategy ties the message to a member or
     /// another member has refused the message.
     pub(super) fn choose(&self, context: &SelectionContext<'_>) -> Option<&Member> {
         let count = self.members.len();
@@ -181,7 +179,7 @@ impl Group {
             |index: &usize| Some(self.members[*index].subscriber.addr) == failed_addr;
         let eligible = indices.filter(|index| !is_failed_member(index));
         self.selection_count.fetch_add(1, Ordering::Relaxed);
-        let backlog = |index: &usize| self.members[*index].backlog();
+        let load = |index: &usize| self.members[*index].load();
         let mut connected = eligible
             .clone()
             .filter(|index| self.members[*index].is_connected());
@@ -190,14 +188,14 @@ impl Group {
             true => connected.next(),
             false => candidates
                 .clone()
-                .find(|index| backlog(index) == 0)
-                .or_else(|| candidates.min_by_key(backlog)),
+                .find(|index| load(index) == 0)
+                .or_else(|| candidates.min_by_key(load)),
         };
         // Fall back to a disconnected member, and lastly to the one that failed.
         let index = index.or_else(|| eligible.clone().next()).unwrap_or(start);
-        // A member without a backlog stays at zero until its reactor calls `set_backlogged`.
-        if backlog(&index) > 0 {
-            self.members[index].backlog.fetch_add(1, Ordering::Relaxed);
+        // A member that is not busy stays at zero until its reactor calls `set_busy`.
+        if load(&index) > 0 {
+            self.members[index].load.fetch_add(1, Ordering::Relaxed);
         }
         let next_index = match context.strategy {
             SharedStrategy::Sticky => index,

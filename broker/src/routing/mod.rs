@@ -14,21 +14,20 @@
 //! *pattern* is a filter without its `$share/GROUP/` prefix. A `SessionAddr` identifies a session
 //! by its reactor and its key there.
 //!
-//! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` and `target` describe
-//! the result, in which a *target* is one session that gets the message; `redispatch` covers
-//! messages that a group member could not take.
+//! `pattern`, `subscriber` and `group` store the subscriptions; `recipients` is the result of
+//! routing; `redispatch` covers messages that a group member could not take.
 
 mod group;
 mod pattern;
 mod recipients;
 mod redispatch;
 mod subscriber;
-mod target;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
@@ -43,12 +42,11 @@ use quorate_mqtt::session::GroupNumber;
 pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
-pub(crate) use target::Target;
 
 use crate::config::SharedStrategy;
-use crate::session_addr::{ReactorNumber, SessionAddr};
-use crate::session_table::{SessionKey, SessionTable};
-use crate::slab::Slab;
+use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
+use crate::session::Sessions;
+use crate::util::Slab;
 
 /// How many topics each reactor caches with their matching patterns.
 const MATCH_CACHE_CAPACITY: usize = 4096;
@@ -58,6 +56,23 @@ const MAX_REMOVED_GROUPS: usize = 256;
 /// An index into `Router::patterns`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PatternKey(u32);
+
+/// The router behind its lock. Poisoning is ignored, because a reactor panic stops the broker.
+pub(crate) struct SharedRouter(RwLock<Router>);
+
+impl SharedRouter {
+    pub(crate) const fn new(router: Router) -> Self {
+        Self(RwLock::new(router))
+    }
+
+    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Router> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Router> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 pub(crate) struct Router {
     hash_seed: u64,
@@ -224,20 +239,15 @@ impl Router {
     ) {
         if let Some(group) = self.group_by_filter(filter) {
             group.set_connected(addr, is_connected);
-            group.set_backlogged(addr, false);
+            group.set_busy(addr, false);
         }
     }
 
     /// Records whether messages are queued for a group member. Called when the first message is
     /// queued, and again whenever the member consumes one, to show that it is making progress.
-    pub(crate) fn set_backlogged(
-        &self,
-        addr: SessionAddr,
-        filter: &TopicFilter,
-        is_backlogged: bool,
-    ) {
+    pub(crate) fn set_busy(&self, addr: SessionAddr, filter: &TopicFilter, is_busy: bool) {
         if let Some(group) = self.group_by_filter(filter) {
-            group.set_backlogged(addr, is_backlogged);
+            group.set_busy(addr, is_busy);
         }
     }
 
@@ -292,7 +302,7 @@ impl Router {
         groups: GroupSelection<'_>,
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
         let selection = self.selection_context(message, None);
@@ -344,7 +354,7 @@ impl Router {
         origin: LogOrigin,
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
         self.add_local_subscribers(message, this_reactor, cache, sessions, recipients);
@@ -370,7 +380,7 @@ impl Router {
         origin: LogOrigin,
         (this_reactor, readers): (ReactorNumber, &BTreeMap<SessionKey, V>),
         cache: &mut RouterCache,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
         let addr = |session| SessionAddr {
@@ -438,7 +448,7 @@ impl Router {
         message: &MessageRef<'_>,
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
         let matching = cache.matches(&self.index, message.topic);
@@ -460,7 +470,7 @@ impl Router {
         message: &MessageRef<'_>,
         this_reactor: ReactorNumber,
         cache: &mut RouterCache,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
         recipients: &mut Recipients,
     ) {
         self.add_local_subscribers(message, this_reactor, cache, sessions, recipients);

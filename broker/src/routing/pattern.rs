@@ -8,7 +8,7 @@ use quorate_mqtt::session::GroupNumber;
 
 use super::group::{Group, Member};
 use super::subscriber::{Subscriber, Subscribers};
-use crate::session_addr::SessionAddr;
+use crate::ids::SessionAddr;
 
 #[derive(Debug, Default)]
 pub(super) struct Pattern {

@@ -9,9 +9,8 @@ use quorate_mqtt::session::{DeliveryLease, GroupNumber};
 
 use super::group::Member;
 use super::subscriber::Subscriber;
-use super::target::Target;
-use crate::session_addr::{ReactorNumber, ReactorSet};
-use crate::session_table::SessionTable;
+use crate::ids::{ReactorNumber, ReactorSet};
+use crate::session::{Sessions, Target};
 
 #[derive(Debug, Default)]
 pub(crate) struct Recipients {
@@ -48,7 +47,7 @@ impl Recipients {
         subscribers: &[Subscriber],
         message: &MessageRef<'_>,
         stamp: Option<u32>,
-        sessions: &mut SessionTable,
+        sessions: &mut Sessions,
     ) {
         let publisher = message.meta.publisher;
         for subscriber in subscribers {
@@ -61,14 +60,14 @@ impl Recipients {
             {
                 continue;
             }
-            // `SessionTable::stamp` returns the index of the session's target if it already has one
+            // `Sessions::stamp` returns the index of the session's target if it already has one
             // for this message.
             let existing_index =
                 stamp.and_then(|stamp| sessions.stamp(session, stamp, self.targets.len()));
             match existing_index {
-                Some(existing_index) => self.targets[existing_index].merge(subscriber),
+                Some(existing_index) => subscriber.merge_into(&mut self.targets[existing_index]),
                 // `None`: the target belongs to no shared subscription group.
-                None => self.targets.push(Target::from_subscriber(subscriber, None)),
+                None => self.targets.push(subscriber.target(None)),
             }
         }
     }
@@ -93,7 +92,7 @@ impl Recipients {
         group: GroupNumber,
         this_reactor: ReactorNumber,
     ) {
-        let target = Target::from_subscriber(&member.subscriber, Some(group));
+        let target = member.subscriber.target(Some(group));
         let reactor = member.subscriber.addr.reactor;
         match reactor == this_reactor {
             true => self.targets.push(target),

@@ -7,8 +7,10 @@ use std::num::NonZeroU32;
 
 use quorate_model::ids::Revision;
 use quorate_mqtt::packet::SubscriptionOptions;
+use quorate_mqtt::session::GroupNumber;
 
-use crate::session_addr::{ReactorNumber, SessionAddr};
+use crate::ids::{ReactorNumber, SessionAddr};
+use crate::session::Target;
 
 /// One session's subscription to one filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,32 @@ impl Subscriber {
     /// pass the revision that a node had applied when it published a message.
     pub(super) fn was_subscribed_at(&self, revision: Revision) -> bool {
         self.is_logged() && self.logged_since <= revision
+    }
+
+    #[inline]
+    pub(super) fn target(&self, group: Option<GroupNumber>) -> Target {
+        let (qos, retain_as_published) = (self.options.qos, self.options.retain_as_published);
+        let mut target = Target::new(
+            self.addr.session,
+            qos,
+            retain_as_published,
+            self.subscription_id,
+        );
+        target.group = group;
+        target.is_logged = self.is_logged();
+        target
+    }
+
+    /// Adds this subscription to the target of another matching one of the same session.
+    pub(super) fn merge_into(&self, target: &mut Target) {
+        target.qos = target.qos.max(self.options.qos);
+        target.retain_as_published |= self.options.retain_as_published;
+        target.is_logged |= self.is_logged();
+        match (target.subscription_id, self.subscription_id) {
+            (None, id) => target.subscription_id = id,
+            (Some(_), Some(id)) => target.extra_subscription_ids.push(id),
+            (Some(_), None) => {}
+        }
     }
 }
 

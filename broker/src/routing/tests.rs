@@ -21,7 +21,6 @@ use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
 use super::*;
-use crate::session_table::SessionKey;
 
 const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
 const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);
@@ -30,7 +29,7 @@ const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);
 struct Fixture {
     router: Router,
     cache: RouterCache,
-    sessions: SessionTable,
+    sessions: Sessions,
 }
 
 impl Fixture {
@@ -40,7 +39,7 @@ impl Fixture {
         Self {
             router: Router::new(7, strategy, false),
             cache: Router::new_cache(),
-            sessions: SessionTable::new(7),
+            sessions: Sessions::new(7, Limits::default()),
         }
     }
 
@@ -68,7 +67,7 @@ impl Fixture {
         options: SubscriptionOptions,
         subscription_id: Option<NonZeroU32>,
     ) -> SubscribeOutcome {
-        let number = self.sessions.session_number(session);
+        let number = self.sessions.handle(session).number;
         let subscriber = Subscriber {
             addr: local_addr(session),
             subscription_id,
@@ -312,39 +311,39 @@ fn group_prefers_connected_members() {
     assert_eq!(chosen, [members[2]; 8]);
 }
 
-/// A member is backlogged while messages are queued for it.
+/// A member is busy while messages are queued for it.
 #[test]
-fn group_avoids_backlogged_members() {
+fn group_avoids_busy_members() {
     let mut fixture = Fixture::new(SharedStrategy::RoundRobin);
     let members = [1, 2, 3].map(|number| fixture.add_session(number));
     for member in members {
         fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
     }
     let shared = filter("$share/g/t");
-    let set_backlogged = |fixture: &Fixture, index: usize, is_backlogged| {
+    let set_busy = |fixture: &Fixture, index: usize, is_busy| {
         let router = &fixture.router;
-        router.set_backlogged(local_addr(members[index]), &shared, is_backlogged);
+        router.set_busy(local_addr(members[index]), &shared, is_busy);
     };
     let choose = |fixture: &mut Fixture| {
         (0..6)
             .map(|_| fixture.receivers("t", 9)[0])
             .collect::<Vec<_>>()
     };
-    set_backlogged(&fixture, 0, true);
+    set_busy(&fixture, 0, true);
     assert!(
         !choose(&mut fixture).contains(&members[0]) && fixture.router.has_ready_member(&shared)
     );
-    // When all members are backlogged, all get messages.
-    set_backlogged(&fixture, 1, true);
-    set_backlogged(&fixture, 2, true);
+    // When all members are busy, all get messages.
+    set_busy(&fixture, 1, true);
+    set_busy(&fixture, 2, true);
     assert!(!fixture.router.has_ready_member(&shared));
     let chosen = choose(&mut fixture);
     assert!(members.iter().all(|member| chosen.contains(member)));
-    // Consuming a message resets a member's backlog count, as `set_backlogged` does here. Member 0
+    // Consuming a message resets a member's load, as `set_busy` does here. Member 0
     // consumes nothing, so it is chosen after the others.
     for _ in 0..3 {
-        set_backlogged(&fixture, 1, true);
-        set_backlogged(&fixture, 2, true);
+        set_busy(&fixture, 1, true);
+        set_busy(&fixture, 2, true);
         assert!(!choose(&mut fixture)[..2].contains(&members[0]));
     }
 }
@@ -352,26 +351,25 @@ fn group_avoids_backlogged_members() {
 #[test]
 fn refused_message_is_offered_to_every_member() {
     // `route_to_fallback_member` picks another member after one has failed to take the message, and
-    // `attempts` counts the members tried so far. Each case is (strategy, number of backlogged
+    // `attempts` counts the members tried so far. Each case is (strategy, number of busy
     // members).
     //
     // The following two strategies always pick the same member first.
     let with_affinity = [SharedStrategy::HashTopic, SharedStrategy::Sticky];
     let with_affinity = with_affinity.map(|strategy| (strategy, 4));
-    // Round robin normally prefers members without a backlog, but those may be the ones that refuse
-    // the message, so the backlogged members must be tried too.
-    let round_robin =
-        [4, 2, 1, 0].map(|backlogged_count| (SharedStrategy::RoundRobin, backlogged_count));
-    for (strategy, backlogged_count) in with_affinity.into_iter().chain(round_robin) {
+    // Round robin normally prefers members that are not busy, but those may be the ones that refuse
+    // the message, so the busy members must be tried too.
+    let round_robin = [4, 2, 1, 0].map(|busy_count| (SharedStrategy::RoundRobin, busy_count));
+    for (strategy, busy_count) in with_affinity.into_iter().chain(round_robin) {
         let mut fixture = Fixture::new(strategy);
         let members = [1, 2, 3, 4].map(|number| fixture.add_session(number));
         for (member, index) in members.into_iter().zip(0..) {
             fixture.subscribe(member, "$share/g/t", with_qos(QoS::AtLeastOnce));
             let router = &fixture.router;
-            router.set_backlogged(
+            router.set_busy(
                 local_addr(member),
                 &filter("$share/g/t"),
-                index < backlogged_count,
+                index < busy_count,
             );
         }
         let first = &fixture.targets("t", 9)[0];

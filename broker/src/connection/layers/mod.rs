@@ -32,7 +32,7 @@ use tls::TlsLayer;
 use websocket::WebSocketLayer;
 
 use super::output::{Output, WriteStatus};
-use crate::listener_transport::WebSocketConfig;
+use crate::config::WebSocketConfig;
 use crate::proxy_protocol;
 use crate::tls::ClientNames;
 

@@ -10,7 +10,7 @@ use std::num::{NonZeroU32, NonZeroU64};
 use quorate_mqtt::codec::frame::{Split, split};
 use quorate_mqtt::time::MonotonicTime;
 
-use crate::token_bucket::TokenBucket;
+use crate::util::TokenBucket;
 
 const PUBLISH_TYPE: u8 = 3;
 /// A connection that has used up its byte allowance resumes reading once 1/16 of a second's worth

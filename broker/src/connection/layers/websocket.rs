@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::close_reason::LayerCloseReason;
 use super::frame_writer::FrameWriter;
 use super::preamble::PreambleBuffer;
-use crate::listener_transport::WebSocketConfig;
+use crate::config::WebSocketConfig;
 use crate::websocket::frame::Role;
 use crate::websocket::handshake::{self, Handshake, HandshakeError};
 use crate::websocket::reader::{Event, Reader};

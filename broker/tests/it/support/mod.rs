@@ -35,7 +35,6 @@ pub(crate) use quic::{QuicClient, QuicStream};
 use quorate_broker::{
     AuthenticationConfig, Broker, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
 };
-use quorate_model::mutant::ActiveMutant;
 use quorate_model::retained::RetainedQuota;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Connect;
@@ -123,7 +122,6 @@ impl TestBroker {
             hash_seed: 7,
             drain_timeout: Duration::from_secs(5),
             // No deliberate bug is enabled.
-            mutant: ActiveMutant::NONE,
         }
     }
 

@@ -1,0 +1,325 @@
+//! The handle to a running broker: binds the listeners, starts the reactor (event loop) threads,
+//! reloads users and certificates, and shuts down gracefully.
+
+mod stepped;
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use mio::net::TcpListener;
+use mio::{Poll, Waker};
+use socket2::SockRef;
+pub use stepped::SteppedBroker;
+use thiserror::Error;
+
+use crate::authentication::{Authenticator, UserFileError};
+use crate::cluster::Peers;
+use crate::config::{BrokerConfig, ListenerConfig};
+use crate::connection::{Listener, ListenerError};
+use crate::control_plane::ControlPlane;
+use crate::ids::{MAX_REACTORS, ReactorNumber};
+use crate::ingress::ListenerSocket;
+use crate::mailbox::{Mailbox, ReactorEvent};
+use crate::metrics::Metrics;
+use crate::quic::QuicListener;
+use crate::reactor::{POLL_INTERVAL, Reactor, WAKER};
+use crate::shared::Shared;
+use crate::util::Clock;
+
+/// How long a stopping broker waits for its last messages to be forwarded or logged.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running MQTT broker. Stop it with [`drain`](Self::drain).
+pub struct Broker {
+    /// State shared by all broker threads.
+    shared: Arc<Shared>,
+    reactor_threads: Vec<JoinHandle<io::Result<()>>>,
+    /// The thread that verifies passwords. `None` if no user file is configured.
+    password_thread: Option<JoinHandle<()>>,
+    /// Each QUIC listener, with its index in the configuration.
+    quic_listeners: Vec<(usize, QuicListener)>,
+    addresses: Vec<SocketAddr>,
+}
+
+/// A listener's socket, bound but not yet served.
+enum BoundSocket {
+    Tcp(TcpListener),
+    Udp(UdpSocket),
+}
+
+/// Why a broker failed to start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    #[error(transparent)]
+    Listener(#[from] ListenerError),
+    #[error(transparent)]
+    Users(#[from] UserFileError),
+    #[error("failed to start the broker: {0}")]
+    System(#[from] io::Error),
+}
+
+impl Broker {
+    /// Checks that the user file and certificates named in `config` can be loaded. Binds nothing.
+    pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
+        Authenticator::new(&config.authentication)?;
+        for listener in &config.listeners {
+            Listener::new(listener.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Loads the users, binds all listeners and starts serving as a single node. `control` gives
+    /// access to the replicated cluster state.
+    pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
+        Self::start_with_peers(config, control, Peers::default())
+    }
+
+    /// Like [`start`](Self::start), but exchanges messages with other nodes through `peers`.
+    pub fn start_with_peers(
+        config: BrokerConfig,
+        control: Arc<dyn ControlPlane>,
+        peers: Peers,
+    ) -> Result<Self, StartError> {
+        let authenticator = Authenticator::new(&config.authentication)?;
+        let mut listeners = Vec::new();
+        let mut sockets = Vec::new();
+        for (listener_index, listener) in config.listeners.iter().enumerate() {
+            listeners.push(Listener::new(listener.clone())?);
+            sockets.push((listener_index, BoundSocket::bind(listener)?));
+        }
+        let addresses = sockets
+            .iter()
+            .map(|(_, socket)| socket.local_addr())
+            .collect::<io::Result<_>>()?;
+        let (polls, mailboxes) = create_polls(config.threads)?;
+        let clock = Clock::start();
+        let shared = Shared::new(
+            config,
+            listeners,
+            control,
+            authenticator,
+            mailboxes,
+            peers,
+            clock,
+        );
+        let shared = Arc::new(shared);
+        let now = shared.clock.now();
+        let mut tcp_listeners = Vec::new();
+        let mut udp_sockets = Vec::new();
+        for (listener_index, socket) in sockets {
+            let rate = shared.listeners[listener_index].config.max_connect_rate;
+            match socket {
+                BoundSocket::Tcp(socket) => {
+                    tcp_listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
+                }
+                BoundSocket::Udp(socket) => udp_sockets.push((listener_index, socket)),
+            }
+        }
+        let mut reactors = Vec::new();
+        for (index, poll) in polls.into_iter().enumerate() {
+            // The first reactor takes all TCP listeners and accepts connections for every reactor.
+            let listeners = std::mem::take(&mut tcp_listeners);
+            let reactor_number = ReactorNumber::new(index);
+            reactors.push(Reactor::new(
+                reactor_number,
+                poll,
+                Arc::clone(&shared),
+                listeners,
+            )?);
+        }
+        let metrics = &shared.metrics;
+        metrics.reactors.store(reactors.len(), Ordering::Relaxed);
+        let mut quic_listeners = Vec::new();
+        for (listener_index, socket) in udp_sockets {
+            quic_listeners.push((
+                listener_index,
+                QuicListener::start(socket, &shared, listener_index)?,
+            ));
+        }
+        // `peers` was created before the broker; connect the two, so that messages from other nodes
+        // reach the reactors.
+        shared.peers.attach(&shared.inbox, &*shared.control);
+        let reactor_threads = reactors.into_iter().map(Reactor::spawn);
+        let reactor_threads = reactor_threads.collect::<io::Result<_>>()?;
+        let clock = shared.clock;
+        let password_thread = shared
+            .authenticator
+            .spawn_password_worker(move || clock.now())?;
+        Ok(Self {
+            shared,
+            reactor_threads,
+            password_thread,
+            quic_listeners,
+            addresses,
+        })
+    }
+
+    /// Returns the bound address of each listener, in configuration order.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// Reloads the certificates of all listeners; only new connections use them. If any fails to
+    /// load, all listeners keep their current certificates.
+    pub fn reload_certificates(&self) -> Result<(), ListenerError> {
+        let mut replacements = Vec::new();
+        for listener in self.shared.listeners.iter() {
+            let Some(tls) = listener.tls() else {
+                continue;
+            };
+            let reloaded = tls.load_from_files();
+            let config = &listener.config;
+            let reloaded = reloaded.map_err(|error| ListenerError::certificates(config, error))?;
+            replacements.push((tls, reloaded));
+        }
+        for (tls, reloaded) in replacements {
+            tls.replace(reloaded);
+        }
+        // A QUIC endpoint keeps its own copy of the TLS configuration, so it must be updated too.
+        for (listener_index, quic) in &self.quic_listeners {
+            let listener = &self.shared.listeners[*listener_index];
+            if let Some(tls) = listener.tls() {
+                let result = quic.set_tls(&tls.current());
+                result
+                    .map_err(|error| ListenerError::certificates(&listener.config, error.into()))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.shared.metrics
+    }
+
+    /// Reloads the user file and returns the number of users. Connected clients are unaffected
+    /// until they re-authenticate. On error, nothing changes.
+    pub fn reload_users(&self) -> Result<usize, UserFileError> {
+        self.shared.authenticator.reload_users()
+    }
+
+    /// Returns whether all broker threads are still running. A thread exits on its own only after a
+    /// fatal error. The caller must then shut down; [`drain`](Self::drain) reports the error.
+    pub fn is_serving(&self) -> bool {
+        let is_running = |thread: &JoinHandle<_>| !thread.is_finished();
+        let password_thread = self.password_thread.as_ref();
+        self.reactor_threads.iter().all(is_running)
+            && password_thread.is_none_or(|password_thread| !password_thread.is_finished())
+            && self
+                .quic_listeners
+                .iter()
+                .all(|(_, quic)| !quic.is_finished())
+    }
+
+    /// Disconnects all clients, flushes pending work and waits for all threads to exit.
+    pub fn drain(self) -> io::Result<()> {
+        self.metrics().is_draining.store(true, Ordering::Relaxed);
+        for (_, quic) in &self.quic_listeners {
+            quic.stop_accepting();
+        }
+        self.shared.mailboxes.broadcast(|| ReactorEvent::Drain);
+        let mut result = Ok(());
+        for thread in self.reactor_threads {
+            result = result.and(join(thread));
+        }
+        flush(&self.shared);
+        // Signal all QUIC listeners before joining any, so that they shut down in parallel.
+        let quic_threads: Vec<_> = self
+            .quic_listeners
+            .into_iter()
+            .map(|(_, quic)| quic.shutdown())
+            .collect();
+        for thread in quic_threads {
+            result = result.and(join(thread));
+        }
+        // Tells the password thread to exit.
+        self.shared.authenticator.close();
+        if let Some(password_thread) = self.password_thread {
+            join(password_thread);
+        }
+        result
+    }
+}
+
+/// Waits a bounded time for the work that the reactors left queued when they exited.
+fn flush(shared: &Shared) {
+    // The commands that matter most are those that store retained messages.
+    let is_proposed = wait_until(shared.config.drain_timeout, || {
+        shared.proposer.submit();
+        shared.proposals.is_empty()
+    });
+    if !is_proposed {
+        tracing::warn!("drain timeout reached; stopping with commands not yet proposed");
+    }
+    // Some of these messages were redirected to shared subscribers on other nodes after their
+    // publishers had received an acknowledgement, and would otherwise be lost.
+    wait_until(SHUTDOWN_FLUSH_TIMEOUT, || {
+        shared.peers.is_flushed() && shared.log.is_flushed()
+    });
+}
+
+/// Returns false if `timeout` passes first.
+fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !is_done() {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
+}
+
+/// The length of the TCP accept queue; the kernel may cap it. It is large because all clients of a
+/// failed node reconnect at once, and a dropped SYN is only retried after a second.
+const LISTEN_BACKLOG: i32 = 4_096;
+
+/// Creates a `Poll` for each reactor, together with its mailbox: the queue of events from other
+/// threads, which wakes the `Poll`.
+fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
+    let polls = (0..reactors.clamp(1, MAX_REACTORS)).map(|_| {
+        let poll = Poll::new()?;
+        let mailbox = Mailbox::new(Waker::new(poll.registry(), WAKER)?);
+        Ok((poll, mailbox))
+    });
+    polls.collect()
+}
+
+impl BoundSocket {
+    fn bind(listener: &ListenerConfig) -> Result<Self, ListenerError> {
+        let bound = match listener.transport.is_quic() {
+            true => UdpSocket::bind(listener.bind).map(Self::Udp),
+            false => bind_tcp(listener.bind).map(Self::Tcp),
+        };
+        bound.map_err(|source| ListenerError::Bind {
+            name: listener.name.clone(),
+            address: listener.bind,
+            source,
+        })
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(socket) => socket.local_addr(),
+            Self::Udp(socket) => socket.local_addr(),
+        }
+    }
+}
+
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = TcpListener::bind(address)?;
+    // The socket is already listening; calling `listen` again only sets the queue length.
+    SockRef::from(&socket).listen(LISTEN_BACKLOG)?;
+    Ok(socket)
+}
+
+/// Waits for a thread to exit. If it panicked, the panic continues on the calling thread.
+fn join<T>(thread: JoinHandle<T>) -> T {
+    match thread.join() {
+        Ok(result) => result,
+        Err(panic) => std::panic::resume_unwind(panic),
+    }
+}

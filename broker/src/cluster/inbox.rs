@@ -1,0 +1,47 @@
+//! The parts of a running broker that events from the cluster reach.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_model::ids::NodeId;
+
+use super::{Lease, LogClient};
+use crate::mailbox::Mailboxes;
+use crate::metrics::Metrics;
+use crate::util::{Clock, LogThrottle};
+
+pub(crate) struct Inbox {
+    pub(super) mailboxes: Arc<Mailboxes>,
+    pub(super) lease: Arc<Lease>,
+    pub(super) log: Arc<LogClient>,
+    pub(super) metrics: Arc<Metrics>,
+    clock: Clock,
+    rejected_frame_warning: LogThrottle,
+}
+
+impl Inbox {
+    pub(crate) fn new(
+        mailboxes: &Arc<Mailboxes>,
+        lease: &Arc<Lease>,
+        log: &Arc<LogClient>,
+        metrics: &Arc<Metrics>,
+        clock: Clock,
+    ) -> Self {
+        Self {
+            mailboxes: Arc::clone(mailboxes),
+            lease: Arc::clone(lease),
+            log: Arc::clone(log),
+            metrics: Arc::clone(metrics),
+            clock,
+            rejected_frame_warning: LogThrottle::default(),
+        }
+    }
+
+    /// Counts and logs a frame from another node that violated the forwarding protocol.
+    pub(crate) fn report_rejected_frame(&self, from: NodeId, detail: &dyn std::fmt::Display) {
+        self.metrics.rejected_frames.fetch_add(1, Ordering::Relaxed);
+        if self.rejected_frame_warning.should_log(self.clock.now()) {
+            tracing::warn!(node = %from, %detail, "rejected invalid frame from peer");
+        }
+    }
+}

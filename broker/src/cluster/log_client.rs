@@ -1,0 +1,254 @@
+//! Sends the broker's requests to the message log, and posts the responses to the reactors.
+//!
+//! Sessions that are up to date with a shard share one repeated fetch of its newest messages, the
+//! *tail*; those that lag behind use catch-up reads.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use quorate_model::ids::Offset;
+use quorate_model::message_log::{Assignment, GroupFetch, LogLayout, LogRead, MessageBatch};
+use quorate_model::session::Cursor;
+use quorate_model::state::reply::Reply;
+
+use crate::control_plane::{Committed, ControlPlane, Unavailable};
+use crate::ids::ReactorNumber;
+use crate::mailbox::{Mailboxes, ReactorEvent};
+use crate::message_log::{FetchOutcome, FetchRequest, LogWaiter, LogWaiters, LogWriter, Tail};
+
+pub(crate) struct LogClient {
+    shards: OnceLock<Box<[LogShard]>>,
+    /// Set, and never cleared, once the cluster may have subscriptions served from the log. Until
+    /// then, publishing skips the check for them.
+    is_used: AtomicBool,
+    group_fetch_seq: AtomicU64,
+    control: Arc<dyn ControlPlane>,
+    mailboxes: Arc<Mailboxes>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LogShard {
+    pub(crate) writer: LogWriter,
+    pub(crate) tail: Tail,
+    appended: AtomicU64,
+}
+
+impl LogShard {
+    /// The offset after the last message that this node has appended.
+    pub(crate) fn appended(&self) -> Offset {
+        Offset::new(self.appended.load(Ordering::Acquire))
+    }
+}
+
+impl LogClient {
+    pub(crate) fn new(control: &Arc<dyn ControlPlane>, mailboxes: &Arc<Mailboxes>) -> Self {
+        Self {
+            shards: OnceLock::new(),
+            is_used: AtomicBool::new(false),
+            group_fetch_seq: AtomicU64::new(0),
+            control: Arc::clone(control),
+            mailboxes: Arc::clone(mailboxes),
+        }
+    }
+
+    /// Returns the shards, creating their local state on first use. `None` while this node's view
+    /// (its copy of the cluster state) has no message log.
+    pub(crate) fn open(&self) -> Option<&[LogShard]> {
+        if let Some(shards) = self.shards.get() {
+            return Some(shards);
+        }
+        let mut shard_count = 0;
+        self.control.view(&mut |view| {
+            shard_count = LogLayout::from_view(view).map_or(0, |layout| layout.shards);
+        });
+        let create_shards = || (0..shard_count).map(|_| LogShard::default()).collect();
+        (shard_count > 0).then(|| &**self.shards.get_or_init(create_shards))
+    }
+
+    /// Returns the shards; empty until `open` has succeeded.
+    pub(crate) fn shards(&self) -> &[LogShard] {
+        self.shards.get().map_or(&[], |shards| shards)
+    }
+
+    pub(crate) fn mark_used(&self) {
+        self.is_used.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Acquire)
+    }
+
+    /// Returns a cursor (a session's read position) at the end of each shard, which is where a new
+    /// session starts. `None` while any shard's end is unknown.
+    pub(crate) fn end_cursors(&self) -> Option<Vec<Cursor>> {
+        let shards = (0..).zip(self.shards());
+        let end_cursors = shards.map(|(shard, log_shard)| {
+            let next = log_shard.tail.end()?;
+            // `next` is the first unconsumed offset, and `sent` the first offset never sent to the
+            // client. `received` lists the QoS 2 messages for which the client has sent PUBREC.
+            Some(Cursor {
+                shard,
+                next,
+                sent: next,
+                received: Vec::new(),
+            })
+        });
+        end_cursors.collect()
+    }
+
+    /// Returns whether no write is queued or in flight.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.shards().iter().all(|shard| shard.writer.is_empty())
+    }
+
+    /// Sends the next queued batch of each shard that has no write in flight.
+    pub(crate) fn write(self: &Arc<Self>) {
+        for (shard_index, shard) in (0..).zip(self.shards()) {
+            if let Some(mut batch) = shard.writer.start_write() {
+                let (bytes, waiters) = (batch.bytes, std::mem::take(&mut batch.waiters));
+                let client = Arc::clone(self);
+                let done = move |outcome| client.on_written(shard_index, bytes, waiters, outcome);
+                let commands = batch.into_commands();
+                self.control
+                    .write_log(shard_index, commands, Box::new(done));
+            }
+        }
+    }
+
+    /// Handles a finished write: tells the reactors the outcome, resumes paused publishers and
+    /// starts the next write. `waiters` are the publishes and PUBRELs whose acknowledgements waited
+    /// for it, and `bytes` is the size of the batch.
+    fn on_written(
+        self: &Arc<Self>,
+        shard: u8,
+        bytes: usize,
+        waiters: LogWaiters,
+        outcome: Result<Committed, Unavailable>,
+    ) {
+        let is_rejected = |reply: &Reply| matches!(reply, Reply::Rejected(_));
+        let is_written = match &outcome {
+            Ok(committed) => !committed.replies.iter().any(is_rejected),
+            Err(_) => false,
+        };
+        if !is_written {
+            tracing::warn!(
+                shard,
+                ?outcome,
+                "message log write failed; messages may not have been stored"
+            );
+        }
+        for reply in outcome.iter().flat_map(|committed| &committed.replies) {
+            if let Reply::Appended { end } = reply {
+                // Record the offset after this node's last append.
+                let appended = &self.shards()[usize::from(shard)].appended;
+                appended.store(end.get(), Ordering::Release);
+            }
+        }
+        for (reactor, mailbox) in self.mailboxes.iter().enumerate() {
+            let reactor_waiters = waiters.iter().filter(|(owner, _)| owner.index() == reactor);
+            let waiters: Vec<LogWaiter> = reactor_waiters.map(|(_, waiter)| *waiter).collect();
+            if !waiters.is_empty() {
+                mailbox.push(ReactorEvent::LogWriteDone {
+                    waiters,
+                    is_written,
+                });
+            }
+        }
+        // `finish_write` returns whether the write queue has stopped being full.
+        if self.shards()[usize::from(shard)].writer.finish_write(bytes) {
+            self.mailboxes
+                .broadcast(|| ReactorEvent::BackpressureChanged);
+        }
+        self.write();
+    }
+
+    /// Starts following the end of each shard, unless that has already been started.
+    pub(crate) fn start_tailing(self: &Arc<Self>) {
+        for (shard_index, shard) in (0..).zip(self.shards()) {
+            if let Some(request) = shard.tail.start() {
+                self.send_tail_fetch(shard_index, request);
+            }
+        }
+    }
+
+    /// Fetches new messages on behalf of all sessions that are up to date with the shard.
+    pub(crate) fn send_tail_fetch(self: &Arc<Self>, shard: u8, request: FetchRequest) {
+        let read = LogRead {
+            shard,
+            from: request.from,
+            // The node that serves the read must first have applied the cluster state up to this
+            // Raft index, so that it knows which subscriptions to filter by.
+            min_revision: request.min_revision,
+            // An empty list reads for all sessions of this node.
+            sessions: Vec::new(),
+            // Respond at once, even without messages, instead of long-polling.
+            no_wait: request.is_urgent,
+        };
+        let client = Arc::clone(self);
+        let done = move |response: Result<MessageBatch, Unavailable>| {
+            client.on_tail_response(shard, request, response);
+        };
+        self.control.read_log(read, Box::new(done));
+    }
+
+    fn on_tail_response(
+        self: &Arc<Self>,
+        shard: u8,
+        request: FetchRequest,
+        response: Result<MessageBatch, Unavailable>,
+    ) {
+        let tail = &self.shards()[usize::from(shard)].tail;
+        match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
+            // A newer fetch has replaced this one, so the response is discarded.
+            FetchOutcome::Superseded => {}
+            // The response is discarded for the same reason, but sessions that want to join the
+            // tail are waiting for a new fetch.
+            FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),
+            // The first fetch only finds the end of the shard, where new sessions start reading.
+            // Wake the clients that are waiting for that offset.
+            FetchOutcome::EndOffset(next) => {
+                self.mailboxes.broadcast(|| ReactorEvent::LogEndKnown);
+                self.send_tail_fetch(shard, next);
+            }
+            // Each reactor delivers the messages to its sessions; the last one to finish sends the
+            // next fetch.
+            FetchOutcome::Batch(batch) => {
+                let batch = Arc::new(batch);
+                self.mailboxes
+                    .broadcast(|| ReactorEvent::TailBatch(Arc::clone(&batch)));
+            }
+        }
+    }
+
+    /// Fetches messages for the local members of a shared subscription (a *group*). The response,
+    /// an `Assignment` of messages to this node, arrives in the reactor's mailbox.
+    pub(crate) fn send_group_fetch(
+        self: &Arc<Self>,
+        reactor: ReactorNumber,
+        mut request: GroupFetch,
+    ) {
+        // Numbers the request, so that the shard's leader can reject superseded ones.
+        request.sequence = self.group_fetch_seq.fetch_add(1, Ordering::Relaxed);
+        let client = Arc::clone(self);
+        let (group, shard) = (request.group.clone(), request.shard);
+        let done = move |response: Result<Option<Assignment>, Unavailable>| {
+            client.mailboxes[reactor.index()].push(ReactorEvent::GroupAssignment {
+                group,
+                shard,
+                response: response.ok(),
+            });
+        };
+        self.control.fetch_for_group(request, Box::new(done));
+    }
+
+    /// Sends a read for sessions that lag behind. The response arrives in the reactor's mailbox.
+    pub(crate) fn send_catch_up_read(self: &Arc<Self>, reactor: ReactorNumber, read: LogRead) {
+        let (client, shard) = (Arc::clone(self), read.shard);
+        let done = move |response: Result<MessageBatch, Unavailable>| {
+            let response = response.ok();
+            client.mailboxes[reactor.index()].push(ReactorEvent::CatchUp { shard, response });
+        };
+        self.control.read_log(read, Box::new(done));
+    }
+}

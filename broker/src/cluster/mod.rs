@@ -1,0 +1,26 @@
+//! The node-wide parts that talk to the rest of the cluster. Each takes requests from any reactor
+//! and posts the responses to the reactors' mailboxes.
+//!
+//! - `proposer` submits queued commands and routes their replies.
+//! - `log_client` writes and reads the message log.
+//! - `peers` keeps the links to other brokers, and `peer_driver` does their I/O.
+//! - `lease` says whether this node may serve clients.
+//! - `pending_retained` tracks the retained messages that the view does not show yet.
+//! - `inbox` is what `Peers` reaches of a running broker.
+
+mod inbox;
+mod lease;
+mod log_client;
+mod peer_driver;
+mod peers;
+mod pending_retained;
+mod proposer;
+
+pub(crate) use inbox::Inbox;
+pub(crate) use lease::Lease;
+pub use lease::ServingLease;
+pub(crate) use log_client::LogClient;
+pub(crate) use peers::NOTICE_TIMEOUT;
+pub use peers::Peers;
+pub(crate) use pending_retained::PendingRetained;
+pub(crate) use proposer::Proposer;

@@ -1,0 +1,426 @@
+//! `Peers`: the broker's connection to the rest of the cluster.
+//!
+//! It keeps one *link* to every other node that serves clients: an ordered, acknowledged channel on
+//! which this broker forwards batches of messages. A link leads to one *incarnation* of a peer, a
+//! counter that increases when the peer restarts or rejoins. If there is no direct connection, a
+//! *core* (a Raft member) relays the link.
+//!
+//! `Peers` also accepts the other nodes' links, and passes cluster events to the *reactors*, the
+//! broker's event-loop threads, through their mailboxes. Those events include bans, takeovers (a
+//! client has connected to another node) and changes to the *lease*, the time for which this node
+//! may serve clients without contacting the leader.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use quorate_model::cluster::ban::BanSubject;
+use quorate_model::ids::{Incarnation, NodeId, Origin};
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::notice::Notice;
+use quorate_model::state::view::ClusterView;
+use quorate_transport::{ForwardHandler, OneWayReceiver, StreamRoute, Transport};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc};
+
+use super::inbox::Inbox;
+use super::lease::ServingLease;
+use super::peer_driver;
+use crate::control_plane::ControlPlane;
+use crate::mailbox::{BanSet, Mailboxes, ReactorEvent};
+use crate::peers::{BatchKey, PeerEvents, PeerReceiver, PeerSender};
+
+/// How long to wait for the reactors to handle takeovers. The wait is limited because a reactor
+/// that is shutting down never handles them.
+pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A cheaply cloneable handle to the links to other nodes. It is created before the broker and
+/// outlives it.
+#[derive(Clone, Default)]
+pub struct Peers {
+    inner: Arc<PeersInner>,
+}
+
+#[derive(Default)]
+pub(super) struct PeersInner {
+    /// The peers: the other nodes that are up and serve clients, each with its incarnation.
+    members: Mutex<BTreeMap<NodeId, Incarnation>>,
+    /// The other core nodes (Raft members), which can act as relays.
+    cores: Mutex<Vec<NodeId>>,
+    /// The sending end of the link to each peer.
+    senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
+    /// Whether `senders` is non-empty, readable without its lock.
+    has_peers: AtomicBool,
+    lease: Mutex<ServingLease>,
+    /// Counts the links opened so far; it supplies the low half of each link ID.
+    link_counter: AtomicU32,
+    /// The receiving end of each peer's link to this node.
+    receivers: Mutex<BTreeMap<NodeId, Arc<PeerReceiver>>>,
+    /// The node-to-node transport and its tokio runtime. `None` until `set_transport` is called.
+    network: RwLock<Option<(Transport, Handle)>>,
+    /// Weak, so that a stopped broker is freed while this handle lives on.
+    broker: OnceLock<Weak<Inbox>>,
+    /// Notified when a reactor's mailbox is no longer congested.
+    pub(super) capacity_available: Notify,
+}
+
+impl Peers {
+    /// Updates the links after a membership change. `view` is this node's copy of the cluster
+    /// state. The caller must keep readers out of `view` during the call, so that any node that
+    /// they find there already has a link.
+    pub fn members_changed(&self, view: &ClusterView) {
+        let own_id = view.local_node();
+        // Nodes with the replicant role are the ones that serve clients.
+        let serving = view.members().filter(|member| {
+            member.is_up() && member.roles.is_replicant() && Some(member.id) != own_id
+        });
+        let serving = serving.map(|member| (member.id, member.incarnation));
+        *lock(&self.inner.members) = serving.collect();
+        // A staying core is one that is not leaving the cluster.
+        let cores = view.members().filter(|member| member.is_staying_core());
+        let other_cores = cores.filter(|member| Some(member.id) != own_id);
+        *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
+        // The message log is the cluster's store of messages for persistent sessions. Once it is in
+        // use, the broker must check each publish against those sessions' subscriptions.
+        if view.is_log_used()
+            && let Some(broker) = self.inner.broker()
+        {
+            broker.log.mark_used();
+        }
+        // Drop the receivers of nodes that have been removed from the cluster. A node that is
+        // merely down keeps its receiver, so that its link can resume.
+        lock(&self.inner.receivers).retain(|node, _| view.member(*node).is_some());
+        self.reconcile_links();
+    }
+
+    /// Passes each notice (an event from the cluster about one client) to that client's reactor. A
+    /// notice's `epoch` identifies the period of ownership of the client ID that it concerns. The
+    /// future completes when all takeovers among the notices have been handled, or after a timeout.
+    pub fn apply_notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
+        let Some(broker) = self.inner.broker() else {
+            return std::future::ready(()).boxed();
+        };
+        let (done, all_done) = mpsc::channel(1);
+        for notice in notices {
+            let (Notice::TakenOver { client, .. }
+            | Notice::WillDue { client, .. }
+            | Notice::Kicked { client, .. }
+            | Notice::HandoverRequested { client, .. }
+            | Notice::HandoverComplete { client }) = &notice;
+            let mailbox = broker.mailboxes.for_client(client);
+            let done = matches!(notice, Notice::TakenOver { .. }).then(|| done.clone());
+            mailbox.push(ReactorEvent::Notice(notice, done));
+        }
+        drop(done);
+        wait_until_handled(all_done)
+    }
+
+    /// Disconnects the clients that match the new bans.
+    pub fn disconnect_banned(&self, subjects: impl IntoIterator<Item = BanSubject>) {
+        if let Some(broker) = self.inner.broker() {
+            let bans: Arc<BanSet> = Arc::new(subjects.into_iter().collect());
+            broker
+                .mailboxes
+                .broadcast(|| ReactorEvent::Banned(Arc::clone(&bans)));
+        }
+    }
+
+    /// Registers all local clients and their topic filters again, because the cluster may have
+    /// dropped them, for example when this node rejoined. The future completes when every reactor
+    /// has finished and dropped its clone of `done`.
+    pub fn resync(&self) -> BoxFuture<'static, ()> {
+        let Some(broker) = self.inner.broker() else {
+            return std::future::ready(()).boxed();
+        };
+        let (done, mut all_done) = mpsc::channel::<()>(1);
+        broker
+            .mailboxes
+            .broadcast(|| ReactorEvent::Resync(done.clone()));
+        drop(done);
+        async move { while all_done.recv().await.is_some() {} }.boxed()
+    }
+
+    /// Stores the latest lease and passes it on if the broker has started.
+    pub fn set_lease(&self, lease: ServingLease) {
+        *lock(&self.inner.lease) = lease;
+        if let Some(broker) = self.inner.broker() {
+            broker.lease.set(lease);
+        }
+    }
+
+    /// Disconnects all clients, telling them to use another server.
+    pub fn redirect_clients(&self) {
+        if let Some(broker) = self.inner.broker() {
+            broker.mailboxes.broadcast(|| ReactorEvent::RedirectClients);
+        }
+    }
+
+    /// Returns whether the lease has expired, so that this node must not serve clients.
+    pub fn is_fenced(&self) -> bool {
+        lock(&self.inner.lease).is_expired()
+    }
+
+    /// Connects this handle to the newly started broker, and tells the broker what it has missed:
+    /// the current lease, and whether the message log is in use.
+    pub(crate) fn attach(&self, broker: &Arc<Inbox>, control: &dyn ControlPlane) {
+        // A process has at most one broker, so a second call is ignored.
+        let _ = self.inner.broker.set(Arc::downgrade(broker));
+        // `members_changed` makes the same check, but may have run before the broker existed.
+        control.view(&mut |view| {
+            if view.is_log_used() {
+                broker.log.mark_used();
+            }
+        });
+        broker.lease.set(*lock(&self.inner.lease));
+    }
+
+    /// Returns whether any other node serves clients.
+    #[inline]
+    pub(crate) fn has_peers(&self) -> bool {
+        self.inner.has_peers.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
+        self.inner.sender(node)
+    }
+
+    /// Returns whether the peers have acknowledged all batches queued for them.
+    pub(crate) fn is_flushed(&self) -> bool {
+        let senders = self.inner.senders.read();
+        let senders = senders.unwrap_or_else(PoisonError::into_inner);
+        senders.values().all(|sender| sender.is_empty())
+    }
+
+    /// Acknowledges a peer's batch after its messages have been delivered to the local sessions.
+    pub(crate) fn ack_batch(&self, batch: &BatchKey) {
+        let BatchKey {
+            receiver,
+            link_id,
+            lane,
+            seq,
+        } = batch;
+        // Record the ack, so that `new_sender` can send it if there is no link to the peer yet.
+        receiver.ack(*link_id, *lane, *seq);
+        // The ack travels on this node's own link to the peer. `lane` and `seq` identify the batch
+        // within the peer's link, which has one ordered lane per reactor.
+        if let Some(sender) = self.inner.sender(receiver.node) {
+            sender.queue_ack(*link_id, *lane, *seq);
+        }
+    }
+
+    /// Resumes the paused reads from peers and clients, because the proposal queue or a mailbox has
+    /// room again.
+    pub(crate) fn notify_capacity_available(&self, mailboxes: &Mailboxes) {
+        self.inner.capacity_available.notify_waiters();
+        mailboxes.broadcast(|| ReactorEvent::CapacityAvailable);
+    }
+
+    /// Opens and closes links to match `members`.
+    fn reconcile_links(&self) {
+        let inner = &self.inner;
+        let network = inner.network();
+        let mut closed = Vec::new();
+        {
+            let mut senders = inner
+                .senders
+                .write()
+                .unwrap_or_else(PoisonError::into_inner);
+            // Read `members` while holding the `senders` lock. Otherwise this call could apply an
+            // outdated copy after a concurrent call has applied a newer one.
+            let members = lock(&inner.members).clone();
+            senders.retain(|node, sender| {
+                let is_current = members.get(node) == Some(&sender.peer.incarnation);
+                if !is_current {
+                    closed.push(Arc::clone(sender));
+                }
+                is_current
+            });
+            for (node, incarnation) in members {
+                if let Some((transport, runtime)) = &network
+                    && !senders.contains_key(&node)
+                {
+                    // An `Origin` names one incarnation of a node.
+                    let peer = Origin { node, incarnation };
+                    let sender = inner.new_sender(transport.incarnation(), peer);
+                    // The caller may be outside the tokio runtime.
+                    let _entered = runtime.enter();
+                    let send_loop = peer_driver::send_loop(Arc::clone(inner), Arc::clone(&sender));
+                    transport.runtime().spawn(Box::pin(send_loop));
+                    senders.insert(node, sender);
+                }
+            }
+            inner
+                .has_peers
+                .store(!senders.is_empty(), Ordering::Relaxed);
+        }
+        // Closing a link returns its unacknowledged batches to the reactors that sent them.
+        for sender in closed {
+            inner.notify_reactors(sender.close());
+        }
+    }
+}
+
+impl PeersInner {
+    /// Creates the sending end of a link to `peer`. The link ID has this node's `incarnation` in
+    /// its high half, so IDs increase across restarts.
+    fn new_sender(&self, incarnation: Incarnation, peer: Origin) -> Arc<PeerSender> {
+        let counter = self.link_counter.fetch_add(1, Ordering::Relaxed) + 1;
+        let link_id = incarnation.get() << 32 | u64::from(counter);
+        let sender = Arc::new(PeerSender::new(peer, link_id));
+        // The peer may have sent batches before this link existed; acknowledge them now.
+        if let Some(receiver) = lock(&self.receivers).get(&peer.node) {
+            sender.queue_acks(&receiver.acks());
+        }
+        sender
+    }
+
+    /// Returns whether this incarnation of the node is known to serve clients.
+    pub(super) fn is_peer(&self, origin: Origin) -> bool {
+        lock(&self.members).get(&origin.node) == Some(&origin.incarnation)
+    }
+
+    pub(super) fn is_own_incarnation(&self, incarnation: Incarnation) -> bool {
+        let network = self.network();
+        network.is_some_and(|(transport, _)| transport.incarnation() == incarnation)
+    }
+
+    /// Picks a core node through which to reach `peer`, taking the next one on each attempt.
+    pub(super) fn pick_relay(&self, peer: NodeId, attempt: usize) -> Option<NodeId> {
+        let cores = lock(&self.cores);
+        let mut candidates = cores.iter().copied().filter(|core| *core != peer);
+        let count = candidates.clone().count();
+        candidates.nth(attempt % count.max(1))
+    }
+
+    pub(super) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
+        let senders = self.senders.read().unwrap_or_else(PoisonError::into_inner);
+        senders.get(&node).cloned()
+    }
+
+    /// Returns the receiving end of `node`'s link, creating it on first use.
+    pub(super) fn receiver(&self, node: NodeId) -> Arc<PeerReceiver> {
+        let mut receivers = lock(&self.receivers);
+        let receiver = receivers
+            .entry(node)
+            .or_insert_with(|| Arc::new(PeerReceiver::new(node)));
+        Arc::clone(receiver)
+    }
+
+    /// Returns `None` before the broker has started and after it has been dropped.
+    pub(super) fn broker(&self) -> Option<Arc<Inbox>> {
+        self.broker.get()?.upgrade()
+    }
+
+    pub(super) fn network(&self) -> Option<(Transport, Handle)> {
+        let network = self.network.read().unwrap_or_else(PoisonError::into_inner);
+        network.clone()
+    }
+
+    /// Tells the reactors what has happened on a link: which publishes the peer has acknowledged,
+    /// which batches it never will, and whether the link's load (backpressure level) has changed.
+    pub(super) fn notify_reactors(&self, events: PeerEvents) {
+        let Some(broker) = self.broker() else {
+            return;
+        };
+        for (reactor, pending_acks) in events.acked {
+            if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
+                mailbox.push(ReactorEvent::PeerAcked(pending_acks));
+            }
+        }
+        for (reactor, unacked) in events.unacked {
+            if let Some(mailbox) = broker.mailboxes.get(reactor.index()) {
+                mailbox.push(ReactorEvent::UnackedBatches(unacked));
+            }
+        }
+        if events.load_changed {
+            broker
+                .mailboxes
+                .broadcast(|| ReactorEvent::BackpressureChanged);
+        }
+    }
+}
+
+// The node-to-node transport calls these methods.
+impl ForwardHandler for Peers {
+    fn set_transport(&self, transport: &Transport) {
+        {
+            let network = &self.inner.network;
+            let mut network = network.write().unwrap_or_else(PoisonError::into_inner);
+            *network = Some((transport.clone(), Handle::current()));
+        }
+        self.reconcile_links();
+    }
+
+    fn receive(
+        &self,
+        from: Origin,
+        route: StreamRoute,
+        stream: OneWayReceiver,
+    ) -> BoxFuture<'static, ()> {
+        // A relayed stream means that the peer cannot reach this node directly. The opposite
+        // direction may be broken too, so make this node's link check that the peer responds.
+        if route == StreamRoute::Relayed
+            && let Some(sender) = self.inner.sender(from.node)
+        {
+            sender.mark_suspect();
+        }
+        peer_driver::receive_loop(Arc::clone(&self.inner), from, stream).boxed()
+    }
+
+    fn describe_clients(&self, clients: Vec<ClientId>) -> BoxFuture<'static, Vec<ClientReport>> {
+        let (reply, mut replies) = mpsc::channel(clients.len().max(1));
+        if let Some(broker) = self.inner.broker() {
+            // Include the topic filters only if a single client is requested.
+            let detailed = clients.len() == 1;
+            for client in clients {
+                broker
+                    .mailboxes
+                    .for_client(&client)
+                    .push(ReactorEvent::Describe {
+                        client,
+                        detailed,
+                        reply: reply.clone(),
+                    });
+            }
+        }
+        drop(reply);
+        async move {
+            let mut reports = Vec::new();
+            while let Some(report) = replies.recv().await {
+                reports.push(report);
+            }
+            reports
+        }
+        .boxed()
+    }
+}
+
+/// Completes when all senders of the `all_done` channel have been dropped, or after
+/// `NOTICE_TIMEOUT`.
+fn wait_until_handled(mut all_done: mpsc::Receiver<()>) -> BoxFuture<'static, ()> {
+    async move {
+        if tokio::time::timeout(NOTICE_TIMEOUT, all_done.recv())
+            .await
+            .is_err()
+        {
+            tracing::warn!("timed out waiting for the broker to handle client takeovers");
+        }
+    }
+    .boxed()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    // No code panics while holding these locks, so poisoning can be ignored.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl fmt::Debug for Peers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Peers")
+    }
+}

@@ -1,0 +1,722 @@
+//! Claims the ID of an authenticated client, and attaches its connection to a session.
+//!
+//! A successful CONNACK is sent only after the claim has been granted. The claim also stores the
+//! connection's will in the cluster, replacing that of the previous connection. A *session claim*
+//! also creates or resumes a persistent session. The *local session* is the session, persistent or
+//! not, that this reactor holds in memory for a client ID.
+//!
+//! The reactor takes these steps, and runs the effects of each before the next:
+//!
+//! 1. `admit` checks bans and limits. The reactor reads the client's previous connection.
+//! 2. `claim` proposes the claim. If the client is connected to another node, that node first gets
+//!    `HANDOVER_TIMEOUT_MS` for a *handover*: it saves the session's progress as a checkpoint.
+//! 3. `on_reply` closes the previous connection.
+//! 4. `attach` sends the CONNACK.
+
+use std::mem;
+use std::sync::atomic::Ordering;
+
+use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will;
+use quorate_model::session::{HANDOVER_TIMEOUT_MS, SessionGrant, SessionRequest};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::{Rejection, Reply};
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{ConnectParams, DisconnectReason, Session};
+
+use super::bans;
+use crate::connection::{Connection, Connections, PendingConnect, Phase};
+use crate::ids::{ConnectionKey, SessionKey};
+use crate::ownership::{
+    LifecycleHandler, Ownership, OwnershipHandler, Releases, claim_command, publish_previous_will,
+};
+use crate::persistent::LogReader;
+use crate::proposals::Continuation;
+use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2_positions};
+use crate::shared::Shared;
+use crate::turn::{Effect, Timer, Turn};
+use crate::util::handler;
+use crate::{delivery, subscribe};
+
+/// The connections whose claim cannot be proposed yet.
+#[derive(Debug, Default)]
+pub(crate) struct WaitingClaims {
+    /// A new session starts at the end of each shard, so those offsets must be known.
+    for_log_ends: Vec<ConnectionKey>,
+    /// Another node is handing over the client's session.
+    for_handover: Vec<(ClientId, ConnectionKey)>,
+}
+
+impl WaitingClaims {
+    /// Ends the waits for a handover that `is_over` selects, and returns their connections.
+    fn end_handovers(
+        &mut self,
+        is_over: impl Fn(&ClientId, ConnectionKey) -> bool,
+    ) -> Vec<ConnectionKey> {
+        let ended = self
+            .for_handover
+            .extract_if(.., |(client, key)| is_over(client, *key));
+        ended.map(|(_, key)| key).collect()
+    }
+}
+
+/// The result of a successful claim.
+struct ClaimGrant {
+    epoch: Epoch,
+    /// The will of the client's previous connection on any node, which this node must now publish
+    /// or discard.
+    previous_will: Option<Will>,
+    /// Present if the session is persistent.
+    session_grant: Option<SessionGrant>,
+}
+
+impl ClaimGrant {
+    /// The epoch of the persistent session that the claim resumed, if the client had one.
+    fn previous_epoch(&self) -> Option<Epoch> {
+        self.session_grant.as_ref()?.previous_epoch
+    }
+}
+
+/// A client whose claim was granted and whose previous connection has been closed.
+pub(crate) struct Granted {
+    pending: Box<PendingConnect>,
+    grant: ClaimGrant,
+    /// The local session to resume.
+    resumed_session: Option<SessionKey>,
+}
+
+pub(crate) struct ClaimHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) log_reader: &'a mut LogReader,
+    pub(crate) releases: &'a mut Releases,
+    pub(crate) ownership: &'a mut Ownership,
+    pub(crate) claims: &'a mut WaitingClaims,
+}
+
+impl ClaimHandler<'_> {
+    fn lifecycle_handler(&mut self) -> LifecycleHandler<'_> {
+        handler!(self => LifecycleHandler {
+            shared, turn, connections, sessions, log_reader, releases
+        })
+    }
+
+    fn ownership_handler(&mut self) -> OwnershipHandler<'_> {
+        handler!(self => OwnershipHandler {
+            shared, turn, connections, sessions, log_reader, releases, ownership
+        })
+    }
+
+    /// Refuses an authenticated client that may not connect. Otherwise returns its previous
+    /// connection, if it has one on this reactor.
+    pub(crate) fn admit(&mut self, key: ConnectionKey) -> Option<ConnectionKey> {
+        let pending = self.connections.pending_connect(key)?;
+        let reason = if self.turn.is_fenced() {
+            // The node was fenced while the client was authenticating.
+            ReasonCode::ServerUnavailable
+        } else if pending.user.is_some() && self.is_banned(key, pending) {
+            ReasonCode::Banned
+        } else if !self.connack_fits(pending) {
+            tracing::debug!("connect refused: CONNACK exceeds client's maximum packet size");
+            ReasonCode::ImplementationSpecificError
+        } else {
+            return self.sessions[self.sessions.find(&pending.params.client_id)?].connection;
+        };
+        let version = pending.params.negotiated.version;
+        self.connections.refuse(key, version, reason, self.turn);
+        None
+    }
+
+    fn is_banned(&self, key: ConnectionKey, pending: &PendingConnect) -> bool {
+        let (client, user) = (&pending.params.client_id, pending.user.as_deref());
+        let is_banned = bans::is_banned(
+            self.shared,
+            client,
+            user,
+            bans::address(self.connections, key),
+        );
+        if is_banned {
+            tracing::debug!("connect refused: client is banned");
+        }
+        is_banned
+    }
+
+    /// Whether a successful CONNACK fits the client's Maximum Packet Size.
+    fn connack_fits(&self, pending: &PendingConnect) -> bool {
+        let params = &pending.params;
+        let limits = &self.shared.config.limits;
+        // The Session Present flag (`false` here) does not affect the size.
+        let connack = params.connack(false, pending.final_auth_data.as_deref(), limits);
+        params.negotiated.fits_packet(&Packet::ConnAck(connack))
+    }
+
+    /// Claims the client ID, unless the connection has been refused.
+    pub(crate) fn claim(&mut self, key: ConnectionKey) {
+        let Some(pending) = self.connections.take_pending_connect(key) else {
+            return;
+        };
+        let local_session = self.sessions.find(&pending.params.client_id);
+        let outlives_connection = pending.params.session_expiry_s > 0;
+        if local_session.is_none() && outlives_connection && self.is_session_limit_reached() {
+            return self.refuse(key, &pending, ReasonCode::QuotaExceeded);
+        }
+        if self.needs_session_claim(&pending) {
+            // From now on, publishing checks for subscriptions that are served from the log.
+            self.shared.log.mark_used();
+            // Follow the newest messages of each shard, which reveals its end offset.
+            self.shared.log.start_tailing();
+            if self.shared.log.end_cursors().is_none() {
+                self.connections.set_phase(key, Phase::Claiming(pending));
+                return self.claims.for_log_ends.push(key);
+            }
+        }
+        // Assume that the owner is this node if it has the session, and otherwise that there is
+        // none. If that is wrong, the rejection reports the current epoch, and `on_reply` retries.
+        let expected_epoch = local_session.map(|session| self.sessions[session].epoch);
+        self.propose_claim(key, pending, expected_epoch);
+    }
+
+    /// Whether `mqtt.max_sessions` is reached. Only sessions that outlive their connection are
+    /// refused. Pending connects are not counted, so the limit can be exceeded, but by no more than
+    /// the connection limit.
+    fn is_session_limit_reached(&self) -> bool {
+        let max_sessions = self.shared.config.max_sessions;
+        if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions {
+            return false;
+        }
+        if self.shared.max_sessions_warning.should_log(self.turn.now()) {
+            tracing::warn!(
+                max_sessions,
+                "mqtt.max_sessions reached; refusing new sessions that would outlive \
+                 their connection"
+            );
+        }
+        true
+    }
+
+    /// Whether this CONNECT may create, resume or replace a persistent session. If not, a simpler
+    /// claim of the client ID alone is enough.
+    fn needs_session_claim(&self, pending: &PendingConnect) -> bool {
+        let params = &pending.params;
+        // `session_has_user` is set once the cluster has reported that the stored session belongs
+        // to an authenticated user. Even a client that wants no persistent session must then claim
+        // it, so that the cluster can check the user. Nothing persists until the message log
+        // exists; before then, `open` returns `None`.
+        let may_persist = params.session_expiry_s > 0 || !params.clean_start;
+        (may_persist || pending.session_has_user) && self.shared.log.open().is_some()
+    }
+
+    /// Resumes the claims that waited for the log, if the end of every shard is now known.
+    pub(crate) fn on_log_end_known(&mut self) {
+        if self.shared.log.end_cursors().is_some() {
+            for key in mem::take(&mut self.claims.for_log_ends) {
+                self.turn.emit(Effect::Claim(key));
+            }
+        }
+    }
+
+    /// Proposes the claim. It succeeds only if the client's current epoch is `expected_epoch`;
+    /// `None` means that the client has no owner.
+    fn propose_claim(
+        &mut self,
+        key: ConnectionKey,
+        mut pending: Box<PendingConnect>,
+        expected_epoch: Option<Epoch>,
+    ) {
+        pending.expected_epoch = expected_epoch;
+        // If this node already holds the persistent session, the cluster need not send its state.
+        pending.has_local_session = self.has_session_at_epoch(&pending.params, expected_epoch);
+        if self.belongs_to_other_user(&pending) {
+            return self.refuse_user_mismatch(key, &pending);
+        }
+        let params = &pending.params;
+        let client = params.client_id.clone();
+        let command = match self.needs_session_claim(&pending) {
+            true => self.claim_session_command(&pending, expected_epoch),
+            false => {
+                let will = params.will.as_ref();
+                let will = will.map(|will| will.to_stored(params.session_expiry_s));
+                claim_command(client.clone(), will, expected_epoch)
+            }
+        };
+        self.connections.set_phase(key, Phase::Claiming(pending));
+        // If another node may own the client ID, the reply waits briefly for all nodes to apply the
+        // claim.
+        let continuation = Continuation::Claim {
+            connection: key,
+            takes_over: expected_epoch.is_some() && self.sessions.find(&client).is_none(),
+            client,
+        };
+        self.turn.propose(command, continuation);
+    }
+
+    /// Whether this node holds the client's persistent session as of `epoch`, so that the cluster
+    /// need not send it.
+    fn has_session_at_epoch(&self, params: &ConnectParams, epoch: Option<Epoch>) -> bool {
+        let session = self.sessions.find(&params.client_id);
+        session.is_some_and(|session| {
+            let entry = &self.sessions[session];
+            // A session with an expiry interval of 0 ends with its connection and cannot be
+            // resumed.
+            let outlives_connection = entry.session.session_expiry_s() > 0;
+            entry.persistent.is_some() && outlives_connection && Some(entry.epoch) == epoch
+        })
+    }
+
+    /// Builds the claim for a connecting client. The log's end offsets must be known.
+    /// `expected_epoch` is the epoch of the owner to replace, or `None` if no owner is expected.
+    fn claim_session_command(
+        &self,
+        pending: &PendingConnect,
+        expected_epoch: Option<Epoch>,
+    ) -> Command {
+        let params = &pending.params;
+        let will = params.will.as_ref();
+        Command::ClaimSession {
+            client: params.client_id.clone(),
+            request: SessionRequest {
+                expected: expected_epoch,
+                clean_start: params.clean_start,
+                expiry_s: params.session_expiry_s,
+                user: pending.user.as_deref().map(str::to_owned),
+                will: will.map(|will| will.to_stored(params.session_expiry_s)),
+                // The starting position in each shard, used only if the claim creates the session.
+                cursors: self.shared.log.end_cursors().unwrap_or_default(),
+                has_local_state: pending.has_local_session,
+                force_takeover: pending.is_forced,
+            },
+        }
+    }
+
+    /// Retries or refuses a connect according to the reply to its claim, or returns what `attach`
+    /// needs to complete it. `reply` is `None` if the outcome is unknown.
+    pub(crate) fn on_reply(
+        &mut self,
+        key: ConnectionKey,
+        client: ClientId,
+        reply: Option<Reply>,
+    ) -> Option<Granted> {
+        // `None` if the client has disconnected or been refused since the claim was proposed.
+        let pending = self.connections.take_pending_connect(key);
+        let (epoch, previous_will, session_grant) = match reply {
+            Some(Reply::Claimed { epoch }) => (epoch, None, None),
+            Some(Reply::ClaimedWithPreviousWill { epoch, will }) => (epoch, Some(will), None),
+            Some(Reply::SessionClaimed(mut grant)) => (grant.epoch, grant.will.take(), Some(grant)),
+            // If the client is gone as well, there is nothing to undo.
+            reply => {
+                self.on_not_granted(key, pending?, reply);
+                return None;
+            }
+        };
+        let grant = ClaimGrant {
+            epoch,
+            previous_will,
+            session_grant,
+        };
+        let Some(pending) = pending else {
+            self.on_unused_grant(client, &grant);
+            return None;
+        };
+        self.on_granted(key, client, pending, grant)
+    }
+
+    fn on_not_granted(
+        &mut self,
+        key: ConnectionKey,
+        mut pending: Box<PendingConnect>,
+        reply: Option<Reply>,
+    ) {
+        match reply {
+            None => self.refuse(key, &pending, ReasonCode::ServerUnavailable),
+            Some(Reply::Rejected(Rejection::UserMismatch)) => {
+                if self.needs_session_claim(&pending) {
+                    return self.refuse_user_mismatch(key, &pending);
+                }
+                // The stored session belongs to an authenticated user. Retry as a session claim,
+                // which checks whether it is the same user.
+                pending.session_has_user = true;
+                self.connections.set_phase(key, Phase::Claiming(pending));
+                self.turn.emit(Effect::Claim(key));
+            }
+            Some(Reply::HandoverPending) => {
+                self.claims
+                    .for_handover
+                    .push((pending.params.client_id.clone(), key));
+                self.connections.set_phase(key, Phase::Claiming(pending));
+                self.turn
+                    .set_timer_in(HANDOVER_TIMEOUT_MS, Timer::SessionHandover(key));
+            }
+            Some(Reply::Rejected(Rejection::ClaimLost {
+                current: current_epoch,
+            })) => {
+                // The expected epoch was wrong. Retry with the current one, if the client still
+                // needs this connection.
+                if self.has_newer_connection(&pending) {
+                    tracing::debug!("connect refused: superseded by a newer connection");
+                    self.connections.close(key, self.turn);
+                    return;
+                }
+                if self
+                    .connections
+                    .get(key)
+                    .is_none_or(Connection::has_hung_up)
+                {
+                    // Retrying would take the session from wherever the client has reconnected.
+                    tracing::debug!("client disconnected before CONNACK");
+                    self.connections.remove(key);
+                    return;
+                }
+                // A handover timeout sets `is_forced`, which takes the session without a handover.
+                // The session now has a different owner, so wait for that owner's handover first.
+                pending.is_forced = false;
+                self.propose_claim(key, pending, current_epoch);
+            }
+            Some(reply) => {
+                tracing::warn!(?reply, "client claim rejected");
+                let reason = match reply {
+                    Reply::Rejected(Rejection::TooLarge { .. }) => ReasonCode::QuotaExceeded,
+                    _ => ReasonCode::ServerUnavailable,
+                };
+                self.refuse(key, &pending, reason);
+            }
+        }
+    }
+
+    /// Whether a later CONNECT of the same client has already succeeded.
+    fn has_newer_connection(&self, pending: &PendingConnect) -> bool {
+        let local_session = self.sessions.find(&pending.params.client_id);
+        let has_later_connection = local_session.is_some_and(|session| {
+            let entry = &self.sessions[session];
+            entry.connection.is_some() && entry.connect_seq > pending.connect_seq
+        });
+        // A different user with the same client ID does not count as the same client.
+        has_later_connection && !self.belongs_to_other_user(pending)
+    }
+
+    /// Retries the claims that waited for another node to hand over this client's session. If
+    /// several connections wait, all of them claim, and the newest supersedes the others.
+    pub(crate) fn on_handover_done(&mut self, client: &ClientId) {
+        self.claim_after_handover(|waiting, _| waiting == client);
+    }
+
+    pub(crate) fn on_handover_timer(&mut self, key: ConnectionKey) {
+        self.claim_after_handover(|_, waiting| waiting == key);
+    }
+
+    fn claim_after_handover(&mut self, is_over: impl Fn(&ClientId, ConnectionKey) -> bool) {
+        for key in self.claims.end_handovers(is_over) {
+            if let Some(mut pending) = self.connections.take_pending_connect(key) {
+                // Take the session even if its owner has not handed it over.
+                pending.is_forced = true;
+                let expected_epoch = pending.expected_epoch;
+                self.propose_claim(key, pending, expected_epoch);
+            }
+        }
+    }
+
+    /// Takes over from the client's previous connection, unless the client became ineligible while
+    /// its claim was in flight.
+    fn on_granted(
+        &mut self,
+        key: ConnectionKey,
+        client: ClientId,
+        pending: Box<PendingConnect>,
+        grant: ClaimGrant,
+    ) -> Option<Granted> {
+        let epoch = grant.epoch;
+        let local_session = self.sessions.find(&client);
+        let is_superseded =
+            local_session.is_some_and(|session| self.sessions[session].epoch > epoch);
+        if is_superseded || self.ownership.has_newer_remote_claim(&client, epoch) {
+            tracing::debug!("connect refused: superseded by a newer connection");
+            self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+            if let Some(session_grant) = &grant.session_grant {
+                // The claim made other nodes forward the session's messages here; undo that.
+                subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
+            }
+            // The claim has made this node responsible for the previous connection's will. A
+            // delayed will is cancelled if a newer local connection shows that the client is back
+            // in time.
+            let is_cancelled = |will: &&Will| is_superseded && will.delay_s > 0;
+            if let Some(will) = grant
+                .previous_will
+                .as_ref()
+                .filter(|will| !is_cancelled(will))
+            {
+                publish_previous_will(will, self.turn);
+            }
+        } else if self.belongs_to_other_user(&pending) {
+            self.on_unused_grant(client, &grant);
+            self.refuse_user_mismatch(key, &pending);
+        } else if self.is_banned(key, &pending) {
+            // The ban was added while the claim was in flight.
+            self.on_unused_grant(client, &grant);
+            self.refuse(key, &pending, ReasonCode::Banned);
+        } else if self.local_session_expired(&pending, &grant) {
+            // On its next attempt, the client gets the full session from the cluster.
+            self.on_unused_grant(client, &grant);
+            self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+        } else {
+            // End an outdated local session first, so that it is not resumed.
+            self.end_session_if_outdated(&client, &grant);
+            let resumed_session = self.take_over_local_session(&pending.params);
+            return Some(Granted {
+                pending,
+                grant,
+                resumed_session,
+            });
+        }
+        None
+    }
+
+    /// Whether the grant omits the session's state because this node had a copy when it proposed
+    /// the claim (`pending.has_local_session`), and that copy has since expired.
+    fn local_session_expired(&self, pending: &PendingConnect, grant: &ClaimGrant) -> bool {
+        let has_local_session = self.sessions.find(&pending.params.client_id).is_some();
+        pending.has_local_session && grant.previous_epoch().is_some() && !has_local_session
+    }
+
+    /// Ends the client's local session if `grant` shows that it is outdated.
+    fn end_session_if_outdated(&mut self, client: &ClientId, grant: &ClaimGrant) {
+        let Some(session) = self.sessions.find(client) else {
+            return;
+        };
+        let entry = &self.sessions[session];
+        let is_persistent = entry.persistent.is_some();
+        let is_outdated = match grant.session_grant {
+            // A copy that predates the grant is current only if its epoch is the one that the grant
+            // replaced. Otherwise, another node may have served the session since.
+            Some(_) => {
+                let is_current = is_persistent && Some(entry.epoch) == grant.previous_epoch();
+                entry.epoch <= grant.epoch && !is_current
+            }
+            // A claim of the client ID alone shows that the cluster has no persistent session.
+            None => is_persistent && entry.epoch < grant.epoch,
+        };
+        if is_outdated {
+            self.lifecycle_handler().end_taken_over_session(session);
+        }
+    }
+
+    /// Disposes of a granted claim whose client has disconnected or is being refused.
+    fn on_unused_grant(&mut self, client: ClientId, grant: &ClaimGrant) {
+        let epoch = grant.epoch;
+        self.end_session_if_outdated(&client, grant);
+        if let Some(session_grant) = &grant.session_grant {
+            subscribe::drop_unused_routes(session_grant, self.shared, self.turn);
+        }
+        match self.sessions.find(&client) {
+            Some(session) if self.sessions[session].epoch < epoch => {
+                // The claim has replaced this session's stored will with that of the failed
+                // connection. Claim again to restore the session's will.
+                self.sessions[session].set_epoch(epoch);
+                // `None`: nothing waits for this claim to finish.
+                return self.ownership_handler().reclaim(session, Some(epoch), None);
+            }
+            // A newer local claim has superseded this one.
+            Some(_) => {}
+            // No connection will use the claim. If the persistent session already existed, mark it
+            // as offline again. Otherwise release the client ID: on its next connect, the client
+            // could mistake a session that this claim created for its earlier one.
+            None if grant.previous_epoch().is_some() => {
+                self.ownership_handler().mark_session_offline(client, epoch);
+            }
+            None => self
+                .turn
+                .propose(Command::Release { client, epoch }, Continuation::Nothing),
+        }
+        if let Some(will) = &grant.previous_will {
+            publish_previous_will(will, self.turn);
+        }
+    }
+
+    /// Closes the client's previous local connection and returns the session to resume, if any.
+    /// With Clean Start, the session is discarded instead.
+    fn take_over_local_session(&mut self, params: &ConnectParams) -> Option<SessionKey> {
+        let session = self.sessions.find(&params.client_id)?;
+        // The claim has passed the stored will to the new connection.
+        self.sessions[session].has_stored_will = false;
+        let reason = ReasonCode::SessionTakenOver;
+        match params.clean_start {
+            true => self.lifecycle_handler().end_session(session, reason),
+            false => self
+                .lifecycle_handler()
+                .disconnect(session, DisconnectReason::new(reason)),
+        }
+        // Disconnecting alone ends a session that does not outlive its connection.
+        self.sessions.find(&params.client_id)
+    }
+
+    /// Sends the CONNACK and attaches the connection to a new or resumed session. Returns the
+    /// session and the Session Present flag.
+    pub(crate) fn attach(
+        &mut self,
+        key: ConnectionKey,
+        granted: Granted,
+    ) -> Option<(SessionKey, bool)> {
+        self.connections.get(key)?;
+        let Granted {
+            pending,
+            grant,
+            resumed_session,
+        } = granted;
+        let session_present = resumed_session.is_some() || grant.previous_epoch().is_some();
+        let ClaimGrant {
+            epoch,
+            previous_will,
+            session_grant,
+        } = grant;
+        let PendingConnect {
+            params,
+            connect_seq,
+            user,
+            final_auth_data,
+            ..
+        } = *pending;
+        let has_will = params.will.is_some();
+        // A delayed will is cancelled if the client resumes its session in time.
+        let is_cancelled = |will: &Will| will.delay_s > 0 && !params.clean_start;
+        let mut is_will_due = previous_will
+            .as_ref()
+            .is_some_and(|will| !is_cancelled(will));
+        let limits = &self.shared.config.limits;
+        let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
+        self.connections
+            .send(key, &params.negotiated, &Packet::ConnAck(connack));
+        let session = match resumed_session {
+            Some(session) => {
+                // `attach` returns the previous connection's will if it is due. The copy that came
+                // with the grant is published below.
+                let due_will = self.sessions[session]
+                    .session
+                    .attach(params, self.turn.now());
+                is_will_due |= due_will.is_some();
+                session
+            }
+            None => {
+                let session_number = self.shared.session_numbers.allocate();
+                let session = Session::open(params, session_number, self.turn.now());
+                let sessions = &self.shared.metrics.sessions;
+                sessions.fetch_add(1, Ordering::Relaxed);
+                self.sessions.insert(session, epoch, user)
+            }
+        };
+        self.connections.set_phase(key, Phase::Connected(session));
+        let clients = &self.shared.metrics.clients;
+        clients.fetch_add(1, Ordering::Relaxed);
+        let entry = &mut self.sessions[session];
+        entry.set_epoch(epoch);
+        entry.has_stored_will = has_will;
+        entry.connect_seq = connect_seq;
+        if let Some(session_grant) = session_grant {
+            self.restore_session(session, session_grant);
+        }
+        let (addr, entry) = (self.turn.addr(session), &mut self.sessions[session]);
+        delivery::set_connection(self.shared, addr, entry, Some(key));
+        self.sessions.arm_timer(session, self.turn);
+        if let Some(will) = previous_will.filter(|_| is_will_due) {
+            publish_previous_will(&will, self.turn);
+        }
+        Some((session, session_present))
+    }
+
+    /// Makes a session persistent and loads its checkpoint and subscriptions from `grant`. Does
+    /// nothing if the session is already persistent on this node.
+    fn restore_session(&mut self, session: SessionKey, grant: SessionGrant) {
+        self.log_reader.open(self.shared, self.turn);
+        let shard_count = self.shared.log.shards().len();
+        let entry = &mut self.sessions[session];
+        if entry.persistent.is_some() {
+            return;
+        }
+        let checkpoint = grant.checkpoint;
+        // Unfinished QoS 2 exchanges: messages for which the client has sent PUBREC, and messages
+        // that it has published but not released.
+        let received = received_qos2_positions(&checkpoint.cursors, shard_count as u8);
+        let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
+        entry.session.make_persistent(&received, &awaiting_rel);
+        // No message published after the time `sent_until` has been sent to the client.
+        let persistent =
+            PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
+        entry.persistent = Some(Box::new(persistent));
+        // The session's log positions have been reset, so cancel any read of older messages.
+        self.log_reader.cancel_catch_up(session);
+        for subscription in grant.subscriptions {
+            subscribe::restore_subscription(session, entry, subscription, self.shared, self.turn);
+        }
+    }
+
+    /// Refuses all clients whose claim is in flight, so that they can try another node. Called when
+    /// this node is fenced.
+    pub(crate) fn refuse_all(&mut self) {
+        let is_claiming = |connection: &Connection| matches!(connection.phase, Phase::Claiming(_));
+        for key in self.connections.keys_where(is_claiming) {
+            if let Some(pending) = self.connections.take_pending_connect(key) {
+                self.refuse(key, &pending, ReasonCode::ServerUnavailable);
+            }
+        }
+    }
+
+    /// Whether a local session with this client ID belongs to a different user.
+    fn belongs_to_other_user(&self, pending: &PendingConnect) -> bool {
+        let local_session = self.sessions.find(&pending.params.client_id);
+        local_session.is_some_and(|session| self.sessions[session].user != pending.user)
+    }
+
+    fn refuse_user_mismatch(&mut self, key: ConnectionKey, pending: &PendingConnect) {
+        tracing::debug!("connect refused: session belongs to another user");
+        self.refuse(key, pending, ReasonCode::NotAuthorized);
+    }
+
+    fn refuse(&mut self, key: ConnectionKey, pending: &PendingConnect, reason: ReasonCode) {
+        let version = pending.params.negotiated.version;
+        self.connections.refuse(key, version, reason, self.turn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{Fixture, epoch};
+
+    /// Returns the commands that follow a grant at epoch 2 for a connection that has closed.
+    fn grant_too_late(mut fixture: Fixture, client: &ClientId) -> Vec<Command> {
+        let mut handler = ClaimHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            log_reader: &mut LogReader::default(),
+            releases: &mut Releases::default(),
+            ownership: &mut Ownership::default(),
+            claims: &mut WaitingClaims::default(),
+        };
+        let closed = ConnectionKey {
+            slot: 0,
+            generation: 0,
+        };
+        let reply = Some(Reply::Claimed { epoch: epoch(2) });
+        assert!(handler.on_reply(closed, client.clone(), reply).is_none());
+        fixture.proposed()
+    }
+
+    #[test]
+    fn unused_grant_is_released() {
+        let (client, epoch) = (ClientId::new("a").unwrap(), epoch(2));
+        let proposed = grant_too_late(Fixture::new(), &client);
+        assert_eq!(proposed, [Command::Release { client, epoch }]);
+    }
+
+    #[test]
+    fn unused_grant_passes_to_the_local_session_that_it_replaced() {
+        let (mut fixture, client) = (Fixture::new(), ClientId::new("a").unwrap());
+        fixture.session("a");
+        let proposed = grant_too_late(fixture, &client);
+        assert_eq!(proposed, [claim_command(client, None, Some(epoch(2)))]);
+    }
+}

@@ -1,0 +1,101 @@
+//! The state of one MQTT listener that all broker threads share: its configuration, TLS
+//! certificates and connection count.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quorate_mqtt::time::MonotonicTime;
+use thiserror::Error;
+
+use super::layers::{LayersBuilder, RateLimiter};
+use crate::config::{ListenerConfig, WebSocketConfig};
+use crate::tls::{CertificateError, ReloadableTls};
+
+#[derive(Debug)]
+pub(crate) struct Listener {
+    pub(crate) config: ListenerConfig,
+    tls: Option<ReloadableTls>,
+    websocket: Option<Arc<WebSocketConfig>>,
+    connections: AtomicUsize,
+}
+
+/// Why a listener could not be started or its certificates reloaded.
+#[derive(Debug, Error)]
+pub enum ListenerError {
+    #[error("listener {name}: failed to bind {address}: {source}")]
+    Bind {
+        name: String,
+        address: SocketAddr,
+        source: io::Error,
+    },
+    #[error("listener {name}: {source}")]
+    Certificates {
+        name: String,
+        source: Box<CertificateError>,
+    },
+}
+
+impl ListenerError {
+    pub(crate) fn certificates(config: &ListenerConfig, source: CertificateError) -> Self {
+        Self::Certificates {
+            name: config.name.clone(),
+            source: Box::new(source),
+        }
+    }
+}
+
+impl Listener {
+    pub(crate) fn new(config: ListenerConfig) -> Result<Self, ListenerError> {
+        let websocket = config.transport.websocket();
+        let tls = config.transport.tls();
+        // For a WebSocket listener, TLS also offers HTTP/1.1 through ALPN.
+        let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
+        let tls = tls.transpose();
+        let tls = tls.map_err(|error| ListenerError::certificates(&config, error))?;
+        Ok(Self {
+            websocket: websocket.map(|websocket| Arc::new(websocket.clone())),
+            tls,
+            connections: AtomicUsize::new(0),
+            config,
+        })
+    }
+
+    pub(crate) const fn tls(&self) -> Option<&ReloadableTls> {
+        self.tls.as_ref()
+    }
+
+    /// Returns whether the broker's event loop has to handle TLS itself. QUIC has TLS built in and
+    /// passes on plaintext.
+    pub(crate) fn needs_tls_handshake(&self) -> bool {
+        self.tls.is_some() && !self.config.transport.is_quic()
+    }
+
+    /// Returns the protocol layers and rate limits for a new connection.
+    pub(crate) fn layers_builder(&self, now: MonotonicTime) -> LayersBuilder {
+        let config = &self.config;
+        let tls = self.tls.as_ref().filter(|_| self.needs_tls_handshake());
+        LayersBuilder {
+            has_proxy_protocol: config.transport.has_proxy_protocol(),
+            tls: tls.map(ReloadableTls::current),
+            websocket: self.websocket.clone(),
+            rate_limiter: RateLimiter::new(config.max_bytes_rate, config.max_messages_rate, now),
+        }
+    }
+
+    /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
+    /// reached.
+    pub(crate) fn try_add_connection(&self) -> bool {
+        let max = self.config.max_connections;
+        let previous = self.connections.fetch_add(1, Ordering::Relaxed);
+        if previous >= max {
+            self.remove_connection();
+        }
+        previous < max
+    }
+
+    pub(crate) fn remove_connection(&self) {
+        self.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,117 @@
+//! Limits the total memory used by partially received MQTT packets.
+//!
+//! The size of each packet is limited, but a large number of connections may each send part of one.
+//! All reactors (broker threads) therefore share a budget. A reactor that finds the budget exceeded
+//! closes whichever of its own connections has the largest buffer. Connections that have not
+//! completed CONNECT are unauthenticated and have a separate budget; a legitimate client buffers
+//! little at that stage, and only briefly.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::util::LogThrottle;
+
+/// The budget for connections that have not completed CONNECT: enough for 100,000 clients that
+/// reconnect at once and all stall in the middle of their CONNECT.
+pub(super) const PRE_CONNECT_LIMIT_BYTES: usize = 64 * 1024 * 1024;
+
+/// A connection's index in its reactor's table.
+type ConnectionIndex = u32;
+
+/// What the reactors share of the two budgets.
+#[derive(Debug, Default)]
+pub(crate) struct PartialPacketTotals {
+    pub(super) pre_connect: Arc<AtomicUsize>,
+    pub(super) connected: Arc<AtomicUsize>,
+    pub(super) eviction_warning: Arc<LogThrottle>,
+}
+
+/// One reactor's view of a shared budget.
+#[derive(Debug)]
+pub(super) struct PartialPacketBudget {
+    /// The limit on `total_bytes`.
+    limit: usize,
+    /// Bytes buffered on all reactors.
+    total_bytes: Arc<AtomicUsize>,
+    /// Bytes buffered on this reactor.
+    local_bytes: usize,
+    /// The connections that have buffered bytes, ordered by how many.
+    by_bytes: BTreeSet<(usize, ConnectionIndex)>,
+    by_connection: HashMap<ConnectionIndex, usize>,
+}
+
+impl PartialPacketBudget {
+    pub(super) fn new(limit: usize, total_bytes: Arc<AtomicUsize>) -> Self {
+        Self {
+            limit,
+            total_bytes,
+            local_bytes: 0,
+            by_bytes: BTreeSet::new(),
+            by_connection: HashMap::new(),
+        }
+    }
+
+    /// Sets the number of bytes buffered for a connection. Pass 0 when it closes.
+    pub(super) fn set(&mut self, connection: ConnectionIndex, bytes: usize) {
+        let previous = match bytes {
+            // Fast path: no connection has buffered bytes, so there is nothing to remove.
+            0 if self.local_bytes == 0 => return,
+            0 => self.by_connection.remove(&connection),
+            bytes => self.by_connection.insert(connection, bytes),
+        };
+        if let Some(previous) = previous {
+            self.by_bytes.remove(&(previous, connection));
+            self.local_bytes -= previous;
+            self.total_bytes.fetch_sub(previous, Ordering::Relaxed);
+        }
+        if bytes > 0 {
+            self.by_bytes.insert((bytes, connection));
+            self.local_bytes += bytes;
+            self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the local connection with the largest buffer, if the total exceeds the limit.
+    pub(super) fn largest_above_limit(&self) -> Option<ConnectionIndex> {
+        let (_, connection) = self.by_bytes.last()?;
+        (self.total_bytes.load(Ordering::Relaxed) > self.limit).then_some(*connection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn largest_buffer_is_evicted_above_limit() {
+        let total_bytes = Arc::new(AtomicUsize::new(0));
+        let new_budget = || PartialPacketBudget::new(100, Arc::clone(&total_bytes));
+        let (mut reactor_a, mut reactor_b) = (new_budget(), new_budget());
+        reactor_a.set(1, 60);
+        reactor_a.set(2, 40);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_a.set(3, 1);
+        assert_eq!(reactor_a.largest_above_limit(), Some(1));
+        reactor_a.set(2, 70);
+        assert_eq!(reactor_a.largest_above_limit(), Some(2));
+        reactor_a.set(2, 0);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_b.set(1, 50);
+        assert_eq!(reactor_b.largest_above_limit(), Some(1));
+        assert_eq!(reactor_a.largest_above_limit(), Some(1));
+        reactor_b.set(1, 0);
+        assert_eq!(reactor_a.largest_above_limit(), None);
+        reactor_a.set(7, 0);
+        reactor_a.set(1, 0);
+        reactor_a.set(3, 0);
+        assert_eq!(
+            (
+                reactor_a.local_bytes,
+                reactor_a.by_bytes.len(),
+                reactor_a.by_connection.len()
+            ),
+            (0, 0, 0)
+        );
+    }
+}

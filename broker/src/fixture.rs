@@ -1,0 +1,165 @@
+//! The lower layers of a reactor without sockets or a cluster, for the components' unit tests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::{Poll, Token, Waker};
+use quorate_model::ids::{Epoch, Revision, SessionId, Timestamp};
+use quorate_model::retained::{QoS, RetainedQuota};
+use quorate_model::session::SessionCheckpoint;
+use quorate_model::state::command::Command;
+use quorate_model::state::view::ClusterView;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::packet::Connect;
+use quorate_mqtt::session::{ConnectParams, Input, Session};
+use quorate_mqtt::time::MonotonicTime;
+use quorate_mqtt::version::Version;
+
+use crate::authentication::Authenticator;
+use crate::cluster::Peers;
+use crate::config::{
+    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
+};
+use crate::connection::{Connections, Listener};
+use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
+use crate::ids::{ReactorNumber, SessionKey};
+use crate::mailbox::Mailbox;
+use crate::session::{PersistentSession, Sessions};
+use crate::shared::Shared;
+use crate::turn::Turn;
+use crate::util::Clock;
+
+/// A cluster without a view.
+struct NoCluster;
+
+impl ControlPlane for NoCluster {
+    fn propose(&self, commands: Vec<Command>, _: ProposalCallback) {
+        panic!("unexpected proposal: {commands:?}");
+    }
+
+    fn view(&self, _: &mut dyn FnMut(&ClusterView)) {}
+
+    fn when_visible(&self, _: Revision, _: VisibilityWait, done: Box<dyn FnOnce(bool) + Send>) {
+        done(true);
+    }
+}
+
+/// A broker with one reactor and one listener. A session queues one message and has two filters at
+/// most.
+pub(crate) fn shared() -> Shared {
+    let listener = ListenerConfig {
+        name: "test".to_owned(),
+        bind: ([127, 0, 0, 1], 0).into(),
+        max_connections: 1,
+        max_connect_rate: None,
+        first_packet_timeout: Duration::from_secs(20),
+        max_bytes_rate: None,
+        max_messages_rate: None,
+        transport: ListenerTransport::TCP,
+    };
+    let config = BrokerConfig {
+        listeners: vec![listener.clone()],
+        authentication: AuthenticationConfig::default(),
+        limits: Limits {
+            max_queue_messages: 1,
+            max_subscriptions: 2,
+            ..Limits::default()
+        },
+        max_partial_packet_bytes: 1 << 20,
+        max_sessions: 100,
+        retained_quota: RetainedQuota::UNLIMITED,
+        shared_strategy: SharedStrategy::RoundRobin,
+        keep_qos_0: false,
+        threads: 1,
+        server_reference: None,
+        hash_seed: 7,
+        drain_timeout: Duration::from_secs(5),
+    };
+    let authenticator = Authenticator::new(&config.authentication).unwrap();
+    let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
+    Shared::new(
+        config,
+        vec![Listener::new(listener).unwrap()],
+        Arc::new(NoCluster),
+        authenticator,
+        vec![Mailbox::new(waker)],
+        Peers::default(),
+        Clock::start(),
+    )
+}
+
+pub(crate) struct Fixture {
+    pub(crate) shared: Shared,
+    pub(crate) turn: Turn,
+    pub(crate) sessions: Sessions,
+    pub(crate) connections: Connections,
+}
+
+impl Fixture {
+    pub(crate) fn new() -> Self {
+        let shared = shared();
+        let now = MonotonicTime::from_millis(1);
+        Self {
+            turn: Turn::new(ReactorNumber::new(0), now, Arc::clone(&shared.proposals)),
+            sessions: Sessions::new(7, shared.config.limits.clone()),
+            connections: Connections::new(
+                Poll::new().unwrap().registry().try_clone().unwrap(),
+                &shared.config,
+                Arc::clone(&shared.listeners),
+                &shared.partial_packets,
+                Arc::clone(&shared.metrics),
+            ),
+            shared,
+        }
+    }
+
+    /// Adds a session that was claimed at epoch 1 and whose client is offline.
+    pub(crate) fn session(&mut self, client: &str) -> SessionKey {
+        let mut connect = Connect::new(Version::V5, client);
+        connect.session_expiry_s = Some(60);
+        let limits = &self.shared.config.limits;
+        let params = ConnectParams::negotiate(&connect, limits, || panic!("no client ID"));
+        let (number, now) = (self.shared.session_numbers.allocate(), self.turn.now());
+        let session = Session::open(params.unwrap(), number, now);
+        let key = self.sessions.insert(session, epoch(1), None);
+        self.sessions
+            .drive(key, Input::Closed, &mut self.connections, now);
+        key
+    }
+
+    /// Like `session`, but persistent and at the start of a log with one shard.
+    pub(crate) fn persistent_session(&mut self, client: &str) -> SessionKey {
+        let key = self.session(client);
+        let checkpoint = SessionCheckpoint::default();
+        let persistent =
+            PersistentSession::new(SessionId::new(1), checkpoint, Timestamp::default(), 1);
+        self.sessions[key].persistent = Some(Box::new(persistent));
+        key
+    }
+
+    /// Removes and returns the queued commands.
+    pub(crate) fn proposed(&self) -> Vec<Command> {
+        let (proposals, mut proposed) = (&self.shared.proposals, Vec::new());
+        proposals.submit_ready(|commands, waiters| {
+            proposed.extend(commands);
+            proposals.complete(&waiters);
+        });
+        proposed
+    }
+}
+
+pub(crate) fn epoch(revision: u64) -> Epoch {
+    Epoch::new(Revision::new(revision))
+}
+
+/// A message on the topic `t`.
+pub(crate) fn message(qos: QoS, payload: &[u8]) -> MessageRef<'_> {
+    let meta = MessageMeta {
+        qos,
+        retain: false,
+        expires: MonotonicTime::NEVER,
+        publisher: None,
+    };
+    MessageRef::new(meta, "t", &[], payload)
+}

@@ -1,0 +1,8 @@
+//! What comes in from clients: `acceptor` takes on new connections, and `packets` decides which of
+//! a connection's packets is handled next.
+
+mod acceptor;
+mod packets;
+
+pub(crate) use acceptor::{AcceptHandler, Acceptor, ListenerSocket};
+pub(crate) use packets::{Next, PacketHandler};

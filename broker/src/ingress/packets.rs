@@ -1,0 +1,267 @@
+//! Splits a connection's input into MQTT packets, and decides whether each is handled now, joins
+//! the connection's packet queue, or stays unread because of backpressure.
+//!
+//! A packet is queued if it depends on an unfinished operation. For example, a PUBLISH waits until
+//! an earlier SUBSCRIBE has been answered. A QoS 2 PUBLISH also waits while the node is fenced:
+//! another node may then own the session, so the message could be delivered twice.
+
+use quorate_model::retained::QoS;
+use quorate_mqtt::codec::frame::{self, Frame, Split};
+use quorate_mqtt::codec::{DecodeError, decode, decode_connect};
+use quorate_mqtt::packet::Packet;
+use quorate_mqtt::version::Version;
+
+use crate::connection::{
+    Barriers, Connection, Connections, PauseReason, Phase, QueuedPacket, Received,
+};
+use crate::ids::{ConnectionKey, ReactorNumber, SessionHandle, SessionKey};
+use crate::persistent::LogReader;
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::turn::{Effect, Turn};
+
+/// Packet size limit before a client is connected, which bounds the memory it can occupy. MQTT
+/// allows a larger CONNECT, but this fits a client ID, a user name, a maximum-length token and a 64
+/// KiB will.
+const MAX_CONNECT_BYTES: usize = 256 * 1024;
+
+/// What to do with the start of a connection's input.
+pub(crate) enum Next<'a> {
+    /// Handle this packet, which is `len` bytes long.
+    Packet {
+        frame: Frame<'a>,
+        len: usize,
+    },
+    /// Skip this many bytes, which have been queued or discarded.
+    Skip(usize),
+    /// Keep the input: the packet is incomplete, or reads are paused.
+    Wait,
+    Malformed(DecodeError),
+}
+
+pub(crate) struct PacketHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) log_reader: &'a LogReader,
+    /// Another reactor's mailbox is full.
+    pub(crate) is_mailbox_congested: bool,
+}
+
+impl PacketHandler<'_> {
+    /// Pauses the connection if backpressure applies to it, and returns whether it does.
+    #[inline]
+    pub(crate) fn pause_if_full(&mut self, key: ConnectionKey) -> bool {
+        let must_pause = self.must_pause(key);
+        if must_pause {
+            self.pause(key, PauseReason::NodeFull);
+        }
+        must_pause
+    }
+
+    /// A congested mailbox pauses all connections. A full proposal queue pauses only the clients
+    /// that have not completed CONNECT. That queue can stay full for a long time, so a connected
+    /// client is paused only once it proposes something.
+    #[inline]
+    fn must_pause(&self, key: ConnectionKey) -> bool {
+        self.is_mailbox_congested
+            || self.shared.proposals.is_full() && self.connections.session(key).is_none()
+    }
+
+    #[inline]
+    pub(crate) fn next<'b>(&mut self, key: ConnectionKey, bytes: &'b [u8]) -> Next<'b> {
+        let Some(connection) = self.connections.get(key) else {
+            return Next::Skip(bytes.len());
+        };
+        let mut max_packet_bytes = self.shared.config.limits.max_packet_bytes as usize;
+        match connection.phase {
+            _ if connection.is_input_blocked() => return Next::Wait,
+            Phase::Closing { .. } => return Next::Skip(bytes.len()),
+            // The client has disconnected and only its queued packets remain.
+            Phase::Connected(_) if connection.sequencer.is_closed() => {
+                return Next::Skip(bytes.len());
+            }
+            Phase::Connected(_) => {}
+            _ => max_packet_bytes = max_packet_bytes.min(MAX_CONNECT_BYTES),
+        }
+        // Check for backpressure before every packet, not just once per read: with topic aliases, a
+        // few bytes of input can produce a large message.
+        if self.must_pause(key) {
+            return self.pause(key, PauseReason::NodeFull);
+        }
+        let (frame, len) = match frame::split(bytes, max_packet_bytes) {
+            Ok(Split::Complete { frame, bytes }) => (frame, bytes),
+            Ok(Split::Partial { .. }) => return Next::Wait,
+            // The valid packets queued before the malformed one take effect first.
+            Err(_) if connection.sequencer.has_queued_packets() => {
+                return self.pause(key, PauseReason::Stalled);
+            }
+            Err(error) => return Next::Malformed(error),
+        };
+        match connection.phase {
+            Phase::Connected(session) if self.must_enqueue(connection, session, frame) => {
+                return self.enqueue(key, session, frame, len);
+            }
+            Phase::AwaitingConnect { .. } => {
+                // The packet stays in the input buffer, for the other reactor to handle.
+                if let Some(owner) = self.other_owner(frame) {
+                    self.connections.schedule_migration(key, owner);
+                    return Next::Wait;
+                }
+            }
+            _ => {}
+        }
+        Next::Packet { frame, len }
+    }
+
+    /// Returns the reactor that must handle `frame`, if it is a CONNECT for another one. The hash
+    /// of the client ID determines the reactor, so that a reconnecting client finds its session.
+    fn other_owner(&self, frame: Frame<'_>) -> Option<ReactorNumber> {
+        if self.shared.mailboxes.len() == 1 {
+            return None;
+        }
+        // Any reactor can handle an invalid CONNECT or a client without an ID.
+        let client_id = decode_connect(frame).ok()?.client_id;
+        let owner = self.shared.mailboxes.owning_reactor(client_id);
+        (!client_id.is_empty() && owner != self.turn.reactor()).then_some(owner)
+    }
+
+    #[inline]
+    fn must_enqueue(&self, connection: &Connection, session: SessionKey, frame: Frame<'_>) -> bool {
+        let sequencer = &connection.sequencer;
+        // A cheap check that rules out most packets; `must_wait` below makes the decision.
+        if !sequencer.may_delay(frame, self.turn.is_fenced()) {
+            return false;
+        }
+        // While the node is fenced, a QoS 0 message may overtake QoS 2 messages that wait only for
+        // the lease, because MQTT orders messages only within a QoS level.
+        let version = self.sessions[session].session.negotiated().version;
+        let may_overtake = self.turn.is_fenced()
+            && sequencer.waits_only_for_lease()
+            && is_plain_qos_0(version, frame);
+        !may_overtake && sequencer.must_wait(frame, self.barriers(session))
+    }
+
+    /// The conditions that can currently delay this session's packets.
+    fn barriers(&self, session: SessionKey) -> Barriers {
+        let entry = &self.sessions[session];
+        Barriers {
+            is_fenced: self.turn.is_fenced(),
+            // A publish is acknowledged only after any write to the message log, the replicated
+            // store of messages for persistent sessions. An unsent acknowledgement therefore means
+            // that the write may not have finished.
+            has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
+            // An echo is a message that the session published to its own subscription and that has
+            // yet to come back through the message log. An UNSUBSCRIBE waits for it, so as not to
+            // take effect before that PUBLISH.
+            expects_echo: self.log_reader.expects_echo(session),
+        }
+    }
+
+    fn enqueue(
+        &mut self,
+        key: ConnectionKey,
+        session: SessionKey,
+        frame: Frame<'_>,
+        len: usize,
+    ) -> Next<'static> {
+        if !self.connections.enqueue(key, frame) {
+            return self.pause(key, PauseReason::Stalled);
+        }
+        if frame.is_disconnect() {
+            // If this DISCONNECT cancels the will, discard the will now, here and in the cluster
+            // state. Otherwise a reconnect to any node would publish it while the packet is queued.
+            let state = &mut self.sessions[session].session;
+            if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
+                state.preview_disconnect(&disconnect, &self.shared.config.limits);
+            }
+            self.sessions[session].drop_cancelled_will(self.turn);
+            self.sessions.defer_close(key, self.connections, self.turn);
+        }
+        // A queued packet counts as activity from the client, although it has not been handled.
+        self.sessions
+            .extend_keep_alive(key, self.connections, self.turn);
+        Next::Skip(len)
+    }
+
+    fn pause(&mut self, key: ConnectionKey, reason: PauseReason) -> Next<'static> {
+        self.connections.pause(key, reason, self.turn);
+        Next::Wait
+    }
+
+    /// Returns the oldest queued packet, unless it must still wait or backpressure applies.
+    pub(crate) fn next_queued(&mut self, key: ConnectionKey) -> Option<QueuedPacket> {
+        loop {
+            let connection = self.connections.get(key)?;
+            let session = connection.session().filter(|_| !connection.is_paused())?;
+            if self.pause_if_full(key) {
+                return None;
+            }
+            let barriers = self.barriers(session);
+            let packet = self.connections.dequeue(key, barriers)?;
+            if !(barriers.is_fenced && packet.frame().is_qos2_publish()) {
+                return Some(packet);
+            }
+            // Only a flush gets here, and a fenced node must not accept a QoS 2 message. Drop this
+            // one, and all queued publishes except plain QoS 0 ones, which may overtake it. None of
+            // the dropped messages has been acknowledged.
+            let version = self.sessions[session].session.negotiated().version;
+            self.connections.retain_queued(key, |frame| {
+                !frame.is_publish() || is_plain_qos_0(version, frame)
+            });
+        }
+    }
+
+    /// Keeps the input that follows the first `consumed` bytes, and enforces the limits on it.
+    /// Returns the sessions to disconnect because their partial packets use too much memory.
+    pub(crate) fn finish(
+        &mut self,
+        key: ConnectionKey,
+        received: Received<'_>,
+        consumed: usize,
+    ) -> Vec<SessionHandle> {
+        // Part of a packet counts as activity: a large one may take longer than the keep-alive to
+        // arrive, and the client cannot send a PINGREQ meanwhile.
+        if consumed == 0 && received.is_fresh() {
+            self.sessions
+                .extend_keep_alive(key, self.connections, self.turn);
+        }
+        let mut evicted = Vec::new();
+        if self.connections.keep_remainder(key, received, consumed) {
+            let sessions = self.connections.evict_over_budget(self.turn.now());
+            evicted.extend(sessions.into_iter().map(|key| self.sessions.handle(key)));
+        }
+        if self.connections.check_layers(key, self.turn)
+            && !self.sessions.defer_close(key, self.connections, self.turn)
+        {
+            self.turn.emit(Effect::Close(key));
+        }
+        evicted
+    }
+}
+
+/// Whether the frame is a QoS 0 PUBLISH that touches neither topic aliases nor retained messages.
+/// Only such a PUBLISH can overtake others without changing their effect.
+fn is_plain_qos_0(version: Version, frame: Frame<'_>) -> bool {
+    matches!(
+        decode(version, frame),
+        Ok(Packet::Publish(publish))
+            if publish.qos == QoS::AtMostOnce && publish.topic_alias.is_none() && !publish.retain
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_qos_0_publish_without_alias_or_retain_may_overtake() {
+        let is_plain = |first_byte, body| is_plain_qos_0(Version::V5, Frame { first_byte, body });
+        assert!(is_plain(0x30, &b"\0\x01t\0"[..]));
+        // Retained, with topic alias 1, and QoS 1.
+        assert!(!is_plain(0x31, b"\0\x01t\0"));
+        assert!(!is_plain(0x30, b"\0\x01t\x03\x23\0\x01"));
+        assert!(!is_plain(0x32, b"\0\x01t\0\x01\0"));
+    }
+}

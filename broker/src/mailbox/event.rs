@@ -1,0 +1,140 @@
+//! The events that other threads send to a reactor.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_model::message_log::{Assignment, MessageBatch};
+use quorate_model::protocol::control::ClientReport;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::notice::Notice;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::time::MonotonicTime;
+use tokio::sync::mpsc;
+
+use super::ban_set::BanSet;
+use crate::connection::{Connection, Socket};
+use crate::ids::{ConnectionKey, PendingAckId};
+use crate::message_log::{LogWaiter, TailBatch};
+use crate::peers::{ReceivedBatch, UnackedBatch};
+use crate::proposals::{ProposalResult, ResyncGuard};
+use crate::session::Target;
+
+#[derive(Debug)]
+pub(crate) enum ReactorEvent {
+    /// The outcomes of the commands (changes to the cluster state) that this reactor proposed.
+    ProposalResults(Vec<ProposalResult>),
+    /// The cluster did not return exactly one reply per proposed command. The reactor panics.
+    ReplyCountMismatch { commands: usize, replies: usize },
+    /// Messages from another reactor, for sessions on this one.
+    Dispatches(Vec<Dispatch>),
+    /// A connection moved here because its client ID hashes to this reactor.
+    MigratedConnection(Box<Connection>),
+    /// The queue of commands to propose, or a reactor's mailbox, is no longer congested, so paused
+    /// reads can resume.
+    CapacityAvailable,
+    /// The result of a password check. `user` is `None` if the password was wrong.
+    PasswordChecked {
+        connection: ConnectionKey,
+        user: Option<Arc<str>>,
+    },
+    /// A newly accepted socket for this reactor to serve.
+    NewSocket(AcceptedSocket),
+    /// A batch of messages forwarded by another node.
+    PeerBatch(ReceivedBatch),
+    /// Another node has acknowledged forwarded batches. The IDs identify the publishes that were
+    /// waiting for that acknowledgement.
+    PeerAcked(Vec<PendingAckId>),
+    /// Batches that this reactor forwarded to a node that went down before acknowledging them.
+    /// Their group messages are passed to other members.
+    UnackedBatches(Vec<UnackedBatch>),
+    /// A write to the message log has finished. If `is_written` is false, its outcome is unknown.
+    LogWriteDone {
+        /// The PUBLISH and PUBREL packets whose acknowledgements were waiting for the write.
+        waiters: Vec<LogWaiter>,
+        is_written: bool,
+    },
+    /// The end offset of a log shard has been fetched. A new persistent session starts reading
+    /// there, so the CONNECTs that waited for the offset can proceed.
+    LogEndKnown,
+    /// New messages from a log shard, for the sessions that are up to date with it.
+    TailBatch(Arc<TailBatch>),
+    /// The response to a log read for sessions that lag behind; `None` if the read failed.
+    CatchUp {
+        shard: u8,
+        response: Option<MessageBatch>,
+    },
+    /// The response to a fetch from a log shard for a shared subscription: `None` if the fetch
+    /// failed, `Some(None)` if the log stores nothing for the subscription.
+    GroupAssignment {
+        group: TopicFilter,
+        shard: u8,
+        response: Option<Option<Assignment>>,
+    },
+    /// A member of this shared subscription has subscribed or reconnected.
+    GroupMemberJoined(TopicFilter),
+    /// Congestion has changed on a link to another node or in the queue of writes to a log shard,
+    /// so paused publishers may be able to resume.
+    BackpressureChanged,
+    /// An event from the cluster about one client. For a takeover, dropping the sender signals that
+    /// it has been handled.
+    Notice(Notice, Option<mpsc::Sender<()>>),
+    /// An admin request for the state of a client.
+    Describe {
+        client: ClientId,
+        /// Whether to include the client's topic filters.
+        detailed: bool,
+        /// Has capacity for the report, so sending never blocks.
+        reply: mpsc::Sender<ClientReport>,
+    },
+    /// New bans: disconnect the clients that match.
+    Banned(Arc<BanSet>),
+    /// Register all of this reactor's clients and their topic filters with the cluster again, for
+    /// example after the node has rejoined. The sender is dropped when that is done.
+    Resync(ResyncGuard),
+    /// This node's lease (its time-limited permission to serve clients) may have expired or been
+    /// renewed.
+    LeaseChanged,
+    /// Disconnect all clients and tell them to use another server.
+    RedirectClients,
+    /// Shut down: accept no new clients and disconnect the existing ones.
+    Drain,
+}
+
+impl ReactorEvent {
+    /// Returns whether the event carries messages from the log for persistent sessions.
+    pub(crate) const fn is_for_persistent_sessions(&self) -> bool {
+        matches!(self, Self::TailBatch(_) | Self::CatchUp { .. })
+    }
+}
+
+/// A message handed from one reactor to another for delivery.
+#[derive(Debug)]
+pub(crate) struct Dispatch {
+    pub(crate) message: Arc<Message>,
+    pub(crate) recipient: Recipient,
+}
+
+#[derive(Debug)]
+pub(crate) enum Recipient {
+    /// All matching non-shared subscribers on the receiving reactor.
+    Subscribers,
+    /// The chosen member of a shared subscription.
+    GroupMember {
+        /// The member's session and the options with which to deliver the message.
+        target: Target,
+        /// Identifies the session that was chosen, so that the receiving reactor can detect whether
+        /// it has since been removed or replaced.
+        session_number: SessionNumber,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct AcceptedSocket {
+    /// The listener's index in the configuration.
+    pub(crate) listener_index: usize,
+    pub(crate) socket: Socket,
+    pub(crate) peer: SocketAddr,
+    /// When to close the socket if CONNECT has not completed.
+    pub(crate) connect_deadline: MonotonicTime,
+}

@@ -1,0 +1,189 @@
+//! Ends connections and sessions. Every call has finished with both when it returns, so the layers
+//! above can close an old connection and attach a new one in sequence.
+//!
+//! *Closing* a connection sends its remaining output first, whereas *aborting* it does not. Both
+//! *detach* its session, which ends the session unless it outlives its connection.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_mqtt::message::Message;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{DisconnectReason, Input, Output};
+
+use super::releases::Releases;
+use crate::connection::Connections;
+use crate::ids::{ConnectionKey, SessionKey};
+use crate::persistent::LogReader;
+use crate::proposals::release_cost;
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::turn::{Effect, Turn};
+use crate::{delivery, subscribe};
+
+pub(crate) struct LifecycleHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) log_reader: &'a mut LogReader,
+    pub(crate) releases: &'a mut Releases,
+}
+
+impl LifecycleHandler<'_> {
+    /// Does nothing if the connection is already closing.
+    pub(crate) fn close(&mut self, key: ConnectionKey) {
+        if self
+            .connections
+            .get(key)
+            .is_some_and(|connection| !connection.is_closing())
+            && let Some(session) = self.connections.close(key, self.turn)
+        {
+            self.detach(session);
+        }
+    }
+
+    /// If the connection has queued packets, it is closed only after they have been handled.
+    pub(crate) fn abort(&mut self, key: ConnectionKey) {
+        if !self.sessions.defer_close(key, self.connections, self.turn)
+            && let Some(session) = self.connections.remove(key)
+        {
+            self.detach(session);
+        }
+    }
+
+    /// Disconnects the session's client, if it is connected.
+    pub(crate) fn disconnect(&mut self, session: SessionKey, reason: DisconnectReason<'_>) {
+        if let Some(key) = self.sessions[session].connection {
+            // The output is `Close`, unless the session has already asked for that in an effect.
+            self.sessions.drive(
+                session,
+                Input::Disconnect(reason),
+                self.connections,
+                self.turn.now(),
+            );
+            self.close(key);
+        }
+    }
+
+    /// Disconnects the client, if it is connected, and discards its session.
+    pub(crate) fn end_session(&mut self, session: SessionKey, reason: ReasonCode) {
+        let handle = self.sessions.handle(session);
+        self.disconnect(session, DisconnectReason::new(reason));
+        // Disconnecting may already have ended the session.
+        if let Some(entry) = self.sessions.resolve_mut(handle) {
+            let output = entry.session.discard(self.turn.now());
+            self.on_output(session, output);
+        }
+    }
+
+    /// Ends a session superseded by a newer claim. The new owner is responsible for the will.
+    pub(crate) fn end_taken_over_session(&mut self, session: SessionKey) {
+        self.sessions[session].has_stored_will = false;
+        self.end_session(session, ReasonCode::SessionTakenOver);
+    }
+
+    fn detach(&mut self, session: SessionKey) {
+        self.shared.metrics.clients.fetch_sub(1, Ordering::Relaxed);
+        let (handle, entry) = (self.sessions.handle(session), &mut self.sessions[session]);
+        delivery::set_connection(self.shared, self.turn.addr(session), entry, None);
+        entry.reauthentication = None;
+        self.drive(session, Input::Closed);
+        if self.sessions.contains(handle) {
+            // The session outlives the connection, so schedule its next timeout, such as expiry.
+            self.tick(session);
+        }
+    }
+
+    /// Runs the session's due timeouts and schedules its next timer.
+    pub(crate) fn tick(&mut self, session: SessionKey) {
+        let handle = self.sessions.handle(session);
+        if let Some(key) = self.sessions[session].connection
+            && let Some(connection) = self.connections.get(key)
+            && (connection.is_paused() || connection.sequencer.is_closed())
+        {
+            // The connection is paused by backpressure, or its client has gone and only queued
+            // packets remain. It is not being read, so PINGREQs go unseen: extend the keep-alive.
+            self.sessions
+                .extend_keep_alive(key, self.connections, self.turn);
+        }
+        while let Some(entry) = self.sessions.resolve(handle) {
+            if entry.session.next_timeout() > self.turn.now() {
+                return self.sessions.arm_timer(session, self.turn);
+            }
+            self.drive(session, Input::Tick);
+        }
+    }
+
+    fn drive(&mut self, session: SessionKey, input: Input<'_>) {
+        let output = self
+            .sessions
+            .drive(session, input, self.connections, self.turn.now());
+        self.on_output(session, output);
+    }
+
+    fn on_output(&mut self, session: SessionKey, output: Output<'_>) {
+        let entry = &mut self.sessions[session];
+        let undelivered = match output {
+            Output::Nothing => return,
+            Output::Close(_) => {
+                if let Some(key) = entry.connection {
+                    self.close(key);
+                }
+                return;
+            }
+            Output::Will(will) => {
+                // Only a will that is still stored under the session's claim may be published.
+                if mem::take(&mut entry.has_stored_will) {
+                    self.releases.release(entry, Some(will), None, self.turn);
+                }
+                return;
+            }
+            Output::Detached {
+                redispatch,
+                deferred,
+            } => {
+                entry.drop_cancelled_will(self.turn);
+                self.log_reader
+                    .stop(session, &deferred, self.sessions, self.turn);
+                redispatch
+            }
+            Output::Ended { will, redispatch } => {
+                self.remove(session, will);
+                redispatch
+            }
+            output => panic!("unexpected session output: {output:?}"),
+        };
+        if !undelivered.is_empty() {
+            self.turn.emit(Effect::Redispatch(undelivered));
+        }
+    }
+
+    /// Removes an ended session and its subscriptions, and releases its claim. `will` is the
+    /// session's will message, if one is due.
+    fn remove(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
+        let entry = &mut self.sessions[session];
+        // `cost` estimates the work of deleting the session from the cluster state, which grows
+        // with its filters. It limits how many such commands are proposed in one batch.
+        let cost = match entry.persistent {
+            Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
+            None => 0,
+        };
+        for filter in entry.filters.take() {
+            subscribe::remove_from_router(session, filter, self.shared, self.turn);
+        }
+        self.log_reader.forget(session);
+        let mut entry = self.sessions.remove(session);
+        self.shared.metrics.sessions.fetch_sub(1, Ordering::Relaxed);
+        let will = will.filter(|_| entry.has_stored_will);
+        // A node that is shutting down may stop before it could publish the will. It keeps the
+        // claim, so that another node publishes the will once this one is marked down.
+        if will.is_none() || !self.turn.is_draining() {
+            self.releases.release(&entry, will, Some(cost), self.turn);
+        }
+        for (_, continuation) in entry.take_deferred_commands() {
+            self.turn.emit(Effect::Abandon(continuation));
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Gives up claims, and obtains the right to publish wills.
+//!
+//! A will is stored in the cluster state with the claim of its client ID, in case its node fails.
+//! Before publishing a will, a node must remove it with `TakeWill` or receive it with a later
+//! claim. The cluster grants each will to one node, so it is not published twice.
+
+use std::sync::Arc;
+
+use quorate_model::ids::Epoch;
+use quorate_model::session::client_id::ClientId;
+use quorate_model::session::will::Will as StoredWill;
+use quorate_model::state::command::Command;
+use quorate_mqtt::message::{Message, SessionNumber};
+use quorate_mqtt::session::Will;
+
+use crate::proposals::{Continuation, DueWill};
+use crate::session::SessionEntry;
+use crate::turn::{Effect, Turn};
+
+/// The releases that are held back while a reclaim is in flight, because they must carry the new
+/// claim's epoch.
+#[derive(Debug, Default)]
+pub(crate) struct Releases {
+    deferred: Vec<Release>,
+}
+
+/// A will to publish, a claim to give up, or both.
+#[derive(Debug)]
+struct Release {
+    session_number: SessionNumber,
+    client: ClientId,
+    will: Option<Arc<Message>>,
+    /// Set if the claim must be released too: the estimated work of applying that command, counted
+    /// as extra bytes towards the size limit of a Raft proposal.
+    release_cost: Option<usize>,
+}
+
+impl Releases {
+    /// Requests the right to publish `will` and, if `release_cost` is set, gives up the claim.
+    pub(super) fn release(
+        &mut self,
+        entry: &SessionEntry,
+        will: Option<Arc<Message>>,
+        release_cost: Option<usize>,
+        turn: &mut Turn,
+    ) {
+        let release = Release {
+            session_number: entry.session.number(),
+            client: entry.session.client_id().clone(),
+            will,
+            release_cost,
+        };
+        match entry.stable_epoch() {
+            Some(epoch) => release.propose(epoch, turn),
+            None => self.deferred.push(release),
+        }
+    }
+
+    /// Proposes the session's deferred commands under the epoch of its reclaim. If the reclaim
+    /// failed (`None`), they are dropped and another node handles the will.
+    pub(super) fn finish(
+        &mut self,
+        session_number: SessionNumber,
+        epoch: Option<Epoch>,
+        turn: &mut Turn,
+    ) {
+        let is_of_session = |release: &mut Release| release.session_number == session_number;
+        for release in self.deferred.extract_if(.., is_of_session) {
+            if let Some(epoch) = epoch {
+                release.propose(epoch, turn);
+            }
+        }
+    }
+}
+
+impl Release {
+    fn propose(self, epoch: Epoch, turn: &mut Turn) {
+        let client = self.client;
+        if let Some(message) = self.will {
+            let client = client.clone();
+            request_will(
+                DueWill {
+                    client,
+                    epoch,
+                    message,
+                },
+                turn,
+            );
+        }
+        if let Some(cost) = self.release_cost {
+            turn.propose_with_cost(Command::Release { client, epoch }, cost);
+        }
+    }
+}
+
+/// Asks the cluster for the exclusive right to publish the will.
+pub(super) fn request_will(will: DueWill, turn: &mut Turn) {
+    let take_will = Command::TakeWill {
+        client: will.client.clone(),
+        epoch: will.epoch,
+    };
+    turn.propose(take_will, Continuation::Will(Box::new(will)));
+}
+
+/// Requests the right to publish a will that the cluster has offered to this node, because it
+/// is due and no live node has published it.
+pub(crate) fn request_orphaned_will(
+    client: ClientId,
+    epoch: Epoch,
+    will: &StoredWill,
+    turn: &mut Turn,
+) {
+    let message = Arc::new(Will::message_from_stored(will, turn.now()));
+    request_will(
+        DueWill {
+            client,
+            epoch,
+            message,
+        },
+        turn,
+    );
+}
+
+/// Publishes the will of a client's previous connection, which this node received with a claim.
+pub(crate) fn publish_previous_will(will: &StoredWill, turn: &mut Turn) {
+    let message = Arc::new(Will::message_from_stored(will, turn.now()));
+    turn.emit(Effect::PublishWill(message));
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::retained::QoS;
+
+    use super::*;
+    use crate::fixture::{Fixture, epoch, message};
+
+    #[test]
+    fn release_during_a_reclaim_takes_the_will_first_and_under_the_new_epoch() {
+        let (mut fixture, mut releases) = (Fixture::new(), Releases::default());
+        let session = fixture.session("a");
+        fixture.sessions[session].is_reclaiming = true;
+        let (entry, will) = (
+            &fixture.sessions[session],
+            message(QoS::AtMostOnce, b"").to_shared(),
+        );
+        let (client, epoch) = (entry.session.client_id().clone(), epoch(7));
+        releases.release(entry, Some(will), Some(0), &mut fixture.turn);
+        assert!(fixture.proposed().is_empty());
+        releases.finish(entry.session.number(), Some(epoch), &mut fixture.turn);
+        let take_will = Command::TakeWill {
+            client: client.clone(),
+            epoch,
+        };
+        assert_eq!(
+            fixture.proposed(),
+            [take_will, Command::Release { client, epoch }]
+        );
+    }
+}

@@ -1,0 +1,292 @@
+//! Checkpoints persistent sessions: commits their cursors and in-flight QoS 2 state to the cluster
+//! state, so that they can resume on another node.
+//!
+//! In each shard, a session's *read offset* is how far messages have been passed to it, and its
+//! *cursor* is how far the client has acknowledged them. `dispatched` is the read offset, per
+//! shard, of the sessions that have caught up.
+
+use std::mem;
+
+use quorate_model::ids::Offset;
+use quorate_model::session::{Cursor, SessionCheckpoint};
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{AckToken, Input};
+
+use crate::connection::Connections;
+use crate::ids::{SessionHandle, SessionKey};
+use crate::proposals::Continuation;
+use crate::session::{PendingPubcomp, PersistentSession, Sessions};
+use crate::turn::{Timer, Turn};
+
+/// How often sessions with new progress are checkpointed. Messages delivered since the last
+/// checkpoint are delivered again if this node fails.
+const CHECKPOINT_INTERVAL_MS: u64 = 500;
+/// How often all sessions are checked against `MAX_IDLE_CURSOR_LAG`.
+pub(super) const IDLE_CHECKPOINT_INTERVAL_MS: u64 = 10_000;
+/// A session that receives nothing is checkpointed once its committed cursor lags this many
+/// messages behind its read offset, which also advances past messages for other sessions. The log
+/// cannot be trimmed past the committed cursor.
+const MAX_IDLE_CURSOR_LAG: u64 = 65_536;
+
+/// The sessions that are due for a checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Checkpoints {
+    /// For the next periodic checkpoint.
+    scheduled: Vec<SessionHandle>,
+    /// For this turn.
+    urgent: Vec<SessionHandle>,
+    is_timer_armed: bool,
+}
+
+impl Checkpoints {
+    /// Includes the session in the next periodic checkpoint.
+    pub(super) fn schedule(
+        &mut self,
+        session: SessionKey,
+        sessions: &mut Sessions,
+        turn: &mut Turn,
+    ) {
+        if let Some(persistent) = &mut sessions[session].persistent
+            && !mem::replace(&mut persistent.is_checkpoint_scheduled, true)
+        {
+            self.scheduled.push(sessions.handle(session));
+        }
+        if !mem::replace(&mut self.is_timer_armed, true) {
+            turn.set_timer_in(CHECKPOINT_INTERVAL_MS, Timer::Checkpoint);
+        }
+    }
+
+    /// Checkpoints the session in this turn. Its client has sent PUBREC for a message from the log,
+    /// and the PUBREL waits for a checkpoint to record that, so that no node resends the PUBLISH.
+    pub(crate) fn schedule_urgent(&mut self, session: SessionHandle) {
+        self.urgent.push(session);
+    }
+}
+
+pub(crate) struct CheckpointHandler<'a> {
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) dispatched: &'a [Offset],
+    pub(crate) checkpoints: &'a mut Checkpoints,
+}
+
+impl CheckpointHandler<'_> {
+    fn checkpoint(&mut self, session: SessionKey) -> bool {
+        checkpoint(session, self.sessions, self.dispatched, self.turn)
+    }
+
+    pub(crate) fn run_urgent(&mut self) {
+        for session in mem::take(&mut self.checkpoints.urgent) {
+            if self.sessions.contains(session) {
+                self.checkpoint(session.key);
+            }
+        }
+    }
+
+    pub(crate) fn on_timer(&mut self) {
+        self.checkpoints.is_timer_armed = false;
+        for session in mem::take(&mut self.checkpoints.scheduled) {
+            let entry = self.sessions.resolve_mut(session);
+            let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+                continue;
+            };
+            persistent.is_checkpoint_scheduled = false;
+            // While messages remain unacknowledged, checkpoint the session again in the next
+            // period.
+            if self.checkpoint(session.key) {
+                self.checkpoints
+                    .schedule(session.key, self.sessions, self.turn);
+            }
+        }
+    }
+
+    /// Checkpoints sessions whose committed cursors are far behind, or unknown because a checkpoint
+    /// failed or the epoch changed. Also sets the timer for the next run.
+    pub(crate) fn on_idle_timer(&mut self) {
+        self.turn
+            .set_timer_in(IDLE_CHECKPOINT_INTERVAL_MS, Timer::IdleCheckpoint);
+        for SessionHandle { key: session, .. } in self.sessions.handles() {
+            let Some(persistent) = &self.sessions[session].persistent else {
+                continue;
+            };
+            let read_offsets = persistent.next_offsets(self.dispatched);
+            let is_far_behind = |cursor: &Cursor| {
+                let read_offset = read_offsets[usize::from(cursor.shard)];
+                read_offset.get().saturating_sub(cursor.next.get()) > MAX_IDLE_CURSOR_LAG
+            };
+            let committed = &persistent.last_checkpoint.cursors;
+            if committed.is_empty() || committed.iter().any(is_far_behind) {
+                self.checkpoint(session);
+            }
+        }
+    }
+
+    /// Sends the PUBRELs that waited for this checkpoint and returns the PUBCOMPs that did, or
+    /// schedules a new checkpoint if this one failed. `reply` is `None` if the outcome is unknown.
+    pub(crate) fn on_result(
+        &mut self,
+        session: SessionHandle,
+        checkpoint_seq: u32,
+        reply: Option<&Reply>,
+    ) -> Vec<PendingPubcomp> {
+        let entry = self.sessions.resolve_mut(session);
+        let Some(persistent) = entry.and_then(|entry| entry.persistent.as_mut()) else {
+            return Vec::new();
+        };
+        if reply != Some(&Reply::Done) {
+            // The session's epoch has changed, or this node has rejoined the cluster. Clearing the
+            // last checkpoint forces a new one.
+            persistent.last_checkpoint.cursors.clear();
+            self.checkpoints
+                .schedule(session.key, self.sessions, self.turn);
+            return Vec::new();
+        }
+        let is_committed = |release: &mut PendingPubcomp| release.checkpoint_seq <= checkpoint_seq;
+        let released: Vec<PendingPubcomp> = persistent
+            .pending_pubcomps
+            .extract_if(.., is_committed)
+            .collect();
+        let input = Input::CheckpointCommitted(checkpoint_seq);
+        self.sessions
+            .notify(session.key, input, self.connections, self.turn);
+        released
+    }
+
+    /// Handles a PUBREL, and returns whether its PUBCOMP has to wait for a checkpoint.
+    ///
+    /// If the last checkpoint lists the packet ID as awaiting its PUBREL, a new checkpoint must
+    /// commit before the PUBCOMP is sent. Otherwise the client could reuse the ID on another node,
+    /// which would mistake the new message for a duplicate.
+    pub(crate) fn hold_pubcomp(
+        &mut self,
+        session: SessionKey,
+        ack_token: AckToken,
+        reason: ReasonCode,
+    ) -> bool {
+        let is_checkpointed = |persistent: &PersistentSession| {
+            persistent
+                .last_checkpoint
+                .awaiting_rel
+                .contains(&ack_token.packet_id().get())
+        };
+        if !self.sessions[session]
+            .persistent
+            .as_deref()
+            .is_some_and(is_checkpointed)
+        {
+            return false;
+        }
+        self.checkpoint(session);
+        if let Some(persistent) = &mut self.sessions[session].persistent {
+            persistent.pending_pubcomps.push(PendingPubcomp {
+                checkpoint_seq: persistent.last_checkpoint_seq,
+                ack_token,
+                reason,
+            });
+        }
+        true
+    }
+}
+
+/// Proposes a checkpoint if the session's state has changed since the last one. Returns whether
+/// a cursor still trails the read offset, so that another checkpoint will be needed.
+pub(super) fn checkpoint(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    dispatched: &[Offset],
+    turn: &mut Turn,
+) -> bool {
+    let (session, entry) = (sessions.handle(session), &mut sessions[session]);
+    let (client, epoch) = (entry.session.client_id().clone(), entry.epoch);
+    let Some(persistent) = &mut entry.persistent else {
+        return false;
+    };
+    let read_offsets = persistent.next_offsets(dispatched);
+    let (checkpoint_seq, mut cursors) = entry.session.checkpoint(&read_offsets);
+    // Each cursor also records how far messages may have been sent to the client. Include those
+    // that earlier nodes may have sent, so that the next node resends them with the DUP flag.
+    persistent.carry_over_sent_offsets(&mut cursors);
+    let mut cursor_offsets = cursors.iter().zip(&read_offsets);
+    let has_unacked = cursor_offsets.any(|(cursor, read_offset)| cursor.next < *read_offset);
+    // The packet IDs of the QoS 2 publishes from the client that await its PUBREL.
+    let awaiting_rel = entry.session.awaiting_rel();
+    let checkpoint = SessionCheckpoint {
+        cursors,
+        awaiting_rel: awaiting_rel.into_iter().map(PacketId::get).collect(),
+    };
+    if checkpoint != persistent.last_checkpoint {
+        persistent.last_checkpoint.clone_from(&checkpoint);
+        persistent.last_checkpoint_seq = checkpoint_seq;
+        let command = Command::CommitCursors {
+            client,
+            epoch,
+            checkpoint,
+        };
+        let continuation = Continuation::Checkpoint {
+            session,
+            checkpoint_seq,
+        };
+        turn.propose(command, continuation);
+    }
+    has_unacked
+}
+
+/// Tells the cluster that the session's client has disconnected, if that is still to be done. This
+/// starts the session's expiry interval; this node remains the owner.
+///
+/// Does nothing while a QoS 2 publish from the client has yet to be accepted or rejected, because
+/// the next node to serve the session must know whether each was delivered.
+pub(super) fn mark_offline_if_settled(
+    session: SessionKey,
+    sessions: &mut Sessions,
+    dispatched: &[Offset],
+    turn: &mut Turn,
+) {
+    let entry = &mut sessions[session];
+    if entry.connection.is_none()
+        && !entry.session.has_pending_qos2()
+        && let Some(persistent) = &mut entry.persistent
+        && mem::take(&mut persistent.is_going_offline)
+    {
+        checkpoint(session, sessions, dispatched, turn);
+        let entry = &mut sessions[session];
+        let leave = Command::LeaveSession {
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
+            expiry_s: Some(entry.session.session_expiry_s()),
+        };
+        entry.propose(leave, Continuation::Nothing, turn);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[test]
+    fn unchanged_checkpoint_is_proposed_again_only_after_a_failure() {
+        let (mut fixture, mut checkpoints) = (Fixture::new(), Checkpoints::default());
+        let key = fixture.persistent_session("a");
+        let session = fixture.sessions.handle(key);
+        for (has_failed, proposals) in [(false, 1), (false, 0), (true, 1)] {
+            checkpoints.schedule(key, &mut fixture.sessions, &mut fixture.turn);
+            let mut handler = CheckpointHandler {
+                turn: &mut fixture.turn,
+                connections: &mut fixture.connections,
+                sessions: &mut fixture.sessions,
+                dispatched: &[Offset::new(5)],
+                checkpoints: &mut checkpoints,
+            };
+            if has_failed {
+                handler.on_result(session, 1, None);
+            }
+            handler.on_timer();
+            assert_eq!(fixture.proposed().len(), proposals);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! What a reactor remembers about a proposed command in order to act on its reply.
+
+use std::sync::Arc;
+
+use quorate_model::ids::{Epoch, NodeId, Revision};
+use quorate_model::session::client_id::ClientId;
+use quorate_model::state::reply::Reply;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::Message;
+use quorate_mqtt::session::AckToken;
+use tokio::sync::mpsc;
+
+use crate::control_plane::VisibilityWait;
+use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
+
+/// Held by each unfinished step of a resync. Nothing is sent on the channel: the task that
+/// requested the resync waits for it to close, which happens when all clones are dropped.
+pub(crate) type ResyncGuard = mpsc::Sender<()>;
+
+/// What the proposing reactor does with the reply to a command.
+#[derive(Debug)]
+pub(crate) enum Continuation {
+    Nothing,
+    /// A connecting client claims ownership of its client ID.
+    Claim {
+        connection: ConnectionKey,
+        client: ClientId,
+        /// The claim expects to replace another node as the owner of the client ID.
+        takes_over: bool,
+    },
+    /// The client ID of an existing local session is claimed again: during a resync, or because the
+    /// claim of a failed connection attempt with the same ID has replaced the session's claim.
+    Reclaim(Reclaim),
+    /// A will that is due is removed from the cluster state. Only the node whose command removes
+    /// the will may publish it, so that it is not published twice.
+    Will(Box<DueWill>),
+    /// The route of an existing or restored subscription, which is retried until it commits.
+    ResyncRoute {
+        filter: TopicFilter,
+        /// `None` if no resync waits for the route.
+        guard: Option<ResyncGuard>,
+    },
+    /// The route for one filter of a pending SUBSCRIBE.
+    Route(FilterSlot),
+    /// One filter of a pending SUBSCRIBE from a persistent session.
+    Subscription {
+        slot: FilterSlot,
+        /// Whether the subscription's messages are stored in the message log.
+        is_logged: bool,
+    },
+    /// A persistent session removes a subscription.
+    Unsubscription(Box<Unsubscription>),
+    /// A persistent session commits a *checkpoint*, from which another node can resume it: its
+    /// position in each shard (partition) of the message log, and its unfinished QoS 2 exchanges.
+    Checkpoint {
+        session: SessionHandle,
+        /// Identifies this checkpoint among the session's. A PUBCOMP may wait for the checkpoint
+        /// that records its PUBREL, because the client could then reuse the packet ID on another
+        /// node.
+        checkpoint_seq: u32,
+    },
+    /// A retained message is set or cleared.
+    Retain {
+        /// Present if the message also goes to the message log. Identifies that append, which is
+        /// held back until this command has completed.
+        append_slot: Option<AppendSlot>,
+        /// Present if the publisher waits for an acknowledgement.
+        publisher: Option<Publisher>,
+        /// `None` if there are no other nodes.
+        forwarded_to: Option<Box<ForwardedTo>>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Reclaim {
+    pub(crate) session: SessionHandle,
+    /// Whether this node had stored a will for the client in the cluster before this claim. If that
+    /// will turns out to be gone, the cluster has published it.
+    pub(crate) had_stored_will: bool,
+    /// Whether the cluster had dropped this node's previous claim. The routes were then dropped
+    /// too, so the client may have missed messages.
+    pub(crate) was_lost: bool,
+    /// `None` if no resync waits for this claim.
+    pub(crate) guard: Option<ResyncGuard>,
+}
+
+/// A will that is due, identified as in the cluster state.
+#[derive(Debug)]
+pub(crate) struct DueWill {
+    pub(crate) client: ClientId,
+    /// Epoch of the claim that stored the will.
+    pub(crate) epoch: Epoch,
+    pub(crate) message: Arc<Message>,
+}
+
+/// Locates one filter among the reactor's pending SUBSCRIBEs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FilterSlot {
+    pub(crate) subscribe: u32,
+    pub(crate) filter: usize,
+}
+
+/// A subscription that was removed locally and must still be removed from the cluster state, or it
+/// would reappear when the session moves to another node.
+#[derive(Debug)]
+pub(crate) struct Unsubscription {
+    pub(crate) session: SessionHandle,
+    pub(crate) filter: TopicFilter,
+    /// The pending UNSUBSCRIBE that waits for the removal, if any.
+    pub(crate) unsubscribe_slot: Option<u32>,
+}
+
+/// Identifies a queued append to the message log that waits for its retain command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AppendSlot {
+    pub(crate) shard: u8,
+    pub(crate) sequence: u64,
+}
+
+/// The nodes to which a message was forwarded before it was committed as retained. After the
+/// commit, the message is also forwarded to any nodes that have subscribed in the meantime.
+#[derive(Debug)]
+pub(crate) struct ForwardedTo {
+    pub(crate) topic: TopicName,
+    /// Used after the commit to check that no other message has replaced this one. `None` if the
+    /// message clears the topic's retained message.
+    pub(crate) payload_hash: Option<u64>,
+    pub(crate) nodes: Box<[NodeId]>,
+}
+
+/// A publishing session that waits for its PUBACK or PUBREC.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Publisher {
+    pub(crate) session: SessionHandle,
+    /// Identifies the PUBLISH to acknowledge.
+    pub(crate) ack_token: AckToken,
+    /// Whether the message matched any subscriber.
+    pub(crate) is_matched: bool,
+    /// Present if other nodes must also acknowledge the message.
+    pub(crate) pending_ack: Option<PendingAckId>,
+}
+
+impl Continuation {
+    /// Returns how long to wait for all nodes to apply the command before responding to the client,
+    /// or `None` if there is no need to wait. `Brief` gives up after a short, configured timeout.
+    pub(crate) fn visibility_wait(&self) -> Option<VisibilityWait> {
+        match self {
+            // A node that does not know the subscription yet would acknowledge messages without
+            // storing them in the message log. So wait until every node has applied it or has lost
+            // its lease (its permission to serve clients).
+            Self::Subscription {
+                is_logged: true, ..
+            } => Some(VisibilityWait::UntilLeaseExpiry),
+            Self::Route(_) | Self::Subscription { .. } => Some(VisibilityWait::Brief),
+            // Give the previous owner time to disconnect its client before the CONNACK is sent.
+            Self::Claim { takes_over, .. } => takes_over.then_some(VisibilityWait::Brief),
+            // After the acknowledgement, a new subscriber on any node must not get the topic's
+            // previous retained message.
+            Self::Retain { publisher, .. } => publisher.is_some().then_some(VisibilityWait::Brief),
+            Self::Nothing
+            | Self::Reclaim(_)
+            | Self::Will(_)
+            | Self::ResyncRoute { .. }
+            | Self::Unsubscription(_)
+            | Self::Checkpoint { .. } => None,
+        }
+    }
+}
+
+/// The outcome of one proposed command.
+#[derive(Debug)]
+pub(crate) struct ProposalResult {
+    pub(crate) continuation: Continuation,
+    /// `None` if the outcome is unknown.
+    pub(crate) reply: Option<Reply>,
+    /// The index of the Raft entry that contains the command.
+    pub(crate) revision: Revision,
+}

@@ -1,0 +1,500 @@
+//! Publishes a message in three steps: *admit* decides whether the client may publish it, *plan*
+//! finds where it must go, and *execute* sends it to local subscribers, peers, the message log and
+//! the retained store. Retransmissions take the same steps, and wills the last two.
+//!
+//! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
+//! acknowledged it and its retain command, if any, has committed. It is not acknowledged while the
+//! node is fenced.
+
+mod pending_acks;
+mod plan;
+
+use std::mem;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, RwLockReadGuard};
+
+use pending_acks::PendingAcks;
+use plan::{Plan, Refusal, Retention};
+use quorate_model::retained::QoS;
+use quorate_model::stable_hash::ClientHash;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Reply;
+use quorate_mqtt::codec::write_properties;
+use quorate_mqtt::message::{Message, MessageMeta, MessageRef};
+use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::session::{Accepted, InboundPublish, Input};
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::connection::Connections;
+use crate::delivery::{DeliveryHandler, LocalDelivery};
+use crate::forwarding::{ForwardHandler, Forwarder};
+use crate::ids::{PendingAckId, SessionKey};
+use crate::message_log::LogWaiter;
+use crate::persistent::{AppendHandler, Appender, LogReader};
+use crate::proposals::{AppendSlot, Continuation, ForwardedTo, Publisher};
+use crate::retained;
+use crate::routing::{GroupSelection, Router};
+use crate::session::Sessions;
+use crate::shared::Shared;
+use crate::turn::Turn;
+use crate::util::handler;
+
+/// The publishes in progress on one reactor.
+pub(crate) struct Publishes {
+    pending_acks: PendingAcks<Publisher>,
+    /// Reused for the encoded MQTT 5 properties of each PUBLISH.
+    properties: Vec<u8>,
+}
+
+impl Publishes {
+    pub(crate) const fn new() -> Self {
+        Self {
+            pending_acks: PendingAcks::new(),
+            properties: Vec::new(),
+        }
+    }
+
+    /// Returns the publishes received while this node was fenced. The caller must confirm or fail
+    /// each.
+    pub(crate) fn take_withheld(&mut self) -> Vec<PendingAckId> {
+        self.pending_acks.take_withheld()
+    }
+}
+
+/// Where a message comes from. The default describes a will.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    session: Option<SessionKey>,
+    /// `None` if no ack is expected.
+    publisher: Option<Publisher>,
+    /// The message is a QoS 2 retransmission that live subscribers have already received.
+    is_delivered: bool,
+}
+
+pub(crate) struct PublishHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) forwarder: &'a mut Forwarder,
+    pub(crate) appender: &'a mut Appender,
+    pub(crate) log_reader: &'a mut LogReader,
+    pub(crate) publishes: &'a mut Publishes,
+}
+
+impl PublishHandler<'_> {
+    fn append_handler(&mut self) -> AppendHandler<'_> {
+        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+    }
+
+    pub(crate) fn on_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
+        if let Err(reason) = self.admit(inbound) {
+            return self.reject(session, inbound, reason);
+        }
+        let publish = &inbound.publish;
+        let expiry_s = publish.properties.expiry_s;
+        let meta = MessageMeta {
+            qos: publish.qos,
+            retain: publish.retain,
+            expires: expiry_s.map_or(MonotonicTime::NEVER, |seconds| {
+                self.turn.now().plus_seconds(seconds)
+            }),
+            publisher: Some(ClientHash::from_client(
+                self.sessions[session].session.client_id(),
+            )),
+        };
+        let mut properties = mem::take(&mut self.publishes.properties);
+        properties.clear();
+        write_properties(&publish.properties, &mut properties);
+        let message = MessageRef::new(meta, inbound.topic(), &properties, publish.payload);
+        // A node that has since failed may have appended the first transmission to the log, so the
+        // packet ID will have to be released even if this node appends nothing.
+        if let Some(ack_token) = inbound.ack_token
+            && publish.duplicate
+            && publish.qos == QoS::ExactlyOnce
+        {
+            self.append_handler()
+                .mark_unreleased(session, ack_token.packet_id());
+        }
+        let origin = Origin {
+            session: Some(session),
+            publisher: inbound.ack_token.map(|ack_token| Publisher {
+                session: self.sessions.handle(session),
+                ack_token,
+                is_matched: false,
+                pending_ack: None,
+            }),
+            is_delivered: inbound.already_delivered,
+        };
+        self.publish(&message, &origin);
+        self.publishes.properties = properties;
+    }
+
+    /// Publishes a will. It was admitted with its CONNECT, when the client could still be refused.
+    pub(crate) fn publish_will(&mut self, will: &Arc<Message>) {
+        self.publish(&MessageRef::from_shared(will), &Origin::default());
+    }
+
+    /// The one place that decides whether a client's PUBLISH is allowed.
+    fn admit(&self, inbound: &InboundPublish<'_>) -> Result<(), ReasonCode> {
+        let limits = &self.shared.config.limits;
+        if limits.has_too_many_levels(inbound.topic()) {
+            return Err(ReasonCode::TopicNameInvalid);
+        }
+        Ok(())
+    }
+
+    /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead.
+    fn reject(&mut self, session: SessionKey, inbound: &InboundPublish<'_>, reason: ReasonCode) {
+        match inbound.ack_token {
+            Some(ack_token) => {
+                let input = Input::PublishResult(ack_token, Err(reason));
+                self.sessions
+                    .notify(session, input, self.connections, self.turn);
+            }
+            None => self
+                .sessions
+                .disconnect(session, reason, self.connections, self.turn),
+        }
+    }
+
+    fn publish(&mut self, message: &MessageRef<'_>, origin: &Origin) {
+        let (shared, now) = (self.shared, self.turn.now());
+        self.turn.counters().published += u64::from(!origin.is_delivered);
+        let retain = message
+            .meta
+            .retain
+            .then(|| retained::retain_command(shared, message, now));
+        let retention = match &retain {
+            None => Retention::NotRequested,
+            Some(_) if !origin.is_delivered && shared.proposals.is_at_hard_limit() => {
+                Retention::Overloaded
+            }
+            Some(command) if retained::exceeds_quota(shared, command) => Retention::OverQuota,
+            Some(_) => Retention::Propose,
+        };
+        let router = shared.router.read();
+        match self.plan(message, origin, retention, &router) {
+            Ok(plan) => self.execute(message, origin, &plan, retain, router),
+            Err(refusal) => {
+                drop(router);
+                self.refuse(origin, refusal);
+            }
+        }
+    }
+
+    fn plan(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        retention: Retention,
+        router: &Router,
+    ) -> Result<Plan, Refusal> {
+        let shared = self.shared;
+        let ack_token = origin.publisher.map(|publisher| publisher.ack_token);
+        if origin.is_delivered {
+            let log_revision = self.forwarder.routes().log_revision(shared, message.topic);
+            let source = self
+                .append_handler()
+                .source(message, origin.session, ack_token);
+            let plan = Plan::for_retransmission(message, retention, log_revision, source);
+            return Ok(plan);
+        }
+        // Without either, only local subscribers can need the message.
+        let has_peers_or_log = shared.peers.has_peers() || shared.log.is_used();
+        let destinations = match has_peers_or_log {
+            true => self.forwarder.find_destinations(shared, router, message),
+            false => self.forwarder.clear_destinations(),
+        };
+        let source = || {
+            has_peers_or_log.then(|| shared.log.open()).flatten()?;
+            self.append_handler()
+                .source(message, origin.session, ack_token)
+        };
+        let has_ack = ack_token.is_some();
+        Plan::new(message, has_ack, retention, destinations, source)
+    }
+
+    /// Carries out `plan` under the same router lock that it was made under.
+    fn execute(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        plan: &Plan,
+        retain: Option<Command>,
+        router: RwLockReadGuard<'_, Router>,
+    ) {
+        let is_matched = !plan.is_live || self.route(message, origin, plan, &router);
+        let publisher = origin
+            .publisher
+            .map(|publisher| self.expect_confirmations(publisher, plan, is_matched));
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        if let Some(command) = retain.filter(|_| plan.retention == Retention::Propose) {
+            // Propose while holding the router lock. A client that subscribes later misses the live
+            // message, but its subscription then commits after this command, so it finds the
+            // retained message.
+            self.propose_retain(message, plan, command, publisher);
+        }
+        drop(router);
+        if plan.is_live {
+            handler!(self => DeliveryHandler { shared, turn, connections, sessions, delivery })
+                .deliver_routed(message);
+        }
+        if plan.peer_count > 0 {
+            handler!(self => ForwardHandler {
+                shared, turn, connections, sessions, delivery, forwarder
+            })
+            .forward(message, ack_id, origin.session);
+        }
+        if let Some(source) = plan.append {
+            let mut appender = self.append_handler();
+            if let Some(publisher) = publisher.filter(|_| source.id.is_some()) {
+                appender.mark_unreleased(publisher.session.key, publisher.ack_token.packet_id());
+            }
+            if let Some(view_revision) = plan
+                .log_revision
+                .filter(|_| plan.retention != Retention::Propose)
+            {
+                appender.append(message, source, view_revision, ack_id);
+            }
+        }
+        match plan.retention {
+            Retention::NotRequested => self.confirm_locally(publisher),
+            // The result of the retain command completes the publish.
+            Retention::Propose => {}
+            Retention::OverQuota | Retention::Overloaded => self.on_not_retained(publisher),
+        }
+    }
+
+    /// Collects the local recipients, and returns whether the message has a subscriber anywhere.
+    fn route(
+        &mut self,
+        message: &MessageRef<'_>,
+        origin: &Origin,
+        plan: &Plan,
+        router: &Router,
+    ) -> bool {
+        if let Some((source, session)) = plan.append.zip(origin.session)
+            && router.reads_from_log(
+                self.turn.addr(session),
+                message.topic,
+                self.delivery.router_cache(),
+            )
+        {
+            // A later UNSUBSCRIBE from the publisher must wait for its own message.
+            self.log_reader.expect_echo(session, source.shard);
+        }
+        let groups = GroupSelection::AllExcept(self.forwarder.routes().excluded_groups());
+        self.delivery.route(router, message, groups, self.sessions)
+            || plan.peer_count > 0
+            || plan.log_revision.is_some()
+    }
+
+    /// Defers the ack, if necessary, until the peers and the log have confirmed the message and the
+    /// node is not fenced.
+    fn expect_confirmations(
+        &mut self,
+        mut publisher: Publisher,
+        plan: &Plan,
+        is_matched: bool,
+    ) -> Publisher {
+        publisher.is_matched = is_matched;
+        let (remote_acks, is_fenced) = (plan.remote_acks(), self.turn.is_fenced());
+        if remote_acks > 0 || is_fenced && plan.is_live {
+            let pending_acks = &mut self.publishes.pending_acks;
+            publisher.pending_ack = Some(pending_acks.add(publisher, remote_acks, is_fenced));
+        }
+        publisher
+    }
+
+    fn propose_retain(
+        &mut self,
+        message: &MessageRef<'_>,
+        plan: &Plan,
+        command: Command,
+        publisher: Option<Publisher>,
+    ) {
+        let mut forwarded_to = None;
+        if plan.is_live {
+            // Supersede any retained message for this topic that a peer has forwarded but that the
+            // view does not show yet.
+            let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
+            self.shared
+                .pending_retained
+                .record_local(message, control, quota, self.turn.now());
+            forwarded_to = self.forwarder.routes().forwarded_to(&command);
+        }
+        let ack_id = publisher.and_then(|publisher| publisher.pending_ack);
+        let append_slot = plan
+            .append
+            .map(|source| self.appender.queue_retained(message, source, ack_id));
+        let continuation = Continuation::Retain {
+            append_slot,
+            publisher,
+            forwarded_to,
+        };
+        self.turn.propose(command, continuation);
+    }
+
+    fn refuse(&mut self, origin: &Origin, refusal: Refusal) {
+        let Some(publisher) = &origin.publisher else {
+            panic!("a publish without an ack was refused: {refusal:?}");
+        };
+        let (session, ack_token) = (publisher.session.key, publisher.ack_token);
+        if refusal == Refusal::RoutesUnknown
+            || self
+                .append_handler()
+                .may_already_be_logged(session, ack_token)
+        {
+            // Disconnect without an ack, so that the client retransmits the message instead of
+            // publishing it as a new one.
+            self.sessions
+                .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
+        }
+        self.answer(
+            publisher,
+            Input::PublishResult(ack_token, Err(ReasonCode::QuotaExceeded)),
+        );
+    }
+
+    /// Lets an append proceed whose retain command has finished.
+    pub(crate) fn unblock_append(&mut self, slot: AppendSlot) {
+        handler!(self => AppendHandler { shared, turn, connections, sessions, appender })
+            .unblock(slot, self.forwarder);
+    }
+
+    /// Completes a publish whose retain command has finished. `reply` is `None` if the outcome is
+    /// unknown.
+    pub(crate) fn on_retain_result(
+        &mut self,
+        publisher: Option<Publisher>,
+        forwarded_to: Option<Box<ForwardedTo>>,
+        reply: Option<&Reply>,
+    ) {
+        match reply {
+            None => self.on_retain_failed(publisher, ReasonCode::UnspecifiedError),
+            Some(Reply::Rejected(_)) => self.on_not_retained(publisher),
+            Some(_) => {
+                if let Some(forwarded_to) = forwarded_to {
+                    self.forwarder.record_retained(*forwarded_to);
+                }
+                self.confirm_locally(publisher);
+            }
+        }
+    }
+
+    /// Counts and logs a message that was delivered but not retained, and answers its publisher.
+    fn on_not_retained(&mut self, publisher: Option<Publisher>) {
+        let metrics = &self.shared.metrics;
+        let total = metrics.not_retained.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.shared.not_retained_warning.should_log(self.turn.now()) {
+            tracing::warn!(
+                messages = total,
+                "messages not retained: mqtt.max_retained_messages or \
+                 mqtt.max_retained_bytes reached, or message too large"
+            );
+        }
+        let session = publisher.and_then(|publisher| self.sessions.resolve(publisher.session));
+        let is_v5 = session.is_some_and(|entry| entry.session.negotiated().version.is_v5());
+        // MQTT 3 has no error ack, and a client that gets no ack would retransmit forever, so
+        // acknowledge the publish as a success.
+        match is_v5 {
+            true => self.on_retain_failed(publisher, ReasonCode::QuotaExceeded),
+            false => self.confirm_locally(publisher),
+        }
+    }
+
+    /// Tells the publisher that its message was delivered but not retained.
+    fn on_retain_failed(&mut self, publisher: Option<Publisher>, reason: ReasonCode) {
+        if let Some(publisher) = publisher {
+            let ack_id = publisher.pending_ack;
+            if ack_id.is_some_and(|ack_id| self.publishes.pending_acks.remove(ack_id).is_none()) {
+                // `remove` found no pending ack, so the publish has already been answered.
+                return;
+            }
+            self.answer(
+                &publisher,
+                Input::DeliveredNotStored(publisher.ack_token, reason),
+            );
+        }
+    }
+
+    /// Completes this node's part of a publish. The ack may still wait for peers or the log.
+    fn confirm_locally(&mut self, publisher: Option<Publisher>) {
+        let Some(publisher) = publisher else {
+            return;
+        };
+        match publisher.pending_ack {
+            Some(ack_id) => self.confirm(ack_id, 0),
+            None => self.accept(&publisher),
+        }
+    }
+
+    /// Records one confirmation, after requiring `extra` further ones, and acknowledges the publish
+    /// if it was the last.
+    pub(crate) fn confirm(&mut self, ack_id: PendingAckId, extra: usize) {
+        if let Some(publisher) = self.publishes.pending_acks.confirm(ack_id, extra) {
+            self.accept(&publisher);
+        }
+    }
+
+    /// Completes a publish or PUBREL that waited for a write to the log. If `is_written` is false,
+    /// its entry may or may not be in the log.
+    pub(crate) fn on_log_written(&mut self, waiter: LogWaiter, is_written: bool) {
+        match waiter {
+            LogWaiter::Message(ack_id) if is_written => self.confirm(ack_id, 0),
+            LogWaiter::Message(ack_id) => self.fail(ack_id),
+            LogWaiter::Release { session, ack_token } => {
+                self.append_handler()
+                    .on_release_written(session, ack_token, is_written);
+            }
+        }
+    }
+
+    /// Answers a publish with an error because its delivery cannot be confirmed.
+    pub(crate) fn fail(&mut self, ack_id: PendingAckId) {
+        if let Some(publisher) = self.publishes.pending_acks.remove(ack_id) {
+            let error = Err(ReasonCode::UnspecifiedError);
+            self.answer(&publisher, Input::PublishResult(publisher.ack_token, error));
+        }
+    }
+
+    fn accept(&mut self, publisher: &Publisher) {
+        let accepted = Ok(Accepted {
+            has_subscribers: publisher.is_matched,
+        });
+        self.answer(
+            publisher,
+            Input::PublishResult(publisher.ack_token, accepted),
+        );
+    }
+
+    /// Passes a result to the publisher's session, if that still exists, which sends the ack.
+    fn answer(&mut self, publisher: &Publisher, input: Input<'static>) {
+        let Some(entry) = self.sessions.resolve_mut(publisher.session) else {
+            return;
+        };
+        let session = publisher.session.key;
+        if entry.persistent.is_none() {
+            return self
+                .sessions
+                .notify(session, input, self.connections, self.turn);
+        }
+        // Discard the error PUBRECs sent so far, so that the loop below sees only those that
+        // `input` causes. The earlier publishes were refused on arrival and never reached the log.
+        entry.session.take_sent_rejections();
+        self.sessions
+            .notify(session, input, self.connections, self.turn);
+        for packet_id in self.sessions[session].session.take_sent_rejections() {
+            self.append_handler().release_rejected(session, packet_id);
+        }
+        self.log_reader.on_publish_answered(
+            session,
+            self.sessions,
+            self.connections,
+            self.shared,
+            self.turn,
+        );
+    }
+}

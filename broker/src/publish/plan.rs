@@ -1,0 +1,171 @@
+//! Decides what to do with a published message, given where it must go.
+
+use quorate_model::ids::Revision;
+use quorate_model::retained::QoS;
+use quorate_mqtt::message::MessageRef;
+
+use crate::forwarding::Destinations;
+use crate::persistent::{AppendSource, fits_into_log};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retention {
+    NotRequested,
+    Propose,
+    /// The message is delivered but not retained.
+    OverQuota,
+    /// The proposal queue is at its hard limit.
+    Overloaded,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Plan {
+    /// Whether subscribers and peers get the message now. False if they already have it.
+    pub(super) is_live: bool,
+    pub(super) peer_count: usize,
+    pub(super) retention: Retention,
+    /// Set if the message may be appended to the log. A retained message is appended only after its
+    /// retain command has committed, and only if a persistent subscription matches by then.
+    pub(super) append: Option<AppendSource>,
+    /// Set if a persistent subscription needs the message in the log. It is the revision of the
+    /// view in which that subscription was found.
+    pub(super) log_revision: Option<Revision>,
+}
+
+/// Why a message cannot be stored or forwarded everywhere that it must go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// This node briefly has no view.
+    RoutesUnknown,
+    NoCapacity,
+}
+
+impl Plan {
+    /// `source` returns `None` if the message cannot be logged. A message without an ack cannot be
+    /// refused, so it goes wherever it can.
+    #[inline]
+    pub(super) fn new(
+        message: &MessageRef<'_>,
+        has_ack: bool,
+        retention: Retention,
+        destinations: Destinations,
+        source: impl FnOnce() -> Option<AppendSource>,
+    ) -> Result<Self, Refusal> {
+        let Destinations {
+            peer_count,
+            log_revision,
+            ..
+        } = destinations;
+        let append = may_need_log(retention, log_revision).then(source).flatten();
+        // A QoS 1 or 2 message without an ack is a will. It is appended even if the log is full,
+        // because it is published once and no client can retry it.
+        let is_will = !has_ack && message.meta.qos != QoS::AtMostOnce;
+        let is_unloggable =
+            append.is_some() && (destinations.is_log_full && !is_will || !fits_into_log(message));
+        if has_ack && destinations.is_unknown {
+            return Err(Refusal::RoutesUnknown);
+        }
+        if has_ack
+            && (retention == Retention::Overloaded || is_unloggable || destinations.is_peer_full)
+        {
+            return Err(Refusal::NoCapacity);
+        }
+        Ok(Self {
+            is_live: true,
+            peer_count,
+            retention,
+            append: append.filter(|_| !is_unloggable),
+            log_revision,
+        })
+    }
+
+    /// Plans a retransmission that live subscribers have already received. It may still need to be
+    /// retained or appended to the log, which deduplicates it.
+    pub(super) fn for_retransmission(
+        message: &MessageRef<'_>,
+        retention: Retention,
+        log_revision: Option<Revision>,
+        source: Option<AppendSource>,
+    ) -> Self {
+        // Without a deduplication ID, the log could store the message twice.
+        let append = source.filter(|source| source.id.is_some() && fits_into_log(message));
+        Self {
+            is_live: false,
+            peer_count: 0,
+            retention,
+            append: append.filter(|_| may_need_log(retention, log_revision)),
+            log_revision,
+        }
+    }
+
+    /// The confirmations that the ack needs from peers and the log.
+    pub(super) fn remote_acks(&self) -> usize {
+        self.peer_count + usize::from(self.append.is_some())
+    }
+}
+
+fn may_need_log(retention: Retention, log_revision: Option<Revision>) -> bool {
+    log_revision.is_some() || retention == Retention::Propose
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::message;
+
+    /// Returns the number of remote acks for a QoS 1 message.
+    fn plan(
+        has_ack: bool,
+        retention: Retention,
+        destinations: Destinations,
+    ) -> Result<usize, Refusal> {
+        let (message, source) = (
+            message(QoS::AtLeastOnce, b""),
+            Some(AppendSource::default()),
+        );
+        let plan = Plan::new(&message, has_ack, retention, destinations, || source);
+        plan.map(|plan| plan.remote_acks())
+    }
+
+    #[test]
+    fn only_a_publish_with_an_ack_is_refused() {
+        let mut destinations = Destinations {
+            peer_count: 2,
+            log_revision: Some(Revision::new(1)),
+            is_log_full: true,
+            ..Destinations::default()
+        };
+        let retention = Retention::NotRequested;
+        assert_eq!(
+            plan(true, retention, destinations),
+            Err(Refusal::NoCapacity)
+        );
+        destinations.is_unknown = true;
+        assert_eq!(
+            plan(true, retention, destinations),
+            Err(Refusal::RoutesUnknown)
+        );
+        // A will goes to both peers and even to a full log.
+        assert_eq!(plan(false, retention, destinations), Ok(3));
+    }
+
+    #[test]
+    fn retained_message_waits_for_the_log_without_a_known_subscription() {
+        let none = Destinations::default();
+        assert_eq!(plan(true, Retention::Propose, none), Ok(1));
+        assert_eq!(plan(true, Retention::OverQuota, none), Ok(0));
+        assert_eq!(
+            plan(true, Retention::Overloaded, none),
+            Err(Refusal::NoCapacity)
+        );
+    }
+
+    #[test]
+    fn retransmission_is_not_appended_without_a_deduplication_id() {
+        let (message, source) = (
+            message(QoS::ExactlyOnce, b""),
+            Some(AppendSource::default()),
+        );
+        let plan = Plan::for_retransmission(&message, Retention::Propose, None, source);
+        assert!(!plan.is_live && plan.append.is_none());
+    }
+}

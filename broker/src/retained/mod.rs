@@ -1,0 +1,8 @@
+//! Retained messages: `command` builds the commands that store them, and `replay` sends them to new
+//! subscriptions.
+
+mod command;
+mod replay;
+
+pub(crate) use command::{exceeds_quota, retain_command};
+pub(crate) use replay::{ReplayHandler, Replays};

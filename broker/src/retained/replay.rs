@@ -1,0 +1,374 @@
+//! Sends retained messages to new subscriptions.
+//!
+//! A *replay* scans the view for one subscription in small steps, limited by the client's output
+//! space and a budget for each turn. Its position is a `RetainedCursor`.
+//!
+//! Another node can forward a retained message to this one before the view contains it. Such a
+//! message is *pending* until it reaches the view or times out; `pending_retained` numbers these
+//! messages in order of arrival. A replay must not send an older value after a newer one, so it has
+//! two phases:
+//!
+//! 1. It waits for the matching messages that were pending when it started, then scans the view. It
+//!    *defers* any topic for which a message has become pending since.
+//! 2. It waits for the messages that were pending when the scan ended, then sends the deferred
+//!    topics.
+//!
+//! In both phases, the cursor's `wait_for_seq` is the highest message number to wait for. A replay
+//! skips messages that the client has meanwhile received *live*, that is, by normal routing;
+//! `DeliveredLive` records those.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_model::ids::Timestamp;
+use quorate_model::retained::Retained;
+use quorate_model::retained::scan::ScanResult;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+use quorate_mqtt::message::{MessageMeta, MessageRef};
+use quorate_mqtt::time::MonotonicTime;
+
+use crate::connection::{Connection, Connections};
+use crate::delivery::{DeliveryHandler, LocalDelivery};
+use crate::ids::{SessionHandle, SessionKey};
+use crate::session::{DeliveredLive, RetainedCursor, Sessions, Target};
+use crate::shared::Shared;
+use crate::turn::Turn;
+use crate::util::handler;
+
+/// Limits how long one scan holds the lock on the cluster view.
+const MAX_TOPICS_PER_SCAN: usize = 64;
+/// Fixed cost of a scan, charged to the turn's budget as this many topics.
+const SCAN_OVERHEAD_TOPICS: usize = 4;
+/// Scan budget of one turn, shared by all replays so that they do not starve other work.
+const MAX_SCANNED_TOPICS_PER_TURN: usize = 4_096;
+/// Number of pending retained messages that one turn checks against the view.
+const MAX_PENDING_CHECKS_PER_TURN: usize = 64;
+/// Number of topics that one replay may defer until the view has caught up. For further topics, it
+/// sends the older message that the view holds.
+const MAX_DEFERRED_TOPICS: usize = 1_000;
+
+/// The sessions whose replay waits for something other than their own client.
+#[derive(Debug, Default)]
+pub(crate) struct Replays {
+    /// Sessions that wait for `scan_budget`.
+    scheduled: VecDeque<SessionHandle>,
+    /// Sessions that wait for a pending message, keyed by its sequence number.
+    blocked: BTreeMap<u64, Vec<SessionHandle>>,
+    /// Number of retained topics that may still be scanned in this turn.
+    scan_budget: usize,
+}
+
+impl Replays {
+    pub(crate) const fn start_turn(&mut self) {
+        self.scan_budget = MAX_SCANNED_TOPICS_PER_TURN;
+    }
+
+    pub(crate) fn has_scheduled(&self) -> bool {
+        !self.scheduled.is_empty()
+    }
+
+    /// No event signals that a message has reached the view, so the reactor must then poll.
+    pub(crate) fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    fn wait(&mut self, session: SessionHandle, blocking_sequence: Option<u64>) {
+        match blocking_sequence {
+            Some(sequence) => self.blocked.entry(sequence).or_default().push(session),
+            None => self.scheduled.push_back(session),
+        }
+    }
+
+    /// Schedules the replays whose message is no longer pending. Checks only the oldest messages,
+    /// since they reach the view first.
+    fn unblock(&mut self, is_pending: impl Fn(u64) -> bool) {
+        let oldest = self
+            .blocked
+            .keys()
+            .copied()
+            .take(MAX_PENDING_CHECKS_PER_TURN);
+        let resolved: Vec<u64> = oldest.filter(|sequence| !is_pending(*sequence)).collect();
+        for sequence in resolved {
+            self.scheduled
+                .extend(self.blocked.remove(&sequence).unwrap_or_default());
+        }
+    }
+
+    fn next_scheduled(&mut self) -> Option<SessionHandle> {
+        match self.scan_budget {
+            0 => None,
+            _ => self.scheduled.pop_front(),
+        }
+    }
+
+    const fn charge(&mut self, topics: usize) {
+        self.scan_budget = self.scan_budget.saturating_sub(topics);
+    }
+}
+
+pub(crate) struct ReplayHandler<'a> {
+    pub(crate) shared: &'a Shared,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) connections: &'a mut Connections,
+    pub(crate) sessions: &'a mut Sessions,
+    pub(crate) delivery: &'a mut LocalDelivery,
+    pub(crate) replays: &'a mut Replays,
+}
+
+impl ReplayHandler<'_> {
+    /// Adds a replay for each of the session's new subscriptions. A session runs its replays one at
+    /// a time.
+    pub(crate) fn start(
+        &mut self,
+        session: SessionKey,
+        replays: Vec<(TopicFilter, RetainedCursor)>,
+    ) {
+        // Avoid allocating replay state needlessly, which matters in a burst of subscriptions.
+        if replays.is_empty() || !self.is_anything_retained() {
+            return;
+        }
+        let session_replays = self.sessions[session]
+            .retained_cursors
+            .get_or_insert_default();
+        for (filter, cursor) in replays {
+            session_replays.insert(filter, cursor);
+        }
+        self.advance(session);
+    }
+
+    fn is_anything_retained(&self) -> bool {
+        // Check the pending messages before the view. In the other order, a message that moved into
+        // the view between the two checks would be missed.
+        let (control, now) = (&*self.shared.control, self.turn.now());
+        let has_pending = self
+            .shared
+            .pending_retained
+            .oldest_pending_seq(control, now)
+            != u64::MAX;
+        let mut count = 0;
+        control.view(&mut |view| count = view.retained_count());
+        count > 0 || has_pending
+    }
+
+    /// Continues the replays that ran out of budget or waited for a pending message.
+    pub(crate) fn advance_scheduled(&mut self) {
+        let (shared, now) = (self.shared, self.turn.now());
+        self.replays.unblock(|sequence| {
+            shared
+                .pending_retained
+                .is_seq_pending(sequence, &*shared.control, now)
+        });
+        while let Some(session) = self.replays.next_scheduled() {
+            let entry = self.sessions.resolve_mut(session);
+            if let Some(cursors) = entry.and_then(|entry| entry.retained_cursors.as_mut()) {
+                cursors.is_scheduled = false;
+                self.advance(session.key);
+            }
+        }
+    }
+
+    /// Advances the session's replays until its output is full, the turn's budget is spent or a
+    /// pending message blocks them. A full output needs no scheduling: this is called again after
+    /// the reactor has written to the client or handled a packet from it.
+    pub(crate) fn advance(&mut self, session: SessionKey) {
+        let Some(mut cursors) = self.sessions[session].retained_cursors.take() else {
+            return;
+        };
+        while self.can_send_now(session)
+            && let Some((filter, cursor, delivered_live)) = cursors.current()
+        {
+            let shared = self.shared;
+            let control = &*shared.control;
+            // The replay must wait if a message that may match the filter is still pending. Only
+            // messages numbered up to `wait_for_seq` count.
+            let blocking_sequence = shared.pending_retained.find_blocking(
+                filter,
+                cursor.wait_for_seq,
+                control,
+                self.turn.now(),
+            );
+            if self.replays.scan_budget == 0 || blocking_sequence.is_some() {
+                if !cursors.is_scheduled {
+                    cursors.is_scheduled = true;
+                    self.replays
+                        .wait(self.sessions.handle(session), blocking_sequence);
+                }
+                break;
+            }
+            if self.scan_retained(session, filter, cursor, delivered_live) {
+                cursors.finish_current();
+            }
+        }
+        if !cursors.is_empty() {
+            self.sessions[session].retained_cursors = Some(cursors);
+        }
+    }
+
+    /// Performs one step of a replay. Returns true when the replay is complete.
+    fn scan_retained(
+        &mut self,
+        session: SessionKey,
+        filter: &TopicFilter,
+        cursor: &mut RetainedCursor,
+        delivered_live: &DeliveredLive,
+    ) -> bool {
+        if cursor.is_scan_done {
+            return self.replay_deferred_topics(session, cursor, delivered_live);
+        }
+        let control = &*self.shared.control;
+        let wall_now = self.shared.clock.wall_now();
+        let after = cursor.last_topic.take();
+        // If this node has no view at present, the closure is not called and the scan ends here.
+        let mut scan = ScanResult {
+            visited: 0,
+            stopped_at: None,
+        };
+        control.view(&mut |view| {
+            let after = after.as_ref();
+            // The closure returns whether to continue scanning.
+            scan = view.for_each_retained(filter, after, MAX_TOPICS_PER_SCAN, |topic, retained| {
+                let shared = self.shared;
+                // This node has proposed a newer retained message on the topic, which has not
+                // committed yet, so skip the old one. The client does not miss the new message: if
+                // it subscribed before the publish, it received the message live. A later
+                // subscription commits after the message, so its replay finds that in the view.
+                if shared.proposals.is_retain_pending(topic) {
+                    return self.can_send_now(session);
+                }
+                // A persistent session gets QoS 1 and 2 messages published after it subscribed from
+                // the message log, the cluster's store of messages for such sessions.
+                if cursor.is_delivered_by_log(retained) {
+                    return self.can_send_now(session);
+                }
+                if cursor.deferred_topics.len() < MAX_DEFERRED_TOPICS
+                    && shared.pending_retained.contains_topic(topic)
+                {
+                    // A newer message is pending, and the client may already have received it.
+                    // Defer the topic so that this older message does not follow it.
+                    cursor.deferred_topics.push(topic.clone());
+                } else if !delivered_live.contains(topic, &retained.message.payload, cursor) {
+                    self.send_retained(session, cursor, topic, retained, wall_now);
+                }
+                self.can_send_now(session)
+            });
+        });
+        self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
+        // `stopped_at` is the topic after which to resume, or `None` if the scan is complete.
+        cursor.last_topic = scan.stopped_at;
+        if cursor.last_topic.is_some() {
+            return false;
+        }
+        // The deferred topics are sent once all messages that are pending now have reached the
+        // view.
+        cursor.is_scan_done = true;
+        cursor.wait_for_seq = self.shared.pending_retained.last_seq();
+        cursor.deferred_topics.is_empty()
+    }
+
+    /// Sends the topics that the scan deferred. Returns true when none is left.
+    fn replay_deferred_topics(
+        &mut self,
+        session: SessionKey,
+        cursor: &mut RetainedCursor,
+        delivered_live: &DeliveredLive,
+    ) -> bool {
+        let control = &*self.shared.control;
+        let wall_now = self.shared.clock.wall_now();
+        while self.can_send_now(session)
+            && let Some(topic) = cursor.deferred_topics.pop()
+        {
+            let pending_retained = &self.shared.pending_retained;
+            if pending_retained.has_newer_pending(
+                &topic,
+                cursor.wait_for_seq,
+                control,
+                self.turn.now(),
+            ) {
+                // An even newer message is pending. If the client has received a live message on
+                // this topic, it needs no retained one, so skip the topic. Otherwise wait for the
+                // view again.
+                if !delivered_live.contains_topic(&topic, cursor) {
+                    cursor.deferred_topics.push(topic);
+                    cursor.wait_for_seq = pending_retained.last_seq();
+                    return false;
+                }
+                continue;
+            }
+            let mut retained = None;
+            control.view(&mut |view| retained = view.retained(&topic).cloned());
+            if let Some(retained) = retained
+                && !cursor.is_delivered_by_log(&retained)
+                && !delivered_live.contains(&topic, &retained.message.payload, cursor)
+            {
+                self.send_retained(session, cursor, &topic, &retained, wall_now);
+            }
+            self.replays.charge(1);
+        }
+        cursor.deferred_topics.is_empty()
+    }
+
+    /// Whether a message would be sent at once rather than queued.
+    fn can_send_now(&self, session: SessionKey) -> bool {
+        let entry = &self.sessions[session];
+        let connection = entry.connection;
+        let connection = connection.and_then(|key| self.connections.get(key));
+        let has_output_space = connection.is_some_and(Connection::has_capacity);
+        has_output_space && entry.session.queued_messages() == 0
+    }
+
+    fn send_retained(
+        &mut self,
+        session: SessionKey,
+        cursor: &RetainedCursor,
+        topic: &TopicName,
+        retained: &Retained,
+        wall_now: Timestamp,
+    ) {
+        let message = &retained.message;
+        // The view stores the expiry as wall-clock time, but sessions use the monotonic clock.
+        let expires = match message.expires {
+            None => MonotonicTime::NEVER,
+            Some(expires) => self.turn.now().plus_millis(expires.millis_since(wall_now)),
+        };
+        let meta = MessageMeta {
+            qos: message.qos,
+            retain: true,
+            expires,
+            publisher: None,
+        };
+        let topic = topic.as_str();
+        let message_ref = MessageRef::new(meta, topic, &message.properties, &message.payload);
+        let mut target = Target::new(session, cursor.qos, true, cursor.subscription_id);
+        let mut delivery = handler!(self => DeliveryHandler {
+            shared, turn, connections, sessions, delivery
+        });
+        let outcome = delivery.deliver_to_session(&message_ref, &mut target, None);
+        delivery.count_dropped(outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[test]
+    fn replay_waits_for_its_pending_message_and_for_budget() {
+        let mut fixture = Fixture::new();
+        let keys = ["a", "b"].map(|client| fixture.session(client));
+        let [first, second] = keys.map(|key| fixture.sessions.handle(key));
+        let mut replays = Replays::default();
+        replays.wait(first, Some(1));
+        replays.wait(second, Some(2));
+        replays.unblock(|sequence| sequence == 1);
+        assert_eq!(replays.next_scheduled(), None);
+        replays.start_turn();
+        assert_eq!(replays.next_scheduled(), Some(second));
+        assert!(replays.has_blocked() && !replays.has_scheduled());
+        replays.unblock(|_| false);
+        replays.charge(MAX_SCANNED_TOPICS_PER_TURN + 1);
+        assert_eq!(replays.next_scheduled(), None);
+        replays.start_turn();
+        assert_eq!(replays.next_scheduled(), Some(first));
+    }
+}

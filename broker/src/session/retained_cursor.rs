@@ -1,0 +1,252 @@
+//! Tracks the delivery of retained messages to a session's new subscriptions.
+//!
+//! Retained messages are not copied into the session's queue. Each subscription has a cursor that
+//! scans the node's view (its local copy of the cluster state) as fast as the client receives, so
+//! even a subscription to `#` needs little memory.
+//!
+//! A retained message can reach a node twice: forwarded by the publisher's node for *live* delivery
+//! (normal routing to subscribers), and replicated into the view. A message that has arrived but is
+//! not yet in the view is *pending*. A scan must not repeat a message that the client received
+//! live, or follow it with an older one.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
+
+use quorate_model::ids::Revision;
+use quorate_model::retained::{QoS, Retained};
+use quorate_model::topic::filter::TopicFilter;
+use quorate_model::topic::name::TopicName;
+
+use crate::util::content_hash;
+
+/// The most topics that `DeliveredLive` tracks. On further topics, a client may receive a message
+/// both live and from the scan.
+const MAX_TRACKED_TOPICS: usize = 1_000;
+
+/// One subscription's options and its progress through the matching retained messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RetainedCursor {
+    pub(crate) qos: QoS,
+    pub(crate) subscription_id: Option<NonZeroU32>,
+    /// The last topic scanned; the scan resumes after it.
+    pub(crate) last_topic: Option<TopicName>,
+    /// The node numbers pending messages as they arrive. The scan waits until those that may match
+    /// its filter, up to this number, have reached the view. Unrelated to `live_seq_at_start`.
+    pub(crate) wait_for_seq: u64,
+    /// A persistent session reads QoS 1 and 2 messages from the message log, the cluster's store of
+    /// messages for such sessions. This is the revision (Raft index of the cluster state) after
+    /// which that applies to this subscription, or zero if it does not use the log.
+    pub(crate) logged_since: Revision,
+    /// Topics that the scan skipped because a newer message was pending. They are sent last, once
+    /// the view has caught up.
+    pub(crate) deferred_topics: Vec<TopicName>,
+    /// The scan has reached its end, and only `deferred_topics` remain to be sent.
+    pub(crate) is_scan_done: bool,
+    /// The value of `DeliveredLive::last_seq` when this cursor was added. Only later live
+    /// deliveries make this scan skip a message.
+    pub(crate) live_seq_at_start: u64,
+}
+
+impl RetainedCursor {
+    /// Returns whether the session gets this message from the message log, so the scan skips it.
+    pub(crate) fn is_delivered_by_log(&self, retained: &Retained) -> bool {
+        let is_logged = self.logged_since > Revision::default();
+        is_logged
+            && retained.revision > self.logged_since
+            && retained.message.qos != QoS::AtMostOnce
+    }
+}
+
+/// Messages with the RETAIN flag that the client received live while a scan was in progress. The
+/// scan skips them to avoid duplicates.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveredLive {
+    /// The sequence number of the latest delivery recorded here.
+    last_seq: u64,
+    /// Maps a topic's hash to the sequence number and payload hash of its latest delivery. Hashed
+    /// because topics can be long.
+    by_topic_hash: BTreeMap<u64, (u64, u64)>,
+}
+
+impl DeliveredLive {
+    pub(crate) fn record(&mut self, topic: &str, payload: &[u8]) {
+        let topic_hash = content_hash(topic.as_bytes());
+        if self.by_topic_hash.len() < MAX_TRACKED_TOPICS
+            || self.by_topic_hash.contains_key(&topic_hash)
+        {
+            self.last_seq += 1;
+            self.by_topic_hash
+                .insert(topic_hash, (self.last_seq, content_hash(payload)));
+        }
+    }
+
+    /// Records that a newer message on `topic` may not reach the client. Forgets the earlier
+    /// delivery, so that the scan does not skip the topic.
+    pub(crate) fn record_dropped(&mut self, topic: &str) {
+        self.by_topic_hash.remove(&content_hash(topic.as_bytes()));
+    }
+
+    /// Forgets all deliveries, because they may have been lost with the connection.
+    pub(crate) fn clear(&mut self) {
+        self.by_topic_hash.clear();
+    }
+
+    /// Returns whether the client has received this message since `cursor` was added.
+    pub(crate) fn contains(
+        &self,
+        topic: &TopicName,
+        payload: &[u8],
+        cursor: &RetainedCursor,
+    ) -> bool {
+        let delivered_hash = self.hash_delivered_since(topic, cursor);
+        delivered_hash.is_some_and(|payload_hash| payload_hash == content_hash(payload))
+    }
+
+    /// Returns whether the client has received any message on `topic` since `cursor` was added.
+    pub(crate) fn contains_topic(&self, topic: &TopicName, cursor: &RetainedCursor) -> bool {
+        self.hash_delivered_since(topic, cursor).is_some()
+    }
+
+    /// Returns the payload hash of the latest live delivery on `topic`, if it happened after
+    /// `cursor` was added.
+    fn hash_delivered_since(&self, topic: &TopicName, cursor: &RetainedCursor) -> Option<u64> {
+        let entry = self
+            .by_topic_hash
+            .get(&content_hash(topic.as_str().as_bytes()));
+        let entry = entry.filter(|(seq, _)| *seq > cursor.live_seq_at_start);
+        entry.map(|(_, payload_hash)| *payload_hash)
+    }
+}
+
+/// All unfinished scans of one session. Subscribing again restarts a filter's scan, so there is at
+/// most one cursor per filter.
+#[derive(Debug, Default)]
+pub(crate) struct RetainedCursors {
+    /// The scan in progress. Kept outside the map because most sessions have only one, for which a
+    /// B-tree node would take many times the memory.
+    current: Option<(TopicFilter, RetainedCursor)>,
+    /// The scans that have not started. Empty whenever `current` is `None`.
+    queued: BTreeMap<TopicFilter, RetainedCursor>,
+    pub(crate) delivered_live: DeliveredLive,
+    /// The event loop has already queued this session to continue its scan.
+    pub(crate) is_scheduled: bool,
+}
+
+impl RetainedCursors {
+    /// Adds a scan for `filter`, replacing any unfinished one.
+    pub(crate) fn insert(&mut self, filter: TopicFilter, mut cursor: RetainedCursor) {
+        cursor.live_seq_at_start = self.delivered_live.last_seq;
+        match &mut self.current {
+            None => self.current = Some((filter, cursor)),
+            Some((current, current_cursor)) if *current == filter => *current_cursor = cursor,
+            Some(_) => {
+                self.queued.insert(filter, cursor);
+            }
+        }
+    }
+
+    /// Returns the scan in progress, which stays current until it is finished or removed.
+    pub(crate) fn current(
+        &mut self,
+    ) -> Option<(&TopicFilter, &mut RetainedCursor, &DeliveredLive)> {
+        let (filter, cursor) = self.current.as_mut()?;
+        Some((filter, cursor, &self.delivered_live))
+    }
+
+    pub(crate) fn finish_current(&mut self) {
+        self.current = self.queued.pop_first();
+    }
+
+    pub(crate) fn remove(&mut self, filter: &TopicFilter) {
+        match &self.current {
+            Some((current, _)) if current == filter => self.finish_current(),
+            _ => {
+                self.queued.remove(filter);
+            }
+        }
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.current.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used)]
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn filter(number: u8) -> TopicFilter {
+        TopicFilter::new(number.to_string()).unwrap()
+    }
+
+    fn cursor(id: u32) -> RetainedCursor {
+        RetainedCursor {
+            qos: QoS::AtMostOnce,
+            subscription_id: NonZeroU32::new(id),
+            last_topic: None,
+            wait_for_seq: 0,
+            logged_since: Revision::default(),
+            deferred_topics: Vec::new(),
+            is_scan_done: false,
+            live_seq_at_start: 0,
+        }
+    }
+
+    #[test]
+    fn live_delivery_counts_only_for_scans_already_started() {
+        let mut cursors = RetainedCursors::default();
+        cursors.insert(filter(1), cursor(1));
+        let [topic, other] = ["t", "u"].map(|name| TopicName::new(name).unwrap());
+        cursors.delivered_live.record("t", b"1");
+        cursors.insert(filter(2), cursor(2));
+        let was_delivered = |cursors: &mut RetainedCursors, topic, payload| {
+            let (_, cursor, delivered_live) = cursors.current().unwrap();
+            delivered_live.contains(topic, payload, cursor)
+        };
+        assert!(was_delivered(&mut cursors, &topic, b"1"));
+        assert!(
+            !was_delivered(&mut cursors, &topic, b"2")
+                && !was_delivered(&mut cursors, &other, b"1")
+        );
+        cursors.finish_current();
+        // A later subscription gets the message again.
+        assert!(!was_delivered(&mut cursors, &topic, b"1"));
+        cursors.delivered_live.record("t", b"1");
+        assert!(was_delivered(&mut cursors, &topic, b"1"));
+    }
+
+    proptest! {
+        #[test]
+        fn each_filter_keeps_only_its_latest_cursor(
+            steps in prop::collection::vec((0_u8..8, 0_u32..3), 0..40),
+        ) {
+            let mut cursors = RetainedCursors::default();
+            let mut expected = BTreeMap::new();
+            // A step of 0 removes the filter's cursor; any other value inserts a cursor with that
+            // ID.
+            for (number, step) in steps {
+                match step {
+                    0 => {
+                        cursors.remove(&filter(number));
+                        expected.remove(&filter(number));
+                    }
+                    id => {
+                        cursors.insert(filter(number), cursor(id));
+                        expected.insert(filter(number), cursor(id));
+                    }
+                }
+                prop_assert_eq!(cursors.is_empty(), expected.is_empty());
+            }
+            let mut drained = BTreeMap::new();
+            while let Some((filter, cursor)) = cursors.current.take() {
+                prop_assert!(drained.insert(filter, cursor).is_none());
+                cursors.finish_current();
+            }
+            prop_assert_eq!(drained, expected);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Decides whether a session may have a subscription.
+
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::limits::Limits;
+use quorate_mqtt::reason::ReasonCode;
+
+use crate::session::SessionEntry;
+
+/// Limits the total length of one client's shared filters, which are attached to every message
+/// forwarded for them.
+const MAX_SHARED_FILTER_BYTES: usize = 64 * 1024;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    /// A SUBSCRIBE. `is_overloaded` is set if too many others await their SUBACK.
+    Packet { is_overloaded: bool },
+    /// The stored state of a persistent session that resumes on this node.
+    Stored,
+}
+
+/// The one place that admits a subscription. Returns the reason to refuse a well-formed filter.
+pub(super) fn admit(
+    entry: &SessionEntry,
+    filter: &TopicFilter,
+    source: Source,
+    limits: &Limits,
+) -> Result<(), ReasonCode> {
+    match source {
+        Source::Packet {
+            is_overloaded: true,
+        } => Err(ReasonCode::QuotaExceeded),
+        Source::Packet { .. } => check_limits(entry, filter, limits),
+        // The limits were applied when the subscription was made, and the client cannot be told
+        // that it has lost one.
+        Source::Stored => Ok(()),
+    }
+}
+
+fn check_limits(
+    entry: &SessionEntry,
+    filter: &TopicFilter,
+    limits: &Limits,
+) -> Result<(), ReasonCode> {
+    let filters = &entry.filters;
+    if filter.share_group().is_some() && !limits.shared_subscriptions {
+        return Err(ReasonCode::SharedSubscriptionsNotSupported);
+    }
+    if filter.is_wildcard() && !limits.wildcard_subscriptions {
+        return Err(ReasonCode::WildcardSubscriptionsNotSupported);
+    }
+    if limits.has_too_many_levels(filter.pattern()) {
+        return Err(ReasonCode::TopicFilterInvalid);
+    }
+    let shared_lengths = filters.shared().map(|filter| filter.as_str().len());
+    let has_too_many_shared = filter.share_group().is_some()
+        && shared_lengths.sum::<usize>() + filter.as_str().len() > MAX_SHARED_FILTER_BYTES;
+    let bytes = filters.bytes() + filter.as_str().len();
+    let is_full = filters.len() >= limits.max_subscriptions
+        || bytes > limits.max_subscription_bytes
+        || has_too_many_shared;
+    // Replacing an existing subscription uses no further quota.
+    match is_full && !filters.contains(filter) {
+        true => Err(ReasonCode::QuotaExceeded),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[test]
+    fn full_session_may_only_replace_or_restore_subscriptions() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session("a");
+        let (entry, limits) = (
+            &mut fixture.sessions[session],
+            &fixture.shared.config.limits,
+        );
+        let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
+        let packet = |is_overloaded| Source::Packet { is_overloaded };
+        let refused = Err(ReasonCode::QuotaExceeded);
+        assert_eq!(admit(entry, &first, packet(true), limits), refused);
+        entry.filters.insert(first.clone());
+        entry.filters.insert(second);
+        assert_eq!(admit(entry, &third, packet(false), limits), refused);
+        assert_eq!(admit(entry, &first, packet(false), limits), Ok(()));
+        assert_eq!(admit(entry, &third, Source::Stored, limits), Ok(()));
+    }
+}

@@ -1,0 +1,114 @@
+//! Keeps this node's routes in step with its subscriptions when no SUBSCRIBE is involved.
+//!
+//! Route commands are proposed under the router lock, so that a filter's `AddRoute` and
+//! `RemoveRoute` commands are ordered like its first subscribe and last unsubscribe.
+
+use std::num::NonZeroU32;
+
+use quorate_model::session::{SessionGrant, Subscription};
+use quorate_model::state::command::Command;
+use quorate_model::topic::filter::TopicFilter;
+use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
+
+use super::admission::{self, Source};
+use crate::ids::SessionKey;
+use crate::proposals::{Continuation, ResyncGuard};
+use crate::routing::Subscriber;
+use crate::session::SessionEntry;
+use crate::shared::Shared;
+use crate::turn::Turn;
+
+/// Registers a stored subscription with this node's router. A logged subscription covers the
+/// messages published after revision (Raft index) `since`.
+pub(crate) fn restore_subscription(
+    session: SessionKey,
+    entry: &mut SessionEntry,
+    subscription: Subscription,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let is_logged = subscription.is_logged();
+    let Subscription {
+        filter,
+        since,
+        params,
+    } = subscription;
+    if admission::admit(entry, &filter, Source::Stored, &shared.config.limits).is_err() {
+        return;
+    }
+    let subscriber = Subscriber {
+        addr: turn.addr(session),
+        subscription_id: NonZeroU32::new(params.id),
+        options: SubscriptionOptions {
+            qos: params.qos,
+            no_local: params.no_local,
+            retain_as_published: params.retain_as_published,
+            // Restoring a subscription does not send retained messages again.
+            retain_handling: RetainHandling::Never,
+        },
+        logged_since: if is_logged { since } else { Subscriber::LIVE },
+    };
+    let mut router = shared.router.write();
+    if router
+        .subscribe(subscriber, entry.session.number(), &filter)
+        .is_first
+    {
+        add_route(filter.clone(), None, turn);
+    }
+    drop(router);
+    entry.filters.insert(filter);
+}
+
+/// Adds the route again if the filter still has local subscribers.
+pub(crate) fn resync_route(
+    filter: TopicFilter,
+    guard: Option<ResyncGuard>,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let router = shared.router.read();
+    if router.needs_route(&filter) {
+        add_route(filter, guard, turn);
+    }
+    drop(router);
+}
+
+fn add_route(filter: TopicFilter, guard: Option<ResyncGuard>, turn: &mut Turn) {
+    let continuation = Continuation::ResyncRoute {
+        filter: filter.clone(),
+        guard,
+    };
+    turn.propose(Command::AddRoute { filter }, continuation);
+}
+
+/// Removes a subscription from the router. If it was the filter's last live subscription on
+/// this node, also removes the route.
+pub(crate) fn remove_from_router(
+    session: SessionKey,
+    filter: TopicFilter,
+    shared: &Shared,
+    turn: &mut Turn,
+) {
+    let mut router = shared.router.write();
+    if router.unsubscribe(turn.addr(session), &filter) {
+        turn.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
+    }
+    drop(router);
+}
+
+/// Undoes the routing for a grant that will not be used. The claim added a route for each live
+/// subscription; a route is kept only if a local subscriber needs it.
+pub(crate) fn drop_unused_routes(grant: &SessionGrant, shared: &Shared, turn: &mut Turn) {
+    let unlogged = grant
+        .subscriptions
+        .iter()
+        .filter(|subscription| !subscription.is_logged());
+    for Subscription { filter, .. } in unlogged {
+        let router = shared.router.write();
+        if !router.needs_route(filter) {
+            let filter = filter.clone();
+            turn.propose(Command::RemoveRoute { filter }, Continuation::Nothing);
+        }
+        drop(router);
+    }
+}

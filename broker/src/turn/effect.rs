@@ -1,0 +1,43 @@
+//! Calls from a component to a higher layer.
+
+use std::sync::Arc;
+
+use quorate_mqtt::message::Message;
+use quorate_mqtt::session::Redispatch;
+
+use crate::ids::{ConnectionKey, PendingAckId, SessionHandle};
+use crate::proposals::Continuation;
+
+/// Work that a component cannot do itself, because it belongs to a higher layer.
+///
+/// The reactor runs effects before it handles the next packet, timer, event or proposal result. It
+/// runs them in order, and the effects of one effect before the next, as nested calls would.
+///
+/// A session that has asked to be closed refuses messages until its `Close` has run, and closing
+/// another session can send it some. One handler call therefore closes at most one session, and a
+/// loop that may close several belongs in the reactor.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Send the connection's remaining output, close it and detach its session.
+    Close(ConnectionKey),
+    /// The socket has no more input: close the connection without sending anything more.
+    Abort(ConnectionKey),
+    /// The connection's client is authenticated, so claim its client ID.
+    Claim(ConnectionKey),
+    /// The session's queue has room again for messages from the log.
+    ResumeLogReads(SessionHandle),
+    /// An append queue is no longer full.
+    ResumePublishers,
+    /// Pass the messages that a departing group member had not acknowledged to other members.
+    Redispatch(Vec<Redispatch>),
+    /// Publish a will that the cluster has granted to this node.
+    PublishWill(Arc<Message>),
+    /// One destination of a publish is settled. If it was a peer that went down, the publish now
+    /// waits for the `fallback_peers` that got its messages instead.
+    ConfirmPublish {
+        ack_id: PendingAckId,
+        fallback_peers: usize,
+    },
+    /// Fail the operation that waits for a command that will never be proposed.
+    Abandon(Continuation),
+}

@@ -1,0 +1,155 @@
+//! What every component of a reactor knows about the current *turn* (iteration) of the event loop,
+//! and the three ways in which it leaves work for later: effects, timers and proposals.
+
+mod effect;
+mod timer;
+
+use std::mem;
+use std::sync::Arc;
+
+pub(crate) use effect::Effect;
+use quorate_model::state::command::Command;
+use quorate_mqtt::time::MonotonicTime;
+use timer::Deadlines;
+pub(crate) use timer::Timer;
+
+use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
+use crate::metrics::LocalCounters;
+use crate::proposals::{Continuation, Proposals};
+
+const RETRY_DELAY_MS: u64 = 200;
+
+/// Holds no component, so it gives no access to one.
+pub(crate) struct Turn {
+    reactor: ReactorNumber,
+    /// The time of the latest poll.
+    now: MonotonicTime,
+    is_fenced: bool,
+    is_draining: bool,
+    effects: Vec<Effect>,
+    deadlines: Deadlines,
+    proposals: Arc<Proposals>,
+    has_proposed: bool,
+    counters: LocalCounters,
+}
+
+impl Turn {
+    pub(crate) fn new(
+        reactor: ReactorNumber,
+        now: MonotonicTime,
+        proposals: Arc<Proposals>,
+    ) -> Self {
+        Self {
+            reactor,
+            now,
+            is_fenced: false,
+            is_draining: false,
+            effects: Vec::new(),
+            deadlines: Deadlines::default(),
+            proposals,
+            has_proposed: false,
+            counters: LocalCounters::default(),
+        }
+    }
+
+    pub(crate) const fn reactor(&self) -> ReactorNumber {
+        self.reactor
+    }
+
+    /// The address that identifies one of this reactor's sessions throughout the node.
+    pub(crate) const fn addr(&self, session: SessionKey) -> SessionAddr {
+        SessionAddr {
+            reactor: self.reactor,
+            session,
+        }
+    }
+
+    pub(crate) const fn now(&self) -> MonotonicTime {
+        self.now
+    }
+
+    pub(crate) const fn set_now(&mut self, now: MonotonicTime) {
+        self.now = now;
+    }
+
+    /// Whether this node's lease may have expired, so that other nodes may own its clients.
+    pub(crate) const fn is_fenced(&self) -> bool {
+        self.is_fenced
+    }
+
+    pub(crate) const fn set_fenced(&mut self, is_fenced: bool) {
+        self.is_fenced = is_fenced;
+    }
+
+    /// Whether the broker is shutting down, and this reactor is disconnecting its clients.
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    pub(crate) const fn start_draining(&mut self) {
+        self.is_draining = true;
+    }
+
+    /// Metric increments, added to the shared metrics at the end of the turn.
+    pub(crate) const fn counters(&mut self) -> &mut LocalCounters {
+        &mut self.counters
+    }
+
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Removes the queued effects, if there are any. Return the buffer with `recycle_effects`.
+    #[inline]
+    pub(crate) fn take_effects(&mut self) -> Option<Vec<Effect>> {
+        (!self.effects.is_empty()).then(|| mem::take(&mut self.effects))
+    }
+
+    pub(crate) fn recycle_effects(&mut self, buffer: Vec<Effect>) {
+        assert!(self.effects.is_empty(), "effects were left unhandled");
+        self.effects = buffer;
+    }
+
+    pub(crate) fn set_timer(&mut self, deadline: MonotonicTime, timer: Timer) {
+        self.deadlines.add(deadline, timer);
+    }
+
+    pub(crate) fn set_timer_in(&mut self, delay_ms: u64, timer: Timer) {
+        self.set_timer(self.now.plus_millis(delay_ms), timer);
+    }
+
+    /// Adds `item` to the `retries` that are due when `timer` fires. The first one sets the timer.
+    pub(crate) fn retry_later<T>(&mut self, retries: &mut Vec<T>, item: T, timer: Timer) {
+        if retries.is_empty() {
+            self.set_timer_in(RETRY_DELAY_MS, timer);
+        }
+        retries.push(item);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<MonotonicTime> {
+        self.deadlines.next_deadline()
+    }
+
+    /// Removes the timers of the earliest tick, if that tick has passed.
+    pub(crate) fn take_expired_timers(&mut self) -> Option<Vec<Timer>> {
+        self.deadlines.take_expired(self.now)
+    }
+
+    /// Queues a command, to be submitted to the cluster at the end of the turn.
+    pub(crate) fn propose(&mut self, command: Command, continuation: Continuation) {
+        self.has_proposed = true;
+        self.proposals.add(command, self.reactor, continuation);
+    }
+
+    /// Queues a command whose reply is ignored. `cost` counts towards the size of its proposal.
+    pub(crate) fn propose_with_cost(&mut self, command: Command, cost: usize) {
+        self.has_proposed = true;
+        self.proposals
+            .add_with_cost(command, cost, self.reactor, Continuation::Nothing);
+    }
+
+    /// Whether a command has been queued since the previous call.
+    pub(crate) fn take_has_proposed(&mut self) -> bool {
+        mem::take(&mut self.has_proposed)
+    }
+}

@@ -1,0 +1,71 @@
+//! The monotonic and wall clocks shared by all reactors.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_model::ids::Timestamp;
+use quorate_mqtt::time::MonotonicTime;
+// Tokio's `Instant` follows the OS's monotonic clock, or virtual time in the simulator.
+use tokio::time::Instant;
+
+/// Monotonic time counts from the clock's creation, so it is comparable across reactors.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    started_at: Instant,
+    wall_clock: fn() -> Timestamp,
+}
+
+impl Clock {
+    pub(crate) fn start() -> Self {
+        Self::with_wall_clock(system_time)
+    }
+
+    pub(crate) fn with_wall_clock(wall_clock: fn() -> Timestamp) -> Self {
+        Self {
+            started_at: Instant::now(),
+            wall_clock,
+        }
+    }
+
+    pub(crate) fn now(&self) -> MonotonicTime {
+        self.monotonic_at(Instant::now())
+    }
+
+    pub(crate) fn monotonic_at(&self, instant: Instant) -> MonotonicTime {
+        let millis = instant
+            .saturating_duration_since(self.started_at)
+            .as_millis();
+        MonotonicTime::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
+    }
+
+    /// Wall-clock time, for timestamps that outlive the process.
+    pub(crate) fn wall_now(&self) -> Timestamp {
+        (self.wall_clock)()
+    }
+
+    /// Converts a stored expiry to monotonic time.
+    pub(crate) fn monotonic_expiry(
+        &self,
+        expires: Option<Timestamp>,
+        now: MonotonicTime,
+    ) -> MonotonicTime {
+        expires.map_or(MonotonicTime::NEVER, |expires| {
+            now.plus_millis(expires.millis_since(self.wall_now()))
+        })
+    }
+
+    /// Converts an expiry to wall-clock time, so that other nodes can read it.
+    pub(crate) fn wall_expiry(
+        &self,
+        expires: MonotonicTime,
+        now: MonotonicTime,
+    ) -> Option<Timestamp> {
+        (expires != MonotonicTime::NEVER)
+            .then(|| self.wall_now().plus_millis(now.millis_until(expires)))
+    }
+}
+
+fn system_time() -> Timestamp {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    let millis = since_epoch.map_or(0, |since_epoch| since_epoch.as_millis());
+    Timestamp::new(u64::try_from(millis).unwrap_or(u64::MAX))
+}

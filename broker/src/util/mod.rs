@@ -1,0 +1,36 @@
+//! Building blocks that know nothing of the rest of the broker.
+
+mod clock;
+mod log_throttle;
+mod slab;
+mod token_bucket;
+
+pub(crate) use clock::Clock;
+pub(crate) use log_throttle::LogThrottle;
+use quorate_model::stable_hash::stable_hash;
+use ring::rand::{SecureRandom, SystemRandom};
+pub(crate) use slab::Slab;
+pub(crate) use token_bucket::TokenBucket;
+
+/// Builds a handler by borrowing the fields of the same names from `$owner`, which is the reactor
+/// or a handler of a higher layer. `shared` is borrowed immutably and the rest mutably.
+macro_rules! handler {
+    ($owner:ident => $handler:ident { shared, $($field:ident),+ }) => {
+        $handler { shared: &$owner.shared, $($field: &mut $owner.$field),+ }
+    };
+}
+pub(crate) use handler;
+
+/// Hashes a payload or topic, so that it can be compared later without being stored.
+pub(crate) fn content_hash(content: &[u8]) -> u64 {
+    stable_hash(0, content)
+}
+
+/// Returns cryptographically secure random bytes.
+pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    if let Err(error) = SystemRandom::new().fill(&mut bytes) {
+        panic!("system random number generator failed: {error}");
+    }
+    bytes
+}
