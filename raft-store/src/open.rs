@@ -67,9 +67,9 @@ pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
         config.snapshot_sync_bytes,
         current_snapshot,
     );
-    let machine =
-        StateMachineStore::new(machine, Arc::new(snapshots), applied, meter.clone(), config);
-    Ok((LogStore::new(shared, sender, meter, config.replication_read_bytes), machine, worker))
+    let log = LogStore::new(shared, sender, meter.clone(), config.replication_read_bytes);
+    let machine = StateMachineStore::new(machine, Arc::new(snapshots), applied, meter, config);
+    Ok((log, machine, worker))
 }
 
 /// Builds the in-memory state of the log from what recovery found on disk.

@@ -21,6 +21,7 @@ use quorate_mqtt::time::MonotonicTime;
 use quorate_mqtt::version::Version;
 
 use super::*;
+use crate::session::Target;
 
 const THIS_REACTOR: ReactorNumber = ReactorNumber(1);
 const OTHER_REACTOR: ReactorNumber = ReactorNumber(2);

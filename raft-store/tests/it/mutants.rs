@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use openraft::RaftSnapshotBuilder as _;
+use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
 use quorate_raft_store::types::Vote;
 use quorate_raft_store::{Engine, MemoryEngine, Tree};
 
 use crate::common::mutant_engine::{Mutant, MutantEngine, VOTE_KEY};
-use crate::common::{ApplyEntries as _, ReadLog as _, self, TestStore, entry, log_id, open_store};
+use crate::common::{self, ApplyEntries as _, ReadLog as _, TestStore, entry, log_id, open_store};
 
 fn open_with_mutant(engine: &Arc<MemoryEngine>, mutant: Option<Mutant>) -> TestStore {
     let mut engine = Arc::clone(engine) as Arc<dyn Engine>;

@@ -114,7 +114,7 @@ fn unframe(mut bytes: &[u8]) -> (Vec<u8>, Vec<Opcode>) {
         opcodes.push(header.opcode);
         bytes = &bytes[end..];
     }
-    assert_eq!(bytes, []);
+    assert_eq!(bytes, b"");
     (payload, opcodes)
 }
 

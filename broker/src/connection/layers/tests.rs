@@ -118,7 +118,7 @@ fn no_input_passes_after_an_error() {
     // The start of a CONNECT arrives where the PROXY header should be.
     assert_eq!(
         decode_chunks(&mut layers, &[b"\x10\x20"], &mut local_addr()),
-        []
+        b""
     );
     assert!(matches!(
         layers.close_reason(),
@@ -294,7 +294,7 @@ fn non_tls_input_is_answered_with_an_alert() {
     let (mut layers, _) = tls_pair(None);
     assert_eq!(
         decode_chunks(&mut layers, &[b"GET / HTTP/1.1\r\n"], &mut local_addr()),
-        []
+        b""
     );
     assert!(matches!(
         layers.close_reason(),

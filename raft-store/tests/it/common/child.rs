@@ -13,7 +13,9 @@ use quorate_raft_store::types::{LogId, Vote};
 use quorate_raft_store::{Engine as _, SledEngine, StoreError, Tree, Write};
 
 use super::mutant_engine::{Mutant, MutantEngine};
-use super::{ApplyEntries as _, Random, ReadLog as _, TestStore, entry, open_disk_engine, open_store};
+use super::{
+    ApplyEntries as _, Random, ReadLog as _, TestStore, entry, open_disk_engine, open_store,
+};
 
 /// The directory of the store.
 pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
