@@ -12,8 +12,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::codec::frame::{Frame, Split, split};
 use quorate_mqtt::codec::{decode, encode};
 use quorate_mqtt::packet::{
-    Acknowledgement, Connect, Disconnect, FilterRequest, Packet, Publish, PublishProperties,
-    Subscribe, SubscribeRequests, SubscriptionOptions, UnsubscribeFilters,
+    Acknowledgement, Auth, ConnAck, Connect, Disconnect, FilterRequest, Packet, Publish,
+    PublishProperties, Subscribe, SubscribeRequests, SubscriptionOptions, UnsubscribeFilters,
 };
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
@@ -78,6 +78,35 @@ impl ReceivedPacket {
         match self.packet() {
             Packet::Publish(publish) => publish,
             other => panic!("expected a PUBLISH, got {other:?}"),
+        }
+    }
+
+    /// Returns the packet ID of a QoS 1 or 2 PUBLISH.
+    pub fn publish_id(&self) -> u16 {
+        self.as_publish().packet_id.unwrap().get()
+    }
+
+    #[track_caller]
+    pub fn as_connack(&self) -> ConnAck<'_> {
+        match self.packet() {
+            Packet::ConnAck(connack) => connack,
+            other => panic!("expected a CONNACK, got {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    pub fn as_disconnect(&self) -> Disconnect<'_> {
+        match self.packet() {
+            Packet::Disconnect(disconnect) => disconnect,
+            other => panic!("expected a DISCONNECT, got {other:?}"),
+        }
+    }
+
+    #[track_caller]
+    pub fn as_auth(&self) -> Auth<'_> {
+        match self.packet() {
+            Packet::Auth(auth) => auth,
+            other => panic!("expected an AUTH, got {other:?}"),
         }
     }
 }
@@ -182,10 +211,7 @@ impl Client {
     #[track_caller]
     pub fn expect_accepted(&mut self) -> ReceivedPacket {
         let received = self.receive();
-        match received.packet() {
-            Packet::ConnAck(connack) => assert_eq!(connack.reason, ReasonCode::Success),
-            other => panic!("expected a CONNACK, got {other:?}"),
-        }
+        assert_eq!(received.as_connack().reason, ReasonCode::Success);
         received
     }
 
@@ -204,6 +230,16 @@ impl Client {
     pub fn try_send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.write_all(bytes)?;
         self.stream.flush()
+    }
+
+    /// Sends a PUBLISH without waiting for its acknowledgement.
+    pub fn send_publish(&mut self, publish: &Publish<'_>) {
+        self.send(&Packet::Publish(publish.clone()));
+    }
+
+    /// Sends a normal DISCONNECT without waiting for the connection to close.
+    pub fn send_disconnect(&mut self) {
+        self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
     }
 
     /// Sends a SUBSCRIBE without waiting for the SUBACK.
@@ -260,7 +296,7 @@ impl Client {
 
     /// Publishes and completes the acknowledgement flow of the message's QoS.
     pub fn publish(&mut self, publish: &Publish<'_>) {
-        self.send(&Packet::Publish(publish.clone()));
+        self.send_publish(publish);
         let Some(packet_id) = publish.packet_id else {
             return;
         };
@@ -276,6 +312,15 @@ impl Client {
                 self.send(&Packet::PubRel(pubrel.clone()));
                 assert_eq!(self.receive().packet(), Packet::PubComp(pubrel));
             }
+            other => panic!("expected an acknowledgement, got {other:?}"),
+        }
+    }
+
+    /// Publishes and returns the reason code of the PUBACK or PUBREC. Sends no PUBREL.
+    pub fn publish_for_reason(&mut self, publish: &Publish<'_>) -> ReasonCode {
+        self.send_publish(publish);
+        match self.receive().packet() {
+            Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
             other => panic!("expected an acknowledgement, got {other:?}"),
         }
     }
@@ -402,11 +447,7 @@ impl Client {
     /// first.
     pub fn expect_disconnect(&mut self, reason: ReasonCode) {
         if self.version.is_v5() {
-            let received = self.receive();
-            match received.packet() {
-                Packet::Disconnect(disconnect) => assert_eq!(disconnect.reason, reason),
-                other => panic!("expected a DISCONNECT, got {other:?}"),
-            }
+            assert_eq!(self.receive().as_disconnect().reason, reason);
         }
         self.expect_closed();
     }
@@ -441,9 +482,55 @@ impl Client {
         received
     }
 
+    /// Expects any PUBLISH and acknowledges it.
+    pub fn receive_and_ack(&mut self) -> ReceivedPacket {
+        let received = self.receive();
+        self.acknowledge(&received.as_publish());
+        received
+    }
+
+    /// Expects a packet that consists of exactly this first byte and body.
+    #[track_caller]
+    pub fn expect_packet(&mut self, first_byte: u8, body: &[u8]) {
+        let received = self.receive();
+        assert_eq!(received.first_byte, first_byte, "{received:?}");
+        assert_eq!(received.body, body);
+    }
+
+    /// Expects a packet with this first byte whose body starts with `packet_id`.
+    #[track_caller]
+    pub fn expect_response(&mut self, first_byte: u8, packet_id: u16) -> ReceivedPacket {
+        let received = self.receive();
+        assert_eq!(received.first_byte, first_byte, "{received:?}");
+        assert_eq!(received.body[..2], packet_id.to_be_bytes());
+        received
+    }
+
+    #[track_caller]
+    pub fn expect_puback(&mut self, packet_id: u16) {
+        match self.receive().packet() {
+            Packet::PubAck(ack) => assert_eq!(ack.packet_id.get(), packet_id),
+            other => panic!("expected a PUBACK, got {other:?}"),
+        }
+    }
+
+    /// Sends `request` and expects the next packet to start with `first_byte`.
+    #[track_caller]
+    pub fn expect_reply_type(&mut self, request: &[u8], first_byte: u8) {
+        self.send_bytes(request);
+        assert_eq!(self.receive().first_byte, first_byte);
+    }
+
+    /// Sends `request` and expects the next packet to have exactly this body.
+    #[track_caller]
+    pub fn expect_reply_body(&mut self, request: &[u8], body: &[u8]) {
+        self.send_bytes(request);
+        assert_eq!(self.receive().body, body);
+    }
+
     /// Sends DISCONNECT and waits for the broker to close the connection.
     pub fn disconnect(mut self) {
-        self.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+        self.send_disconnect();
         while let Some(received) = self.try_receive() {
             let is_delivery = matches!(received.packet(), Packet::Publish(_) | Packet::PubRel(_));
             assert!(
@@ -463,7 +550,7 @@ impl Client {
 
     /// Publishes a QoS 0 message, then pings to be sure that the broker has read it.
     pub fn publish_and_ping(&mut self, publish: &Publish<'_>) {
-        self.send(&Packet::Publish(publish.clone()));
+        self.send_publish(publish);
         self.expect_nothing_pending();
     }
 
