@@ -1,141 +1,47 @@
 //! Tests of MQTT 5 enhanced authentication and re-authentication with SCRAM-SHA-256, over real
 //! sockets.
 //!
-//! The argument of `auth_config` says whether anonymous clients are allowed too.
-//! `expect_nothing_pending` checks with a ping that a connection is alive and has no packet
-//! waiting.
-//!
-//! To accept a client, the broker must first commit a claim on its client ID to the cluster state,
-//! which `control_plane` fakes here. A client ID in use by one user cannot be taken over by
-//! another.
+//! A client ID in use by one user cannot be taken over by another.
 
 use std::time::Duration;
 
-use quorate_broker::{AuthenticationConfig, ControlPlane};
+use quorate_broker::ControlPlane;
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{Auth, Connect, Diagnostics, Disconnect, Packet};
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::scram_client::{METHOD, ScramClient};
-use crate::support::users::UserFile;
-use crate::support::{Client, SHORT_TIMEOUT, TestBroker, message};
-
-/// User names and passwords.
-const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
-const NONCE: &str = "rOprNGfwEbeRWgbNEkqO";
-
-/// Starts a broker that accepts only `USERS`. `file_prefix` names the temporary user file, which is
-/// deleted when dropped.
-fn start_broker(file_prefix: &str) -> (TestBroker, UserFile) {
-    let users = UserFile::new(file_prefix, &USERS);
-    (
-        TestBroker::with_authentication(users.auth_config(false)),
-        users,
-    )
-}
-
-fn alice() -> ScramClient<'static> {
-    ScramClient::new("alice", "pencil", NONCE)
-}
-
-fn auth_packet<'a>(reason: ReasonCode, method: &'a str, data: &'a [u8]) -> Packet<'a> {
-    Packet::Auth(Auth {
-        reason,
-        method: Some(method),
-        data: Some(data),
-        diagnostics: Diagnostics::default(),
-    })
-}
-
-fn connect_packet<'a>(id: &'a str, method: &'a str, data: &'a [u8]) -> Packet<'a> {
-    Packet::Connect(Connect {
-        auth_method: Some(method),
-        auth_data: Some(data),
-        ..Connect::new(Version::V5, id)
-    })
-}
-
-/// Expects an AUTH packet that continues the exchange, and returns the server's challenge.
-fn expect_challenge(client: &mut Client) -> Vec<u8> {
-    let received = client.receive();
-    match received.packet() {
-        Packet::Auth(auth) => {
-            assert_eq!(auth.reason, ReasonCode::ContinueAuthentication);
-            assert_eq!(auth.method, Some(METHOD));
-            auth.data.unwrap().to_vec()
-        }
-        other => panic!("expected an AUTH, got {other:?}"),
-    }
-}
-
-/// Sends CONNECT with the client-first message. Returns the client and the server's challenge.
-fn start_auth(broker: &TestBroker, id: &str, scram: &ScramClient<'_>) -> (Client, Vec<u8>) {
-    let mut client = broker.open_socket(Version::V5);
-    client.send(&connect_packet(id, METHOD, &scram.client_first()));
-    let challenge = expect_challenge(&mut client);
-    (client, challenge)
-}
-
-fn send_proof(client: &mut Client, scram: &mut ScramClient<'_>, challenge: &[u8]) {
-    let client_final = scram.client_final(challenge);
-    client.send(&auth_packet(
-        ReasonCode::ContinueAuthentication,
-        METHOD,
-        &client_final,
-    ));
-}
-
-/// Runs the whole SCRAM exchange and expects the connection to be accepted.
-fn authenticate(broker: &TestBroker, id: &str, mut scram: ScramClient<'_>) -> Client {
-    let (mut client, challenge) = start_auth(broker, id, &scram);
-    send_proof(&mut client, &mut scram, &challenge);
-    let received = client.receive();
-    let Packet::ConnAck(connack) = received.packet() else {
-        panic!("expected a CONNACK, got {:?}", received.packet());
-    };
-    assert_eq!(connack.reason, ReasonCode::Success);
-    assert_eq!(connack.capabilities.auth_method, Some(METHOD));
-    assert!(scram.verify_server_final(connack.capabilities.auth_data.unwrap()));
-    client
-}
-
-fn start_reauth(client: &mut Client, scram: &ScramClient<'_>) {
-    client.send(&auth_packet(
-        ReasonCode::ReAuthenticate,
-        METHOD,
-        &scram.client_first(),
-    ));
-}
+use crate::support::scram_client::{
+    METHOD, NONCE, ScramClient, alice, auth_connect, auth_packet, authenticate, expect_challenge,
+    reauthenticate, send_proof, start_auth, start_reauth,
+};
+use crate::support::users::{UserFile, broker_with_users};
+use crate::support::{SHORT_TIMEOUT, TestBroker, encode_all, message};
 
 #[test]
 fn correct_password_is_accepted() {
-    let (broker, _users) = start_broker("accepted");
+    let (broker, _users) = broker_with_users(false);
     // The GS2 headers of clients that do not use channel binding.
     for header in ["n,,", "y,,"] {
         let mut scram = alice();
         scram.gs2_header = header;
         let mut client = authenticate(&broker, "id", scram);
         client.subscribe_to("a", QoS::AtLeastOnce);
-        client.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"1")));
+        client.send_publish(&message("a", QoS::AtMostOnce, b"1"));
         assert_eq!(client.receive().as_publish().payload, b"1");
     }
 }
 
 #[test]
 fn wrong_password_and_unknown_user_get_identical_refusals() {
-    let (broker, _users) = start_broker("refused");
+    let (broker, _users) = broker_with_users(false);
     let mut refusals = Vec::new();
     for (user, password) in [("alice", "Pencil"), ("nobody", "pencil"), ("bob", "pencil")] {
         let mut scram = ScramClient::new(user, password, NONCE);
         let (mut client, challenge) = start_auth(&broker, "id", &scram);
         send_proof(&mut client, &mut scram, &challenge);
         let received = client.receive();
-        match received.packet() {
-            Packet::ConnAck(connack) => assert_eq!(connack.reason, ReasonCode::NotAuthorized),
-            other => panic!("expected a CONNACK, got {other:?}"),
-        }
+        assert_eq!(received.as_connack().reason, ReasonCode::NotAuthorized);
         client.expect_closed();
         refusals.push(received.body);
     }
@@ -145,7 +51,7 @@ fn wrong_password_and_unknown_user_get_identical_refusals() {
 /// Every challenge is unique, so a proof from one connection is invalid on another.
 #[test]
 fn proof_cannot_be_replayed() {
-    let (broker, _users) = start_broker("proof-replay");
+    let (broker, _users) = broker_with_users(false);
     let (_first_client, challenge) = start_auth(&broker, "id", &alice());
     let (mut other, other_challenge) = start_auth(&broker, "id", &alice());
     assert_ne!(challenge, other_challenge);
@@ -155,46 +61,28 @@ fn proof_cannot_be_replayed() {
 
 #[test]
 fn invalid_auth_method_or_data_in_connect_is_refused() {
-    let (broker, _users) = start_broker("invalid-method");
+    let (broker, _users) = broker_with_users(false);
     let client_first = alice().client_first();
-    for (method, data, reason) in [
-        (
-            "PLAIN",
-            &client_first[..],
-            ReasonCode::BadAuthenticationMethod,
-        ),
-        (
-            "scram-sha-256",
-            &client_first,
-            ReasonCode::BadAuthenticationMethod,
-        ),
-        ("", &client_first, ReasonCode::BadAuthenticationMethod),
-        (METHOD, b"", ReasonCode::NotAuthorized),
-        (METHOD, b"\xff\0", ReasonCode::NotAuthorized),
-        (METHOD, &[b'n'; 60_000], ReasonCode::NotAuthorized),
-    ] {
-        let mut client = broker.open_socket(Version::V5);
-        client.send(&connect_packet("id", method, data));
-        client.expect_refusal(reason);
+    for method in ["PLAIN", "scram-sha-256", ""] {
+        let connect = auth_connect("id", method, &client_first);
+        broker.expect_refusal(&connect, ReasonCode::BadAuthenticationMethod);
     }
-    let mut client = broker.open_socket(Version::V5);
-    client.send(&Packet::Connect(Connect {
-        auth_method: Some(METHOD),
-        ..Connect::new(Version::V5, "id")
-    }));
-    client.expect_refusal(ReasonCode::NotAuthorized);
-    let broker_without_users = TestBroker::with_authentication(AuthenticationConfig::default());
-    let mut client = broker_without_users.open_socket(Version::V5);
-    client.send(&connect_packet("id", METHOD, &client_first));
-    client.expect_refusal(ReasonCode::BadAuthenticationMethod);
+    let mut connect = auth_connect("id", METHOD, &client_first);
+    TestBroker::start().expect_refusal(&connect, ReasonCode::BadAuthenticationMethod);
+    let invalid: [&[u8]; 3] = [b"", b"\xff\0", &[b'n'; 60_000]];
+    for data in invalid.map(Some).into_iter().chain([None]) {
+        connect.auth_data = data;
+        broker.expect_refusal(&connect, ReasonCode::NotAuthorized);
+    }
 }
 
 #[test]
 fn unexpected_packet_during_authentication_is_refused() {
-    let (broker, _users) = start_broker("before_connack");
+    let (broker, _users) = broker_with_users(false);
     let client_first = alice().client_first();
+    let connect = Packet::Connect(auth_connect("id", METHOD, &client_first));
     let packets = [
-        connect_packet("id", METHOD, &client_first),
+        connect.clone(),
         Packet::Connect(Connect::new(Version::V5, "id")),
         Packet::Publish(message("a", QoS::AtMostOnce, b"1")),
         Packet::PingReq,
@@ -207,15 +95,8 @@ fn unexpected_packet_during_authentication_is_refused() {
         client.send(&packet);
         client.expect_refusal(ReasonCode::ProtocolError);
         // The same applies if the packet is pipelined behind the CONNECT.
-        let mut client = broker.open_socket(Version::V5);
-        let mut bytes = Vec::new();
-        encode(
-            Version::V5,
-            &connect_packet("id", METHOD, &client_first),
-            &mut bytes,
-        );
-        encode(Version::V5, &packet, &mut bytes);
-        client.send_bytes(&bytes);
+        let bytes = encode_all(Version::V5, &[connect.clone(), packet]);
+        let mut client = broker.open_and_send(Version::V5, &bytes);
         expect_challenge(&mut client);
         client.expect_refusal(ReasonCode::ProtocolError);
     }
@@ -225,10 +106,7 @@ fn unexpected_packet_during_authentication_is_refused() {
         (&[0xf1, 0x00][..], ReasonCode::MalformedPacket),
         (&[0xf0, 0x01, 0x18], ReasonCode::MalformedPacket),
         (&[0xf0, 0x02, 0x18, 0x00], ReasonCode::ProtocolError),
-        (
-            &[0x30, 0x04, 0x00, 0x01, b'#', 0x00],
-            ReasonCode::MalformedPacket,
-        ),
+        (&[0x30, 4, 0, 1, b'#', 0], ReasonCode::MalformedPacket),
         (&[0xf0, 0xff, 0xff, 0xff, 0x7f], ReasonCode::PacketTooLarge),
     ] {
         let (mut client, _) = start_auth(&broker, "id", &alice());
@@ -236,13 +114,13 @@ fn unexpected_packet_during_authentication_is_refused() {
         client.expect_refusal(reason);
     }
     let (mut client, _) = start_auth(&broker, "id", &alice());
-    client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    client.send_disconnect();
     client.expect_closed();
 }
 
 #[test]
 fn unanswered_challenge_times_out() {
-    let users = UserFile::new("silent", &USERS);
+    let users = UserFile::new();
     let broker = TestBroker::with_config(|config| {
         config.authentication = users.auth_config(false);
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
@@ -253,8 +131,7 @@ fn unanswered_challenge_times_out() {
 
 #[test]
 fn unexpected_auth_packet_closes_connection() {
-    let users = UserFile::new("unexpected", &USERS);
-    let broker = TestBroker::with_authentication(users.auth_config(true));
+    let (broker, _users) = broker_with_users(true);
     let client_first = alice().client_first();
     let reauth_packet = auth_packet(ReasonCode::ReAuthenticate, METHOD, &client_first);
     let continue_packet = auth_packet(ReasonCode::ContinueAuthentication, METHOD, &client_first);
@@ -288,11 +165,8 @@ fn unexpected_auth_packet_closes_connection() {
     let mut client = authenticate(&broker, "alice", alice());
     start_reauth(&mut client, &alice());
     expect_challenge(&mut client);
-    client.send(&auth_packet(
-        ReasonCode::ContinueAuthentication,
-        "PLAIN",
-        &client_first,
-    ));
+    let other_method = auth_packet(ReasonCode::ContinueAuthentication, "PLAIN", &client_first);
+    client.send(&other_method);
     client.expect_disconnect(ReasonCode::ProtocolError);
     // MQTT 3 has no AUTH packet (0xf0).
     let mut client = broker.client(Version::V3_1_1, "old");
@@ -302,7 +176,7 @@ fn unexpected_auth_packet_closes_connection() {
 
 #[test]
 fn messages_flow_during_reauthentication() {
-    let (broker, _users) = start_broker("reauth-traffic");
+    let (broker, _users) = broker_with_users(false);
     let mut client = authenticate(&broker, "alice", alice());
     client.subscribe_to("a", QoS::AtLeastOnce);
     let mut other = authenticate(&broker, "bob", ScramClient::new("bob", "rubber", NONCE));
@@ -311,19 +185,14 @@ fn messages_flow_during_reauthentication() {
         start_reauth(&mut client, &scram);
         let challenge = expect_challenge(&mut client);
         other.publish(&message("a", QoS::AtLeastOnce, b"1"));
-        let received = client.receive();
-        client.acknowledge(&received.as_publish());
-        client.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"2")));
+        client.receive_and_ack();
+        client.send_publish(&message("a", QoS::AtMostOnce, b"2"));
         assert_eq!(client.receive().as_publish().payload, b"2");
         send_proof(&mut client, &mut scram, &challenge);
         let received = client.receive();
-        let Packet::Auth(success) = received.packet() else {
-            panic!("expected an AUTH, got {:?}", received.packet());
-        };
-        assert_eq!(
-            (success.reason, success.method),
-            (ReasonCode::Success, Some(METHOD))
-        );
+        let success = received.as_auth();
+        assert_eq!(success.reason, ReasonCode::Success);
+        assert_eq!(success.method, Some(METHOD));
         assert!(scram.verify_server_final(success.data.unwrap()));
         client.expect_nothing_pending();
     }
@@ -331,33 +200,24 @@ fn messages_flow_during_reauthentication() {
 
 #[test]
 fn failed_reauthentication_disconnects_client() {
-    let (broker, users) = start_broker("failed");
+    let (broker, users) = broker_with_users(false);
     let mut client = authenticate(&broker, "alice", alice());
     // A malformed client-first message is refused without a challenge.
-    start_reauth(
-        &mut client,
-        &ScramClient::new("alice,", "pencil", "bad nonce"),
-    );
+    let malformed = ScramClient::new("alice,", "pencil", "bad nonce");
+    start_reauth(&mut client, &malformed);
     client.expect_disconnect(ReasonCode::NotAuthorized);
     // A wrong password, valid credentials of a different user, and an unknown user.
     for (user, password) in [("alice", "Pencil"), ("bob", "rubber"), ("nobody", "pencil")] {
         let mut client = authenticate(&broker, "alice", alice());
-        let mut scram = ScramClient::new(user, password, NONCE);
-        start_reauth(&mut client, &scram);
-        let challenge = expect_challenge(&mut client);
-        send_proof(&mut client, &mut scram, &challenge);
+        reauthenticate(&mut client, ScramClient::new(user, password, NONCE));
         client.expect_disconnect(ReasonCode::NotAuthorized);
     }
-    // A removed user stays connected until it re-authenticates. The new user file has only bob,
-    // with 4096 hash iterations; `reload_users` returns the number of users.
+    // A removed user stays connected until it re-authenticates.
     let mut client = authenticate(&broker, "alice", alice());
     users.write(&quorate_broker::user_line("bob", "rubber", 4096).unwrap());
     assert_eq!(broker.broker().reload_users().unwrap(), 1);
     client.expect_nothing_pending();
-    let mut scram = alice();
-    start_reauth(&mut client, &scram);
-    let challenge = expect_challenge(&mut client);
-    send_proof(&mut client, &mut scram, &challenge);
+    reauthenticate(&mut client, alice());
     client.expect_disconnect(ReasonCode::NotAuthorized);
 }
 
@@ -365,21 +225,18 @@ fn failed_reauthentication_disconnects_client() {
 /// connection started.
 #[test]
 fn reauthentication_does_not_survive_reconnect() {
-    let (broker, _users) = start_broker("reauth-reconnect");
+    let (broker, _users) = broker_with_users(false);
     let mut scram = alice();
     let client_first = scram.client_first();
     let connect = Connect {
         session_expiry_s: Some(60),
         clean_start: false,
-        auth_method: Some(METHOD),
-        auth_data: Some(&client_first),
-        ..Connect::new(Version::V5, "alice")
+        ..auth_connect("alice", METHOD, &client_first)
     };
     let mut reauth_challenge = Vec::new();
     // The first connection starts a re-authentication, and the second tries to finish it.
     for _ in 0..2 {
-        let mut client = broker.open_socket(Version::V5);
-        client.send(&Packet::Connect(connect.clone()));
+        let mut client = broker.send_connect(&connect);
         let connect_challenge = expect_challenge(&mut client);
         send_proof(&mut client, &mut scram, &connect_challenge);
         client.receive();
@@ -396,8 +253,7 @@ fn reauthentication_does_not_survive_reconnect() {
 /// event loop. The loser must be refused rather than take over from the winner.
 #[test]
 fn only_one_of_two_racing_users_gets_the_client_id() {
-    let users = UserFile::new("race", &USERS);
-    let broker = TestBroker::with_authentication(users.auth_config(true));
+    let (broker, _users) = broker_with_users(true);
     let mut bystander = broker.client(Version::V5, "bystander");
     for id in ["1", "2", "3", "4"] {
         let mut scram = alice();
@@ -425,14 +281,12 @@ fn only_one_of_two_racing_users_gets_the_client_id() {
 /// be dropped as if it had been superseded by its own newer connection.
 #[test]
 fn client_id_claimed_by_another_user_during_authentication_is_refused() {
-    let users = UserFile::new("late", &USERS);
-    let broker = TestBroker::with_authentication(users.auth_config(true));
+    let (broker, _users) = broker_with_users(true);
     let mut scram = alice();
     let (mut authenticated, challenge) = start_auth(&broker, "id", &scram);
     // Queue both claims on the client ID, the anonymous client's first.
     broker.control_plane.pause_commits();
-    let mut anonymous = broker.open_socket(Version::V5);
-    anonymous.send(&Packet::Connect(Connect::new(Version::V5, "id")));
+    let mut anonymous = broker.send_connect(&Connect::new(Version::V5, "id"));
     broker.control_plane.wait_for_pending_proposals(1);
     send_proof(&mut authenticated, &mut scram, &challenge);
     broker.control_plane.wait_for_pending_proposals(2);

@@ -3,7 +3,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use quorate_broker::{Broker, Committed, ControlPlane, ProposalCallback, VisibilityWait};
 use quorate_model::ids::Revision;
@@ -12,7 +11,7 @@ use quorate_model::state::view::ClusterView;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
-use crate::support::{TestBroker, open_client};
+use crate::support::{TestBroker, open_client, wait_until};
 
 /// The result of a proposal that was committed at Raft index 1, but without any replies.
 const NO_REPLIES: Committed = Committed {
@@ -59,11 +58,7 @@ fn assert_broker_panics(control_plane: FaultyControlPlane) {
     let mut client = open_client(broker.addresses()[0], Version::V5);
     // A CONNECT makes the broker propose a command, to take ownership of the client ID.
     client.send(&Packet::Connect(Connect::new(Version::V5, "client")));
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while broker.is_serving() {
-        assert!(Instant::now() < deadline, "broker is still serving");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_until(|| !broker.is_serving());
     let drain_result = catch_unwind(AssertUnwindSafe(|| broker.drain()));
     let panic = drain_result.expect_err("drain should propagate the panic");
     let panic_message = panic.downcast_ref::<String>().unwrap();

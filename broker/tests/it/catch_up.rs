@@ -1,26 +1,16 @@
 //! Tests of persistent sessions that resume with a large backlog.
 //!
-//! Messages for such sessions are stored in the message log, a replicated store that is separate
-//! from the cluster's metadata; here `control_plane` fakes both. Sessions that are up to date share
-//! one read of the log's tail (its newest messages). Those that are far behind must read older
-//! messages to catch up, and should share those reads too.
+//! Sessions that are up to date share one read of the message log's tail. Those that are far behind
+//! must read older messages to catch up, and should share those reads too.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message};
+use crate::support::{Client, TestBroker, message, persistent_connect};
 
 const SESSIONS: usize = 30;
 /// Enough to put every session too far behind to be served by reads of the tail.
 const MESSAGES_PER_SESSION: u8 = 40;
-
-fn resume(broker: &TestBroker, id: &str) -> Client {
-    let mut connect = Connect::new(Version::V5, id);
-    connect.clean_start = false;
-    connect.session_expiry_s = Some(600);
-    broker.connect(&connect)
-}
 
 #[test]
 fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
@@ -28,8 +18,8 @@ fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
     broker.control_plane.enable_message_log();
     let ids: Vec<String> = (0..SESSIONS).map(|n| format!("device{n}")).collect();
     for id in &ids {
-        let mut device = resume(&broker, id);
-        device.subscribe_to(id, QoS::AtLeastOnce);
+        let mut device =
+            broker.subscriber_with(&persistent_connect(Version::V5, id), id, QoS::AtLeastOnce);
         device.subscribe_to("all", QoS::AtLeastOnce);
         device.disconnect();
         broker.control_plane.wait_for_offline_session(id);
@@ -43,7 +33,8 @@ fn lagging_sessions_share_reads_and_receive_their_backlog_in_order() {
 
     // Leave reads unanswered, so that they can be counted once every session has resumed.
     broker.control_plane.log.stall_until_next_write();
-    let mut devices: Vec<Client> = ids.iter().map(|id| resume(&broker, id)).collect();
+    let resume = |id: &String| broker.connect(&persistent_connect(Version::V5, id));
+    let mut devices: Vec<Client> = ids.iter().map(resume).collect();
     let reads = broker.control_plane.log.pending_read_count();
     assert!(reads < SESSIONS / 2, "{reads} reads are in flight");
 

@@ -1,8 +1,5 @@
 //! Tests of broker-wide operator settings: the retained message quota, bans, and the server
 //! reference sent on shutdown.
-//!
-//! Retained messages and bans live in the replicated cluster state. Here a fake, `control_plane`,
-//! holds that state: `propose` changes it and `view` reads it.
 
 use std::sync::atomic::Ordering;
 
@@ -12,28 +9,12 @@ use quorate_model::ids::Timestamp;
 use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
-use quorate_mqtt::packet::{Connect, Packet, Publish};
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::users::UserFile;
-use crate::support::{self, Client, TestBroker, VERSIONS, message};
-
-fn retained_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
-    Publish {
-        retain: true,
-        ..message(topic, qos, payload)
-    }
-}
-
-/// Publishes and returns the reason code of the PUBACK or PUBREC.
-fn publish_for_reason_code(client: &mut Client, packet: &Publish<'_>) -> ReasonCode {
-    client.send(&Packet::Publish(packet.clone()));
-    match client.receive().packet() {
-        Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
-        other => panic!("expected an acknowledgement, got {other:?}"),
-    }
-}
+use crate::support::users::{broker_with_users, connect_as};
+use crate::support::{TestBroker, VERSIONS, retained_message, to_packet_id};
 
 fn broker_with_retained_quota(messages: u32, bytes: u64) -> TestBroker {
     TestBroker::with_config(|config| config.retained_quota = RetainedQuota { messages, bytes })
@@ -53,55 +34,37 @@ fn retained_quota_limits_count_and_bytes() {
     // so both quotas allow three.
     for (messages, bytes) in [(3, 10_000), (100, 300)] {
         let broker = broker_with_retained_quota(messages, bytes);
-        let mut watcher = broker.client(Version::V5, "watcher");
-        watcher.subscribe_to("#", QoS::AtMostOnce);
+        let mut watcher = broker.watcher("#");
         let mut client = broker.client(Version::V5, "client");
         let payload = [b'x'; 35];
+        let retained = |topic, qos| retained_message(topic, qos, &payload);
         for topic in ["a", "b", "c"] {
-            let reason = publish_for_reason_code(
-                &mut client,
-                &retained_message(topic, QoS::AtLeastOnce, &payload),
-            );
+            let reason = client.publish_for_reason(&retained(topic, QoS::AtLeastOnce));
             assert_eq!(reason, ReasonCode::Success);
         }
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let reason =
-                publish_for_reason_code(&mut client, &retained_message("d", qos, &payload));
+            let reason = client.publish_for_reason(&retained("d", qos));
             assert_eq!(reason, ReasonCode::QuotaExceeded);
         }
         // QoS 0 and MQTT 3 cannot report an error, so the message is delivered but not retained.
-        client.send(&Packet::Publish(retained_message(
-            "d",
-            QoS::AtMostOnce,
-            &payload,
-        )));
+        client.publish(&retained("d", QoS::AtMostOnce));
         for version in [Version::V3_1, Version::V3_1_1] {
             let mut v3_client = broker.client(version, "old");
-            v3_client.publish(&retained_message("d", QoS::AtLeastOnce, &payload));
-            v3_client.publish(&retained_message("d", QoS::ExactlyOnce, &payload));
+            v3_client.publish(&retained("d", QoS::AtLeastOnce));
+            v3_client.publish(&retained("d", QoS::ExactlyOnce));
         }
         // All seven messages on `d` are delivered, including the two whose ack reported the error.
         for topic in ["a", "b", "c"].into_iter().chain(["d"; 7]) {
             watcher.expect_and_ack(topic, &payload);
         }
         assert_eq!(retained_count(&broker), 3);
-        let not_retained = broker
-            .broker()
-            .metrics()
-            .not_retained
-            .load(Ordering::SeqCst);
-        assert_eq!(not_retained, 7);
+        let metrics = broker.broker().metrics();
+        assert_eq!(metrics.not_retained.load(Ordering::SeqCst), 7);
         // Replacing a message fits into the quota, and deleting one frees space for another.
-        let reason = publish_for_reason_code(
-            &mut client,
-            &retained_message("c", QoS::AtLeastOnce, &payload),
-        );
+        let reason = client.publish_for_reason(&retained("c", QoS::AtLeastOnce));
         assert_eq!(reason, ReasonCode::Success);
         client.publish(&retained_message("a", QoS::AtLeastOnce, b""));
-        let reason = publish_for_reason_code(
-            &mut client,
-            &retained_message("d", QoS::AtLeastOnce, &payload),
-        );
+        let reason = client.publish_for_reason(&retained("d", QoS::AtLeastOnce));
         assert_eq!(reason, ReasonCode::Success);
     }
 }
@@ -115,7 +78,7 @@ fn retained_quota_holds_for_pipelined_publishes() {
     let topics: Vec<String> = (1..=300).map(|number| format!("t/{number}")).collect();
     for (topic, number) in topics.iter().zip(1..) {
         let mut publish = retained_message(topic, QoS::AtLeastOnce, b"x");
-        publish.packet_id = Some(support::to_packet_id(number));
+        publish.packet_id = Some(to_packet_id(number));
         client.send(&Packet::Publish(publish));
     }
     let mut accepted = 0;
@@ -129,10 +92,8 @@ fn retained_quota_holds_for_pipelined_publishes() {
             other => panic!("expected a PUBACK, got {other:?}"),
         }
     }
-    assert_eq!(
-        (accepted, retained_count(&broker)),
-        (MAX_RETAINED, MAX_RETAINED)
-    );
+    assert_eq!(accepted, MAX_RETAINED);
+    assert_eq!(retained_count(&broker), MAX_RETAINED);
 }
 
 #[test]
@@ -141,15 +102,11 @@ fn shutdown_disconnect_carries_server_reference() {
         TestBroker::with_config(|config| config.server_reference = Some("other.example".into()));
     let mut client = broker.client(Version::V5, "client");
     let mut v3_client = broker.client(Version::V3_1_1, "old");
-    // Shut the broker down gracefully.
     broker.drain();
-    match client.receive().packet() {
-        Packet::Disconnect(disconnect) => {
-            assert_eq!(disconnect.reason, ReasonCode::ServerShuttingDown);
-            assert_eq!(disconnect.server_reference, Some("other.example"));
-        }
-        other => panic!("expected a DISCONNECT, got {other:?}"),
-    }
+    let received = client.receive();
+    let disconnect = received.as_disconnect();
+    assert_eq!(disconnect.reason, ReasonCode::ServerShuttingDown);
+    assert_eq!(disconnect.server_reference, Some("other.example"));
     client.expect_closed();
     v3_client.expect_closed();
 }
@@ -169,24 +126,17 @@ fn ban(broker: &TestBroker, subject: &BanSubject, until: Option<u64>) {
 /// Tries to connect. Panics if the client is refused for any reason other than a ban.
 fn is_accepted(broker: &TestBroker, connect: &Connect<'_>) -> bool {
     let mut client = broker.open_socket(connect.version);
-    client.send(&Packet::Connect(connect.clone()));
-    let received = client.receive();
-    // 0x20 is CONNACK. MQTT 3 has no Banned code (0x8a), so the broker sends Not authorized (5).
-    assert_eq!(received.first_byte, 0x20);
-    let banned_code = if connect.version.is_v5() { 0x8a } else { 5 };
-    match received.body[1] {
-        0 => true,
-        code => {
-            assert_eq!(code, banned_code);
-            client.expect_closed();
-            false
-        }
+    let code = client.try_connect(connect);
+    if code != 0 {
+        // MQTT 3 has no Banned code (0x8a), so the broker sends Not authorized (5).
+        assert_eq!(code, if connect.version.is_v5() { 0x8a } else { 5 });
+        client.expect_closed();
     }
+    code == 0
 }
 
 #[test]
 fn banned_client_id_user_or_address_is_refused() {
-    let users = UserFile::new("banned", &[("alice", "pencil"), ("bob", "pen")]);
     // Ban expiry times, in milliseconds since the Unix epoch. A ban without one is permanent.
     let past = 1_000;
     let far_future = u64::MAX / 2;
@@ -196,15 +146,9 @@ fn banned_client_id_user_or_address_is_refused() {
         BanSubject::Address("127.0.0.1".to_owned()),
     ];
     for version in VERSIONS {
-        let as_user = |name: &'static str, password: &'static [u8], id: &'static str| {
-            let mut connect = Connect::new(version, id);
-            connect.user_name = Some(name);
-            connect.password = Some(password);
-            connect
-        };
-        let alice = as_user("alice", b"pencil", "alice-client");
-        let bob = as_user("bob", b"pen", "bob-client");
-        let mallory = as_user("bob", b"pen", "mallory");
+        let alice = connect_as(version, "alice-client", "alice", "pencil");
+        let bob = connect_as(version, "bob-client", "bob", "rubber");
+        let mallory = connect_as(version, "mallory", "bob", "rubber");
         for subject in &subjects {
             // Whether `alice`, `bob` and `mallory` are accepted.
             let expected = match subject {
@@ -212,8 +156,7 @@ fn banned_client_id_user_or_address_is_refused() {
                 BanSubject::User(_) => [false, true, true],
                 BanSubject::Address(_) => [false, false, false],
             };
-            // `true` also allows anonymous clients.
-            let broker = TestBroker::with_authentication(users.auth_config(true));
+            let (broker, _users) = broker_with_users(true);
             let try_all = || [&alice, &bob, &mallory].map(|connect| is_accepted(&broker, connect));
             ban(&broker, subject, Some(past));
             assert_eq!(try_all(), [true; 3]);

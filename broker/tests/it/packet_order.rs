@@ -1,10 +1,8 @@
 //! Checks that a client's packets take effect in the order it sent them.
 //!
 //! While a packet waits for a cluster commit, later ones queue in the connection's packet backlog.
-//! The tests provoke this by pausing commits in a fake control plane, which stands in for the Raft
-//! cluster and its message log (the store of messages for persistent sessions). Most use a
-//! requester, which subscribes to `reply` and then publishes to `request`, and a responder, which
-//! subscribes to `request`.
+//! The tests provoke this by pausing commits. Most use a requester, which subscribes to `reply` and
+//! then publishes to `request`, and a responder, which subscribes to `request`.
 
 use std::net::Shutdown;
 use std::num::NonZeroU32;
@@ -12,18 +10,15 @@ use std::thread;
 use std::time::Duration;
 
 use quinn::TransportConfig;
-use quorate_broker::{ListenerTransport, TlsVersion};
+use quorate_broker::ListenerTransport;
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{
-    Connect, Disconnect, LastWill, Packet, Publish, PublishProperties, SubscriptionOptions,
-};
+use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, QuicClient, TestBroker, TestCa, listener, message, open_client,
-    server_config, to_packet_id,
+    Client, Connector, EVERY_QOS, QuicClient, TestBroker, TestCa, encode_all, last_will, listener,
+    message, numbered_message, open_client, quic_transport, retained_message, server_config,
 };
 
 /// Distinct from the packet IDs of the publishes.
@@ -54,48 +49,21 @@ fn requester_connect(is_persistent: bool) -> Connect<'static> {
     let mut connect = Connect::new(Version::V5, "requester");
     connect.clean_start = !is_persistent;
     connect.session_expiry_s = is_persistent.then_some(60);
-    connect.will = Some(LastWill {
-        topic: "request",
-        payload: b"will",
-        qos: QoS::AtMostOnce,
-        retain: false,
-        delay_s: 0,
-        properties: PublishProperties::default(),
-    });
+    connect.will = Some(last_will("request", QoS::AtMostOnce, b"will"));
     connect
 }
 
 fn connect_responder(broker: &TestBroker) -> Client {
-    let mut client = broker.client(Version::V5, "responder");
-    client.subscribe_to("request", QoS::AtMostOnce);
-    client
+    broker.subscriber(Version::V5, "responder", "request", QoS::AtMostOnce)
 }
 
 fn send_subscribe(client: &mut Client, filter: &str) {
-    client.send_subscribe(
-        SUBSCRIBE_PACKET_ID,
-        &[(filter, SubscriptionOptions::from_qos(QoS::AtLeastOnce))],
-    );
-}
-
-fn send_request(client: &mut Client, qos: QoS) {
-    send_subscribe(client, "reply");
-    client.send(&Packet::Publish(message("request", qos, b"question")));
-}
-
-fn send_disconnect(client: &mut Client) {
-    client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+    client.send_subscribe(SUBSCRIBE_PACKET_ID, &[(filter, options)]);
 }
 
 fn expect_suback(client: &mut Client) {
     assert!(matches!(client.receive().packet(), Packet::SubAck(_)));
-}
-
-fn expect_puback(client: &mut Client, number: u16) {
-    match client.receive().packet() {
-        Packet::PubAck(ack) => assert_eq!(ack.packet_id, to_packet_id(number)),
-        other => panic!("expected a PUBACK, got {other:?}"),
-    }
 }
 
 /// Pauses commits and sends a request. Checks that the PUBLISH waits behind the uncommitted
@@ -103,7 +71,8 @@ fn expect_puback(client: &mut Client, number: u16) {
 fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
     let mut responder = connect_responder(broker);
     broker.control_plane.pause_commits();
-    send_request(client, qos);
+    send_subscribe(client, "reply");
+    client.send_publish(&message("request", qos, b"question"));
     client.expect_nothing_pending();
     responder.expect_nothing_pending();
     responder
@@ -112,7 +81,7 @@ fn block_request(broker: &TestBroker, client: &mut Client, qos: QoS) -> Client {
 #[test]
 fn publish_waits_for_earlier_subscribe() {
     for is_persistent in [false, true] {
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for qos in EVERY_QOS {
             let broker = broker();
             let mut client = broker.connect(&requester_connect(is_persistent));
             let mut responder = block_request(&broker, &mut client, qos);
@@ -126,21 +95,16 @@ fn publish_waits_for_earlier_subscribe() {
 #[test]
 fn publish_waits_for_earlier_unsubscribe() {
     let broker = broker();
-    let mut client = broker.connect(&requester_connect(true));
-    client.subscribe_to("t", QoS::AtLeastOnce);
+    let mut client = broker.subscriber_with(&requester_connect(true), "t", QoS::AtLeastOnce);
     broker.control_plane.pause_commits();
     client.send_unsubscribe(&["t"]);
-    client.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
+    client.send_publish(&message("t", QoS::AtLeastOnce, b"x"));
     client.expect_nothing_pending();
     broker.control_plane.resume_commits();
     client.expect_unsuback();
-    expect_puback(&mut client, 1);
-    // The second count is that of the messages stored for persistent sessions.
-    assert_eq!(
-        broker.control_plane.session_and_message_counts().1,
-        0,
-        "a message published after UNSUBSCRIBE must not be logged"
-    );
+    client.expect_puback(1);
+    let (_, logged) = broker.control_plane.session_and_message_counts();
+    assert_eq!(logged, 0, "a message was logged after UNSUBSCRIBE");
 }
 
 #[test]
@@ -150,9 +114,9 @@ fn packets_pipelined_behind_connect_keep_their_order() {
     broker.control_plane.pause_commits();
     client.send(&Packet::Connect(requester_connect(false)));
     send_subscribe(&mut client, "t");
-    client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"first")));
+    client.send_publish(&message("t", QoS::AtMostOnce, b"first"));
     client.send_unsubscribe(&["t"]);
-    client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"second")));
+    client.send_publish(&message("t", QoS::AtMostOnce, b"second"));
     broker.control_plane.resume_commits();
     assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
     expect_suback(&mut client);
@@ -168,14 +132,11 @@ fn subscribe_sees_earlier_retained_publish_once() {
         let mut client = broker.connect(&requester_connect(is_persistent));
         let mut other = broker.client(Version::V5, "other");
         broker.control_plane.pause_commits();
-        client.send(&Packet::Publish(Publish {
-            retain: true,
-            ..message("t", QoS::AtLeastOnce, b"state")
-        }));
+        client.send_publish(&retained_message("t", QoS::AtLeastOnce, b"state"));
         send_subscribe(&mut client, "t");
         client.expect_nothing_pending();
         broker.control_plane.resume_commits();
-        expect_puback(&mut client, 1);
+        client.expect_puback(1);
         expect_suback(&mut client);
         assert!(client.expect_and_ack("t", b"state").as_publish().retain);
         other.publish(&message("t", QoS::AtLeastOnce, b"next"));
@@ -205,7 +166,7 @@ fn subscribe_burst_is_pipelined() {
 /// the will is not, and that the requester gets the reply when it resumes its session.
 fn check_disconnect(broker: &TestBroker, mut client: Client) {
     let mut responder = block_request(broker, &mut client, QoS::AtMostOnce);
-    send_disconnect(&mut client);
+    client.send_disconnect();
     // Waits for two proposals: the SUBSCRIBE and the removal of the will.
     broker.control_plane.wait_for_pending_proposals(2);
     drop(client);
@@ -223,9 +184,7 @@ fn disconnect_keeps_waiting_publish_and_discards_will() {
     let ca = TestCa::generate();
     for (transport, connector) in Connector::all(&ca) {
         let broker = broker_on(transport);
-        let mut client =
-            Client::from_stream(connector.open(broker.broker().addresses()[1]), Version::V5);
-        client.connect(&requester_connect(true));
+        let client = connector.connect(broker.broker().addresses()[1], &requester_connect(true));
         check_disconnect(&broker, client);
     }
 }
@@ -233,9 +192,7 @@ fn disconnect_keeps_waiting_publish_and_discards_will() {
 #[test]
 fn disconnect_keeps_waiting_publish_over_quic() {
     let ca = TestCa::generate();
-    let mut tls = server_config(&ca);
-    tls.min_version = TlsVersion::V1_3;
-    let broker = broker_on(ListenerTransport::Quic { tls });
+    let broker = broker_on(quic_transport(server_config(&ca)));
     let tls = ca.client_config_with(&[&rustls::version::TLS13], None, &["mqtt"]);
     let address = broker.broker().addresses()[1];
     let quic = QuicClient::open(address, &tls, TransportConfig::default()).unwrap();
@@ -261,12 +218,8 @@ fn eof_delivers_waiting_publish_before_will() {
         let mut client = broker.connect(&requester_connect(is_persistent));
         let mut other = broker.client(Version::V5, "other");
         let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
-        client
-            .socket
-            .as_ref()
-            .unwrap()
-            .shutdown(Shutdown::Both)
-            .unwrap();
+        let socket = client.socket.as_ref().unwrap();
+        socket.shutdown(Shutdown::Both).unwrap();
         // A round trip through the broker's only thread lets it notice the closed socket first.
         other.expect_nothing_pending();
         broker.control_plane.resume_commits();
@@ -280,16 +233,12 @@ fn reconnect_flushes_packets_of_the_closed_connection() {
     let broker = broker();
     let mut client = broker.connect(&requester_connect(true));
     let mut responder = block_request(&broker, &mut client, QoS::AtMostOnce);
-    send_disconnect(&mut client);
+    client.send_disconnect();
     broker.control_plane.wait_for_pending_proposals(2);
-    let mut reconnecting = broker.open_socket(Version::V5);
-    reconnecting.send(&Packet::Connect(requester_connect(true)));
+    let mut reconnecting = broker.send_connect(&requester_connect(true));
     responder.expect_message("request", b"question");
     broker.control_plane.resume_commits();
-    assert!(matches!(
-        reconnecting.receive().packet(),
-        Packet::ConnAck(_)
-    ));
+    reconnecting.expect_accepted();
     responder.expect_nothing_pending();
 }
 
@@ -306,11 +255,7 @@ fn full_backlog_loses_nothing_and_suspends_keep_alive() {
     send_subscribe(&mut client, "reply");
     for number in 0..MESSAGES {
         let payload = number.to_be_bytes();
-        client.send(&Packet::Publish(message(
-            "request",
-            QoS::AtMostOnce,
-            &payload,
-        )));
+        client.send_publish(&message("request", QoS::AtMostOnce, &payload));
     }
     // The full backlog pauses reads. Keep it full for longer than the keep-alive timeout.
     thread::sleep(Duration::from_secs(2));
@@ -331,14 +276,13 @@ fn puback_waits_for_earlier_puback() {
         client.send(&Packet::Publish(Publish {
             // Only the first message is retained, so only its PUBACK needs a commit.
             retain: number == 1,
-            packet_id: Some(to_packet_id(number)),
-            ..message("t", QoS::AtLeastOnce, b"x")
+            ..numbered_message(number, "t", QoS::AtLeastOnce, b"x")
         }));
     }
     client.expect_nothing_pending();
     broker.control_plane.resume_commits();
-    expect_puback(&mut client, 1);
-    expect_puback(&mut client, 2);
+    client.expect_puback(1);
+    client.expect_puback(2);
 }
 
 #[test]
@@ -351,15 +295,11 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
     send_subscribe(&mut client, "reply");
     // A reset discards what the client's kernel has not sent yet, and many small writes can
     // exhaust the congestion window. This single write fits into one loopback segment.
-    let mut bytes = Vec::new();
-    encode(Version::V5, &Packet::PingReq, &mut bytes);
     let publish = Packet::Publish(message("request", QoS::AtMostOnce, b"x"));
-    for _ in 0..MESSAGES {
-        encode(Version::V5, &publish, &mut bytes);
-    }
-    let disconnect = Packet::Disconnect(Disconnect::new(ReasonCode::Success));
-    encode(Version::V5, &disconnect, &mut bytes);
-    client.send_bytes(&bytes);
+    let mut packets = vec![Packet::PingReq];
+    packets.extend(vec![publish; MESSAGES.into()]);
+    packets.push(Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    client.send_bytes(&encode_all(Version::V5, &packets));
     // The PINGRESP shows that the broker has read the segment. Closing the socket with the PINGRESP
     // still unread resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
@@ -380,9 +320,8 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
     for (transport, connector) in Connector::all(&ca) {
         let broker = broker_on(transport);
         let mut responder = connect_responder(&broker);
-        let mut client =
-            Client::from_stream(connector.open(broker.broker().addresses()[1]), Version::V5);
-        client.connect(&requester_connect(false));
+        let address = broker.broker().addresses()[1];
+        let mut client = connector.connect(address, &requester_connect(false));
         client.subscribe_to("flood", QoS::AtMostOnce);
         // Send more than the socket buffers hold, so that the broker stops reading from the client.
         for _ in 0..128 {
@@ -390,7 +329,7 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
         }
         responder.expect_nothing_pending();
         client.publish(&message("request", QoS::AtMostOnce, b"last"));
-        send_disconnect(&mut client);
+        client.send_disconnect();
         // Closing with unread messages resets the connection, and the broker's next write fails.
         drop(client);
         responder.expect_message("request", b"last");
@@ -410,13 +349,8 @@ fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
     client.connect(&requester_connect(false));
     // At 10 messages per second, reading these 1,000 publishes takes about 100 s, far longer than
     // the test waits for the will.
-    let mut bytes = Vec::new();
-    for _ in 0..1_000 {
-        encode(Version::V5, &Packet::PingReq, &mut bytes);
-        let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
-        encode(Version::V5, &publish, &mut bytes);
-    }
-    client.send_bytes(&bytes);
+    let publish = Packet::Publish(message("other", QoS::AtMostOnce, b"x"));
+    client.send_bytes(&encode_all(Version::V5, &[Packet::PingReq, publish]).repeat(1_000));
     // Wait for a PINGRESP and leave it unread, so that closing the socket resets the connection.
     client.socket.as_ref().unwrap().peek(&mut [0]).unwrap();
     drop(client);

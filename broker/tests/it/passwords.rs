@@ -1,38 +1,23 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
-//!
-//! `UserFile` is a temporary file of users and password hashes, created from a file name prefix and
-//! the users. The argument of its `auth_config` says whether anonymous clients are allowed.
-//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_broker::{Broker, BrokerConfig, StartError, UserFileError, user_line};
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{
-    Connect, Disconnect, FilterRequest, Packet, Subscribe, SubscribeRequests, SubscriptionOptions,
-};
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::users::{ITERATIONS, UserFile};
+use crate::support::users::{ITERATIONS, UserFile, broker_with_users, connect_as};
 use crate::support::{
-    self, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, VERSIONS, message, wait_until,
+    self, Client, SHORT_TIMEOUT, TEST_TIMEOUT, TestBroker, VERSIONS, encode_packet,
+    encode_subscribe, message, wait_until,
 };
 
-const USERS: [(&str, &str); 2] = [("alice", "pencil"), ("bob", "rubber")];
 /// Enough PBKDF2 iterations for a password check to take most of a second.
 const SLOW_ITERATIONS: u32 = 2_000_000;
-
-fn connect_as<'a>(version: Version, id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
-    Connect {
-        user_name: Some(user),
-        password: Some(password.as_bytes()),
-        ..Connect::new(version, id)
-    }
-}
 
 fn persistent_connect_as<'a>(id: &'a str, user: &'a str, password: &'a str) -> Connect<'a> {
     Connect {
@@ -42,17 +27,10 @@ fn persistent_connect_as<'a>(id: &'a str, user: &'a str, password: &'a str) -> C
     }
 }
 
-fn assert_refused(broker: &TestBroker, connect: &Connect<'_>, reason: ReasonCode) {
-    let mut client = broker.open_socket(connect.version);
-    client.send(&Packet::Connect(connect.clone()));
-    client.expect_refusal(reason);
-}
-
 #[test]
 fn only_the_correct_password_is_accepted() {
-    let users = UserFile::new("passwords", &USERS);
     for allow_anonymous in [true, false] {
-        let broker = TestBroker::with_authentication(users.auth_config(allow_anonymous));
+        let (broker, _users) = broker_with_users(allow_anonymous);
         for version in VERSIONS {
             let mut client = broker.connect(&connect_as(version, "id", "alice", "pencil"));
             client.expect_nothing_pending();
@@ -65,12 +43,12 @@ fn only_the_correct_password_is_accepted() {
                 ("nobody", "pencil"),
             ] {
                 let wrong = connect_as(version, "other", user, password);
-                assert_refused(&broker, &wrong, ReasonCode::BadUserNameOrPassword);
+                broker.expect_refusal(&wrong, ReasonCode::BadUserNameOrPassword);
             }
             let anonymous = Connect::new(version, "nobody");
             match allow_anonymous {
                 true => broker.connect(&anonymous).expect_nothing_pending(),
-                false => assert_refused(&broker, &anonymous, ReasonCode::NotAuthorized),
+                false => broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized),
             }
             client.expect_nothing_pending();
         }
@@ -82,55 +60,38 @@ fn without_a_user_file_only_allow_anonymous_matters() {
     let permissive = TestBroker::start();
     let strict = TestBroker::with_config(|config| config.authentication.allow_anonymous = false);
     for version in VERSIONS {
-        let with_credentials = connect_as(version, "id", "alice", "anything");
-        permissive
-            .connect(&with_credentials)
-            .expect_nothing_pending();
-        assert_refused(
-            &strict,
-            &with_credentials,
-            ReasonCode::BadUserNameOrPassword,
-        );
+        let alice = connect_as(version, "id", "alice", "anything");
+        permissive.connect(&alice).expect_nothing_pending();
+        strict.expect_refusal(&alice, ReasonCode::BadUserNameOrPassword);
         let anonymous = Connect::new(version, "id");
         permissive.connect(&anonymous).expect_nothing_pending();
-        assert_refused(&strict, &anonymous, ReasonCode::NotAuthorized);
+        strict.expect_refusal(&anonymous, ReasonCode::NotAuthorized);
     }
 }
 
-/// Appends a SUBSCRIBE and a PUBLISH to `bytes`, to be sent in the same write as a CONNECT.
-fn append_subscribe_and_publish(version: Version, bytes: &mut Vec<u8>) {
-    let mut requests = Vec::new();
-    let request = FilterRequest {
-        filter: "a",
-        options: SubscriptionOptions::from_qos(QoS::AtMostOnce),
-    };
-    SubscribeRequests::write([request], version, &mut requests);
-    let subscribe = Packet::Subscribe(Subscribe {
-        packet_id: quorate_mqtt::packet_id::PacketId::new(1).unwrap(),
-        subscription_id: None,
-        user_properties: Default::default(),
-        requests: SubscribeRequests::from_encoded(&requests),
-    });
-    encode(version, &subscribe, bytes);
+/// Sends a CONNECT as `alice`, a SUBSCRIBE and a PUBLISH in one write.
+fn send_pipelined(broker: &TestBroker, version: Version, password: &str) -> Client {
+    let connect = Packet::Connect(connect_as(version, "id", "alice", password));
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     let publish = Packet::Publish(message("a", QoS::AtMostOnce, b"1"));
-    encode(version, &publish, bytes);
+    let packets = [
+        encode_packet(version, &connect),
+        encode_subscribe(version, 1, &[("a", options)]),
+        encode_packet(version, &publish),
+    ];
+    broker.open_and_send(version, &packets.concat())
 }
 
 #[test]
 fn pipelined_packets_wait_for_the_password_check() {
-    let users = UserFile::with_iterations("waits", &USERS, 100_000);
+    let users = UserFile::with_iterations(100_000);
     let broker = TestBroker::with_authentication(users.auth_config(false));
     for version in VERSIONS {
-        let mut client = broker.open_socket(version);
-        let mut bytes = Vec::new();
-        let connect = connect_as(version, "id", "alice", "pencil");
-        encode(version, &Packet::Connect(connect), &mut bytes);
-        append_subscribe_and_publish(version, &mut bytes);
-        client.send_bytes(&bytes);
+        let mut client = send_pipelined(&broker, version, "pencil");
         // While the password is being checked, send more than the broker takes in one read.
         std::thread::sleep(Duration::from_millis(5));
         let large = vec![7; 200_000];
-        client.send(&Packet::Publish(message("a", QoS::AtMostOnce, &large)));
+        client.send_publish(&message("a", QoS::AtMostOnce, &large));
         assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
         // Accept the SUBACK in any position relative to the two messages.
         let mut received = [(); 3].map(|()| client.receive());
@@ -143,30 +104,24 @@ fn pipelined_packets_wait_for_the_password_check() {
     // Packets pipelined by a client that is then refused have no effect.
     let mut watcher = broker.connect(&connect_as(Version::V5, "watcher", "bob", "rubber"));
     watcher.subscribe_to("a", QoS::AtMostOnce);
-    let mut client = broker.open_socket(Version::V5);
-    let mut bytes = Vec::new();
-    let connect = connect_as(Version::V5, "id", "alice", "wrong");
-    encode(Version::V5, &Packet::Connect(connect), &mut bytes);
-    append_subscribe_and_publish(Version::V5, &mut bytes);
-    client.send_bytes(&bytes);
+    let mut client = send_pipelined(&broker, Version::V5, "wrong");
     client.expect_refusal(ReasonCode::BadUserNameOrPassword);
     watcher.expect_nothing_pending();
 }
 
 #[test]
 fn session_cannot_be_taken_over_by_another_user() {
-    let users = UserFile::new("takeover", &USERS);
-    let broker = TestBroker::with_authentication(users.auth_config(true));
+    let (broker, _users) = broker_with_users(true);
     let mut owner = broker.connect(&persistent_connect_as("id", "alice", "pencil"));
     let assert_others_refused = || {
         for version in VERSIONS {
             for clean_start in [true, false] {
                 let mut bob = connect_as(version, "id", "bob", "rubber");
                 bob.clean_start = clean_start;
-                assert_refused(&broker, &bob, ReasonCode::NotAuthorized);
+                broker.expect_refusal(&bob, ReasonCode::NotAuthorized);
                 let mut anonymous = Connect::new(version, "id");
                 anonymous.clean_start = clean_start;
-                assert_refused(&broker, &anonymous, ReasonCode::NotAuthorized);
+                broker.expect_refusal(&anonymous, ReasonCode::NotAuthorized);
             }
         }
     };
@@ -174,28 +129,25 @@ fn session_cannot_be_taken_over_by_another_user() {
     owner.expect_nothing_pending();
     let mut reconnected = broker.connect(&persistent_connect_as("id", "alice", "pencil"));
     owner.expect_disconnect(ReasonCode::SessionTakenOver);
-    reconnected.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    reconnected.send_disconnect();
     reconnected.expect_closed();
     // The session stays reserved for its user while offline.
     assert_others_refused();
-    let mut reconnected = broker.open_socket(Version::V5);
-    let connack = reconnected.connect(&persistent_connect_as("id", "alice", "pencil"));
-    assert_eq!(connack.body[0], 1, "Session Present should be set");
-    drop(reconnected);
+    broker.expect_session(&persistent_connect_as("id", "alice", "pencil"), true);
     // Once the session has ended, any user may claim the client ID.
     let mut clean = broker.connect(&connect_as(Version::V5, "id", "alice", "pencil"));
-    clean.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+    clean.send_disconnect();
     clean.expect_closed();
     let mut anonymous = broker.connect(&Connect::new(Version::V5, "id"));
     // An anonymous client's session is protected too: no user may take it over.
     let bob = connect_as(Version::V5, "id", "bob", "rubber");
-    assert_refused(&broker, &bob, ReasonCode::NotAuthorized);
+    broker.expect_refusal(&bob, ReasonCode::NotAuthorized);
     anonymous.expect_nothing_pending();
 }
 
 #[test]
 fn password_checks_do_not_block_clients_and_overflow_is_refused() {
-    let users = UserFile::with_iterations("busy", &[("alice", "pencil")], SLOW_ITERATIONS);
+    let users = UserFile::with_iterations(SLOW_ITERATIONS);
     let broker = TestBroker::with_config(|config| {
         config.authentication = users.auth_config(true);
         // With one event-loop thread, password checks are queued in arrival order.
@@ -207,23 +159,15 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
     // The queue holds 256 checks, and the worker thread takes one or two more.
     let mut waiting = Vec::new();
     for number in 0..270 {
-        let mut client = broker.open_socket(Version::V5);
         let id = format!("waits-{number}");
-        client.send(&Packet::Connect(connect_as(
-            Version::V5,
-            &id,
-            "alice",
-            "pencil",
-        )));
-        waiting.push(client);
+        waiting.push(broker.send_connect(&connect_as(Version::V5, &id, "alice", "pencil")));
     }
     bystander.expect_nothing_pending();
     for version in VERSIONS {
         // Each finished check frees a slot in the queue, so a client may be queued instead of
         // refused. Keep connecting until one gets a prompt answer.
         wait_until(|| {
-            let mut client = broker.open_socket(version);
-            client.send(&Packet::Connect(late_connect(version)));
+            let mut client = broker.send_connect(&late_connect(version));
             let socket = client.socket.as_ref().unwrap();
             socket
                 .set_read_timeout(Some(Duration::from_millis(50)))
@@ -244,7 +188,7 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
 
 #[test]
 fn queued_password_check_times_out() {
-    let users = UserFile::with_iterations("late", &[("alice", "pencil")], SLOW_ITERATIONS);
+    let users = UserFile::with_iterations(SLOW_ITERATIONS);
     let broker = TestBroker::with_config(|config| {
         config.authentication = users.auth_config(true);
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
@@ -255,12 +199,8 @@ fn queued_password_check_times_out() {
     let mut late = VERSIONS.map(|version| broker.open_socket(version));
     let mut backlog: Vec<_> = (0..100).map(|_| broker.open_socket(Version::V5)).collect();
     for client in &mut backlog {
-        client.send(&Packet::Connect(connect_as(
-            Version::V5,
-            "early",
-            "alice",
-            "wrong",
-        )));
+        let request = connect_as(Version::V5, "early", "alice", "wrong");
+        client.send(&Packet::Connect(request));
     }
     // This round trip lets the broker queue the backlog before the `late` clients connect.
     broker
@@ -277,45 +217,38 @@ fn queued_password_check_times_out() {
 
 #[test]
 fn disconnect_during_password_check_is_harmless() {
-    let users = UserFile::with_iterations("gone", &USERS, 100_000);
+    let users = UserFile::with_iterations(100_000);
     let broker = TestBroker::with_authentication(users.auth_config(false));
     // Each socket is dropped, and so closed, straight after its CONNECT.
     for _ in 0..3 {
-        let mut aborted = broker.open_socket(Version::V5);
-        aborted.send(&Packet::Connect(persistent_connect_as(
-            "id", "alice", "pencil",
-        )));
+        broker.send_connect(&persistent_connect_as("id", "alice", "pencil"));
     }
     let mut client = broker.connect(&connect_as(Version::V5, "other", "bob", "rubber"));
     client.expect_nothing_pending();
     // Shut the broker down with a password check still pending.
-    let mut last = broker.open_socket(Version::V5);
-    last.send(&Packet::Connect(persistent_connect_as(
-        "id", "alice", "pencil",
-    )));
+    let _last = broker.send_connect(&persistent_connect_as("id", "alice", "pencil"));
 }
 
 #[test]
 fn reload_applies_valid_user_file_and_rejects_invalid_one() {
-    let users = UserFile::new("reload", &USERS);
-    let broker = TestBroker::with_authentication(users.auth_config(false));
+    let (broker, users) = broker_with_users(false);
     let reload = || broker.broker().reload_users();
     let alice = connect_as(Version::V3_1_1, "alice", "alice", "pencil");
     let carol = connect_as(Version::V5, "carol", "carol", "brush");
     let mut client = broker.connect(&alice);
-    assert_refused(&broker, &carol, ReasonCode::BadUserNameOrPassword);
+    broker.expect_refusal(&carol, ReasonCode::BadUserNameOrPassword);
     users.write(&user_line("carol", "brush", ITERATIONS).unwrap());
-    assert_refused(&broker, &carol, ReasonCode::BadUserNameOrPassword);
+    broker.expect_refusal(&carol, ReasonCode::BadUserNameOrPassword);
     // A reload returns the number of users in the file.
     assert_eq!(reload().unwrap(), 1);
     broker.connect(&carol).expect_nothing_pending();
-    assert_refused(&broker, &alice, ReasonCode::BadUserNameOrPassword);
+    broker.expect_refusal(&alice, ReasonCode::BadUserNameOrPassword);
     client.expect_nothing_pending();
     for invalid_contents in ["", "carol:brush\n"] {
         users.write(invalid_contents);
         reload().unwrap_err();
         broker.connect(&carol).expect_nothing_pending();
-        assert_refused(&broker, &alice, ReasonCode::BadUserNameOrPassword);
+        broker.expect_refusal(&alice, ReasonCode::BadUserNameOrPassword);
     }
     // A broker without a user file has nothing to reload.
     assert_eq!(TestBroker::start().broker().reload_users().unwrap(), 0);
@@ -323,7 +256,7 @@ fn reload_applies_valid_user_file_and_rejects_invalid_one() {
 
 #[test]
 fn invalid_user_file_prevents_startup() {
-    let users = UserFile::new("broken", &USERS);
+    let users = UserFile::new();
     users.write("# nothing\nalice:pencil\n");
     let config = BrokerConfig {
         authentication: users.auth_config(true),

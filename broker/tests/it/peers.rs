@@ -1,11 +1,5 @@
 //! Tests of a broker as a cluster member: its behaviour once its lease has expired, and its
 //! handling of valid and invalid messages forwarded by other nodes (peers).
-//!
-//! The lease is the time for which a node may serve clients without contacting the leader. A node's
-//! incarnation increases whenever it restarts or rejoins. Tests set the lease and the members
-//! through `Peers`, the broker's handle to the other nodes. `LocalControlPlane` is an in-process
-//! stand-in for Raft, which commits to the cluster state and holds the message log, where messages
-//! for persistent sessions are stored.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -23,7 +17,7 @@ use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
 use quorate_model::topic::name::TopicName;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 use quorate_test_support::transport::{Node, NodeBuilder, SECOND, new_ca, node_name};
 use quorate_transport::{
@@ -33,7 +27,8 @@ use quorate_transport::{
 use tokio::time::Instant;
 
 use crate::support::{
-    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, message, open_client, to_packet_id,
+    Client, LocalControlPlane, TEST_TIMEOUT, TestBroker, clean_start_connect, connect_client,
+    message, numbered_message, open_client,
 };
 
 /// Passes incoming one-way streams from the cluster transport to the broker.
@@ -54,8 +49,7 @@ impl Serve for BrokerService {
     }
 }
 
-/// Returns a cluster view (a node's copy of the cluster state) with node 1, which is under test,
-/// and node 2 in its second incarnation.
+/// Returns a view with node 1, which is under test, and node 2 in its second incarnation.
 fn two_node_view() -> ClusterView {
     // The argument is a hash seed.
     let mut view = ClusterView::new(1);
@@ -103,23 +97,26 @@ fn batch_frame(sequence: u64, topic: &str, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// Starts a broker whose lease and fellow members the test sets through the returned `Peers`.
+fn start_member() -> (Broker, Arc<LocalControlPlane>, Peers) {
+    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
+    let config = TestBroker::default_config();
+    let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    (broker, control_plane, peers)
+}
+
 /// The broker checks the lease deadline itself, so it needs no notification even after a long
 /// stall.
 #[test]
 fn expired_lease_withholds_acks() {
-    let peers = Peers::default();
-    let control_plane = Arc::new(LocalControlPlane::new());
-    let broker =
-        Broker::start_with_peers(TestBroker::default_config(), control_plane, peers.clone())
-            .unwrap();
-    let mut client = open_client(broker.addresses()[0], Version::V5);
-    client.connect(&Connect::new(Version::V5, "c"));
+    let (broker, _, peers) = start_member();
+    let mut client = connect_client(broker.addresses()[0], "c");
     let publish = message("t", QoS::AtLeastOnce, b"x");
     peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
     client.publish(&publish);
     peers.set_lease(ServingLease::Until(Instant::now() + SECOND / 5));
     std::thread::sleep(SECOND / 4);
-    client.send(&Packet::Publish(publish.clone()));
+    client.send_publish(&publish);
     client.expect_nothing_pending();
     peers.set_lease(ServingLease::Until(Instant::now() + 60 * SECOND));
     assert!(matches!(client.receive().packet(), Packet::PubAck(_)));
@@ -132,22 +129,18 @@ fn expired_lease_withholds_acks() {
 /// have moved to another node and be receiving the same messages there.
 #[test]
 fn expired_lease_withholds_logged_messages() {
-    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
-    let config = TestBroker::default_config();
-    let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+    let (broker, control_plane, peers) = start_member();
     control_plane.enable_message_log();
     let [mut subscriber, mut publisher] = ["subscriber", "publisher"].map(|id| {
         let mut client = open_client(broker.addresses()[0], Version::V5);
-        let mut connect = Connect::new(Version::V5, id);
-        connect.session_expiry_s = Some(60);
-        client.connect(&connect);
+        client.connect(&clean_start_connect(Version::V5, id));
         client
     });
     subscriber.subscribe_to("t", QoS::AtLeastOnce);
     publisher.publish(&message("t", QoS::AtLeastOnce, b"before"));
     subscriber.expect_and_ack("t", b"before");
     peers.set_lease(ServingLease::Expired);
-    publisher.send(&Packet::Publish(message("t", QoS::AtLeastOnce, b"logged")));
+    publisher.send_publish(&message("t", QoS::AtLeastOnce, b"logged"));
     subscriber.expect_nothing_pending();
     peers.set_lease(ServingLease::Unlimited);
     subscriber.expect_and_ack("t", b"logged");
@@ -161,14 +154,9 @@ fn expired_lease_withholds_logged_messages() {
 /// filter). A QoS 2 publish waits for the lease, but PINGREQ is still answered.
 #[test]
 fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
-    let (peers, control_plane) = (Peers::default(), Arc::new(LocalControlPlane::new()));
-    let config = TestBroker::default_config();
-    let broker = Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
-    let [mut first, mut second] = ["first", "second"].map(|id| {
-        let mut client = open_client(broker.addresses()[0], Version::V5);
-        client.connect(&Connect::new(Version::V5, id));
-        client
-    });
+    let (broker, control_plane, peers) = start_member();
+    let [mut first, mut second] =
+        ["first", "second"].map(|id| connect_client(broker.addresses()[0], id));
     first.subscribe_to("t", QoS::ExactlyOnce);
     peers.set_lease(ServingLease::Expired);
     control_plane.pause_commits();
@@ -177,10 +165,8 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
     second.expect_nothing_pending();
     control_plane.resume_commits();
     assert!(matches!(second.receive().packet(), Packet::SubAck(_)));
-    let mut publish = message("t", QoS::ExactlyOnce, b"parked");
-    publish.packet_id = Some(to_packet_id(2));
-    second.send(&Packet::Publish(publish));
-    second.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"at once")));
+    second.send_publish(&numbered_message(2, "t", QoS::ExactlyOnce, b"parked"));
+    second.send_publish(&message("t", QoS::AtMostOnce, b"at once"));
     // A plain QoS 0 message overtakes the waiting QoS 2 one, but one with a topic alias does not.
     let mut with_alias = message("t", QoS::AtMostOnce, b"after it");
     with_alias.topic_alias = NonZeroU16::new(1);
@@ -207,12 +193,9 @@ fn expired_lease_delays_suback_and_qos_2_but_answers_pings() {
 async fn persistent_subscription_waits_until_visible_on_all_nodes() {
     let cluster = TestCluster::start();
     cluster.control_plane.enable_message_log();
-    let mut connect = Connect::new(Version::V5, "persistent");
-    connect.session_expiry_s = Some(60);
     let mut client = open_client(cluster.broker.addresses()[0], Version::V5);
-    client.connect(&connect);
-    // Discard the waits recorded so far. Each is a cluster state revision and how long to wait for
-    // other nodes to see it.
+    client.connect(&clean_start_connect(Version::V5, "persistent"));
+    // Discard the waits recorded so far.
     cluster.control_plane.take_visibility_waits();
     client.subscribe_to("t", QoS::AtLeastOnce);
     let waits = cluster.control_plane.take_visibility_waits();
@@ -237,11 +220,7 @@ struct TestCluster {
 
 impl TestCluster {
     fn start() -> Self {
-        let peers = Peers::default();
-        let control_plane = Arc::new(LocalControlPlane::new());
-        let config = TestBroker::default_config();
-        let broker =
-            Broker::start_with_peers(config, control_plane.clone(), peers.clone()).unwrap();
+        let (broker, control_plane, peers) = start_member();
         // The certificate authority of the cluster with ID 1.
         let ca = new_ca(1);
         let node = NodeBuilder {
@@ -274,8 +253,7 @@ impl TestCluster {
     async fn subscriber(&self, id: &'static str) -> Client {
         let address = self.broker.addresses()[0];
         let subscribing = tokio::task::spawn_blocking(move || {
-            let mut client = open_client(address, Version::V5);
-            client.connect(&Connect::new(Version::V5, id));
+            let mut client = connect_client(address, id);
             client.subscribe_to("t", QoS::AtMostOnce);
             client
         });

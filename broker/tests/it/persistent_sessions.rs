@@ -1,28 +1,25 @@
 //! Tests of persistent sessions: what the broker stores in the cluster, and what clients see when
 //! they resume.
-//!
-//! The replicated cluster state holds each session's subscriptions and progress. Messages go to a
-//! separate replicated store, the message log. A session's `lag` is the number of logged messages
-//! that the session has not consumed. `control_plane` is a fake of both stores, which can pause or
-//! fail the changes that the broker proposes.
-//!
-//! `expect_nothing_pending` checks with a ping that the broker has sent no further packet.
 
 use quorate_model::ids::NodeId;
 use quorate_model::message_log::FullDisk;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
-use quorate_mqtt::packet_id::PacketId;
+use quorate_mqtt::packet::{Acknowledgement, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message};
+use crate::support::{Client, TestBroker, message, persistent_connect, to_packet_id};
 
-fn persistent_connect(client_id: &str) -> Connect<'_> {
-    let mut connect = Connect::new(Version::V5, client_id);
-    connect.clean_start = false;
-    connect.session_expiry_s = Some(60);
-    connect
+fn broker_with_log() -> TestBroker {
+    let broker = TestBroker::start();
+    broker.control_plane.enable_message_log();
+    broker
+}
+
+/// Connects the persistent client `subscriber` and subscribes it at QoS 1.
+fn subscribe(broker: &TestBroker, filter: &str) -> Client {
+    let connect = persistent_connect(Version::V5, "subscriber");
+    broker.subscriber_with(&connect, filter, QoS::AtLeastOnce)
 }
 
 /// A checkpoint commits a session's progress, and is valid only under the current claim (ownership)
@@ -30,26 +27,18 @@ fn persistent_connect(client_id: &str) -> Connect<'_> {
 /// checkpoint.
 #[test]
 fn progress_is_checkpointed_after_aborted_reconnect() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let broker = broker_with_log();
+    let mut subscriber = subscribe(&broker, "t");
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
     subscriber.expect_and_ack("t", b"one");
     broker.control_plane.pause_commits();
-    let mut reconnecting = broker.open_socket(Version::V5);
-    reconnecting.send(&Packet::Connect(persistent_connect("subscriber")));
+    let reconnecting = broker.send_connect(&persistent_connect(Version::V5, "subscriber"));
     broker.control_plane.wait_for_pending_proposals(1);
     drop(reconnecting);
     broker.control_plane.resume_commits();
-    assert_eq!(
-        broker
-            .control_plane
-            .wait_for_offline_session("subscriber")
-            .lag,
-        0
-    );
+    let session = broker.control_plane.wait_for_offline_session("subscriber");
+    assert_eq!(session.lag, 0);
     drop(subscriber);
 }
 
@@ -57,10 +46,8 @@ fn progress_is_checkpointed_after_aborted_reconnect() {
 /// on another node.
 #[test]
 fn unsuback_waits_until_the_removal_is_committed() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let broker = broker_with_log();
+    let mut subscriber = subscribe(&broker, "t");
     broker.control_plane.pause_commits();
     subscriber.send_unsubscribe(&["t", "u"]);
     // Fail the removal twice. The broker retries it, and sends no UNSUBACK meanwhile.
@@ -73,38 +60,29 @@ fn unsuback_waits_until_the_removal_is_committed() {
     let codes = [ReasonCode::Success, ReasonCode::NoSubscriptionExisted];
     assert_eq!(subscriber.expect_unsuback(), codes);
     subscriber.disconnect();
-    assert_eq!(
-        broker
-            .control_plane
-            .wait_for_offline_session("subscriber")
-            .subscriptions,
-        0
-    );
+    let session = broker.control_plane.wait_for_offline_session("subscriber");
+    assert_eq!(session.subscriptions, 0);
 }
 
 /// Many client libraries reconnect with Clean Start unset and no Session Expiry Interval.
 #[test]
 fn session_without_expiry_interval_is_not_persisted() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut connect = persistent_connect("subscriber");
+    let broker = broker_with_log();
+    let mut connect = persistent_connect(Version::V5, "subscriber");
     connect.session_expiry_s = None;
-    let mut subscriber = broker.connect(&connect);
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let mut subscriber = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
     subscriber.expect_and_ack("t", b"one");
     assert_eq!(broker.control_plane.session_and_message_counts(), (0, 0));
     subscriber.disconnect();
     // Such a CONNECT does resume an existing persistent session, which then ends on disconnect.
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
-    subscriber.disconnect();
+    subscribe(&broker, "t").disconnect();
     publisher.publish(&message("t", QoS::AtLeastOnce, b"two"));
     let mut subscriber = broker.connect(&connect);
     subscriber.expect_and_ack("t", b"two");
     subscriber.disconnect();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    let mut subscriber = broker.connect(&persistent_connect(Version::V5, "subscriber"));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
     subscriber.expect_nothing_pending();
     // Only the new, empty session remains, and only "two" was ever logged.
@@ -112,15 +90,13 @@ fn session_without_expiry_interval_is_not_persisted() {
 }
 
 fn join_group(broker: &TestBroker, id: &str) -> Client {
-    let mut member = broker.connect(&persistent_connect(id));
-    member.subscribe_to("$share/g/t", QoS::AtLeastOnce);
-    member
+    let connect = persistent_connect(Version::V5, id);
+    broker.subscriber_with(&connect, "$share/g/t", QoS::AtLeastOnce)
 }
 
 #[test]
 fn unacked_shared_messages_go_to_another_member() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
+    let broker = broker_with_log();
     let mut first = join_group(&broker, "first");
     let mut publisher = broker.client(Version::V5, "publisher");
     for payload in [b"one", b"two"] {
@@ -134,33 +110,22 @@ fn unacked_shared_messages_go_to_another_member() {
     second.close_without_disconnect();
     // With all members offline, the message goes to the first one that reconnects.
     publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
-    let mut first = broker.connect(&persistent_connect("first"));
+    let mut first = broker.connect(&persistent_connect(Version::V5, "first"));
     first.expect_and_ack("t", b"three");
     first.expect_nothing_pending();
-}
-
-fn publish_for_reason_code(publisher: &mut Client, topic: &str, qos: QoS) -> ReasonCode {
-    publisher.send(&Packet::Publish(message(topic, qos, b"x")));
-    match publisher.receive().packet() {
-        Packet::PubAck(ack) | Packet::PubRec(ack) => ack.reason,
-        other => panic!("expected an acknowledgement, got {other:?}"),
-    }
 }
 
 /// Without its copy of the cluster state (the view), the broker cannot tell whether a session on
 /// any node needs the message.
 #[test]
 fn publish_is_not_acked_without_a_cluster_view() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
-    subscriber.disconnect();
+    let broker = broker_with_log();
+    subscribe(&broker, "t").disconnect();
     let mut publisher = broker.client(Version::V5, "publisher");
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
         publisher.publish(&message("t", qos, b"x"));
         broker.control_plane.set_view_hidden(true);
-        publisher.send(&Packet::Publish(message("t", qos, b"x")));
+        publisher.send_publish(&message("t", qos, b"x"));
         // The broker disconnects instead of refusing, because the client might publish a refused
         // message again as a new one.
         publisher.expect_disconnect(ReasonCode::ServerBusy);
@@ -171,12 +136,10 @@ fn publish_is_not_acked_without_a_cluster_view() {
 
 #[test]
 fn publishers_are_refused_while_a_disk_is_nearly_full() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("logged", QoS::AtLeastOnce);
+    let broker = broker_with_log();
+    let mut subscriber = subscribe(&broker, "logged");
     let mut publisher = broker.client(Version::V5, "publisher");
-    let mut publish = |topic, qos| publish_for_reason_code(&mut publisher, topic, qos);
+    let mut publish = |topic, qos| publisher.publish_for_reason(&message(topic, qos, b"x"));
     // An alarm in the cluster state, which reports that node 1 is short of disk space.
     let disk = FullDisk::for_node(NodeId::new(1));
     broker.control_plane.commit(disk.raise_command());
@@ -187,7 +150,7 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
     assert!(!publish("other", QoS::AtLeastOnce).is_error());
     // A retransmission may already be in the log. Refusing it could make the client republish it as
     // a new message, so the broker disconnects instead.
-    let mut retransmitter = broker.connect(&persistent_connect("retransmitter"));
+    let mut retransmitter = broker.connect(&persistent_connect(Version::V5, "retransmitter"));
     let mut resent = message("logged", QoS::ExactlyOnce, b"again");
     resent.duplicate = true;
     retransmitter.send(&Packet::Publish(resent));
@@ -202,10 +165,8 @@ fn publishers_are_refused_while_a_disk_is_nearly_full() {
 /// waiting.
 #[test]
 fn downgrading_a_subscription_loses_no_messages() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-    subscriber.subscribe_to("t", QoS::AtLeastOnce);
+    let broker = broker_with_log();
+    let mut subscriber = subscribe(&broker, "t");
     subscriber.subscribe_to("t", QoS::AtMostOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
@@ -213,7 +174,7 @@ fn downgrading_a_subscription_loses_no_messages() {
     assert_eq!(received.as_publish().qos, QoS::AtMostOnce);
     subscriber.disconnect();
     publisher.publish(&message("t", QoS::AtLeastOnce, b"two"));
-    let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+    let mut subscriber = broker.connect(&persistent_connect(Version::V5, "subscriber"));
     subscriber.expect_message("t", b"two");
     subscriber.expect_nothing_pending();
 }
@@ -223,14 +184,13 @@ fn downgrading_a_subscription_loses_no_messages() {
 /// so the ID must be released even though no session subscribes any more.
 #[test]
 fn retransmitted_qos_2_publish_releases_its_packet_id() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut publisher = broker.connect(&persistent_connect("publisher"));
-    for (duplicate, expected_releases) in [(false, 0), (true, 1)] {
+    let broker = broker_with_log();
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    for (duplicate, releases) in [(false, 0), (true, 1)] {
         let mut publish = message("t", QoS::ExactlyOnce, b"x");
         publish.duplicate = duplicate;
         publisher.publish(&publish);
-        assert_eq!(broker.control_plane.released_id_count(), expected_releases);
+        assert_eq!(broker.control_plane.log.released_id_count(), releases);
     }
 }
 
@@ -238,24 +198,13 @@ fn retransmitted_qos_2_publish_releases_its_packet_id() {
 /// error code would make the client treat the message as refused.
 #[test]
 fn pubrel_for_unknown_packet_id_succeeds() {
-    let broker = TestBroker::start();
-    broker.control_plane.enable_message_log();
-    let mut publisher = broker.connect(&persistent_connect("publisher"));
-    let id = PacketId::new(9).unwrap();
-    publisher.send(&Packet::PubRel(Acknowledgement::new(
-        id,
-        ReasonCode::Success,
-    )));
-    let received = publisher.receive();
-    let Packet::PubComp(pubcomp) = received.packet() else {
-        panic!("expected a PUBCOMP, got {received:?}");
-    };
-    assert_eq!(
-        (pubcomp.packet_id, pubcomp.reason),
-        (id, ReasonCode::Success)
-    );
+    let broker = broker_with_log();
+    let mut publisher = broker.connect(&persistent_connect(Version::V5, "publisher"));
+    let ack = Acknowledgement::new(to_packet_id(9), ReasonCode::Success);
+    publisher.send(&Packet::PubRel(ack.clone()));
+    assert_eq!(publisher.receive().packet(), Packet::PubComp(ack));
     // The ID is also released in the log, so that its next use counts as a new message.
-    assert_eq!(broker.control_plane.released_id_count(), 1);
+    assert_eq!(broker.control_plane.log.released_id_count(), 1);
 }
 
 #[test]
@@ -263,8 +212,7 @@ fn qos_0_messages_are_logged_only_if_configured() {
     for logs_qos_0 in [false, true] {
         let broker = TestBroker::with_config(|config| config.keep_qos_0 = logs_qos_0);
         broker.control_plane.enable_message_log();
-        let mut subscriber = broker.connect(&persistent_connect("subscriber"));
-        subscriber.subscribe_to("t", QoS::AtLeastOnce);
+        let mut subscriber = subscribe(&broker, "t");
         let mut publisher = broker.client(Version::V5, "publisher");
         publisher.publish_and_ping(&message("t", QoS::AtMostOnce, b"one"));
         let received = subscriber.expect_message("t", b"one");
@@ -272,18 +220,13 @@ fn qos_0_messages_are_logged_only_if_configured() {
         subscriber.disconnect();
         publisher.publish_and_ping(&message("t", QoS::AtMostOnce, b"two"));
         publisher.publish(&message("t", QoS::AtLeastOnce, b"three"));
-        let mut subscriber = broker.connect(&persistent_connect("subscriber"));
+        let mut subscriber = broker.connect(&persistent_connect(Version::V5, "subscriber"));
         if logs_qos_0 {
             subscriber.expect_message("t", b"two");
         }
         subscriber.expect_and_ack("t", b"three");
         subscriber.disconnect();
-        assert_eq!(
-            broker
-                .control_plane
-                .wait_for_offline_session("subscriber")
-                .lag,
-            0
-        );
+        let session = broker.control_plane.wait_for_offline_session("subscriber");
+        assert_eq!(session.lag, 0);
     }
 }

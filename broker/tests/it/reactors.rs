@@ -1,13 +1,8 @@
 //! Checks that a broker with several reactors (event-loop threads, each with its own clients)
 //! behaves like a single one, including when cluster commits are delayed or fail.
 //!
-//! The broker proposes changes to the replicated cluster state: a *claim* to become the owner of a
-//! client ID, and a *route* to receive the messages that match a topic filter. `control_plane` is a
-//! fake of the cluster. After `pause_commits` it queues proposals, and the test commits or fails
-//! them one at a time, oldest first.
-//!
-//! `expect_nothing_pending` checks with a ping that a connection is alive and has no packet
-//! waiting.
+//! The broker proposes a *claim* to become the owner of a client ID, and a *route* to receive the
+//! messages that match a topic filter.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -17,13 +12,13 @@ use std::time::Duration;
 
 use quorate_broker::SharedStrategy;
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, ReceivedPacket, SHORT_TIMEOUT, TestBroker, message, to_packet_id, wait_until,
+    Client, ReceivedPacket, SHORT_TIMEOUT, TestBroker, encode_all, last_will, message,
+    numbered_message, persistent_connect, wait_until,
 };
 
 /// Enough clients for every reactor to own some.
@@ -33,12 +28,16 @@ fn broker() -> TestBroker {
     TestBroker::with_config(|config| config.threads = 4)
 }
 
-fn persistent_connect(client_id: &str) -> Connect<'_> {
-    Connect {
-        clean_start: false,
-        session_expiry_s: Some(600),
-        ..Connect::new(Version::V5, client_id)
-    }
+/// Connects `CLIENTS` clients and subscribes them to `filters`.
+fn connect_clients(broker: &TestBroker, filters: &[(&str, QoS)]) -> Vec<Client> {
+    let connect = |number| {
+        let mut client = broker.client(Version::V5, &format!("client {number}"));
+        for (filter, qos) in filters {
+            client.subscribe_to(filter, *qos);
+        }
+        client
+    };
+    (0..CLIENTS).map(connect).collect()
 }
 
 /// Returns all packets that arrive before the response to a new PINGREQ.
@@ -55,15 +54,9 @@ fn receive_pending(client: &mut Client) -> Vec<ReceivedPacket> {
 fn all_subscribers_receive_each_publishers_messages_in_order() {
     const MESSAGES: usize = 300;
     let broker = broker();
-    let mut subscribers: Vec<_> = (0..CLIENTS)
-        .map(|number| {
-            let mut subscriber = broker.client(Version::V5, &format!("subscriber {number}"));
-            // Overlapping filters must still yield one copy of each message.
-            subscriber.subscribe_to("all/#", QoS::AtLeastOnce);
-            subscriber.subscribe_to("all/+", QoS::AtMostOnce);
-            subscriber
-        })
-        .collect();
+    // Overlapping filters must still yield one copy of each message.
+    let filters = [("all/#", QoS::AtLeastOnce), ("all/+", QoS::AtMostOnce)];
+    let mut subscribers = connect_clients(&broker, &filters);
     thread::scope(|scope| {
         for publisher in 0..4 {
             let mut client = broker.client(Version::V5, &format!("publisher {publisher}"));
@@ -101,7 +94,7 @@ fn reconnecting_client_resumes_its_session() {
     let broker = broker();
     let client_ids: Vec<String> = (0..CLIENTS).map(|number| format!("c{number}")).collect();
     for client_id in &client_ids {
-        let mut client = broker.connect(&persistent_connect(client_id));
+        let mut client = broker.connect(&persistent_connect(Version::V5, client_id));
         client.subscribe_to(&format!("to/{client_id}"), QoS::ExactlyOnce);
     }
     let mut publisher = broker.client(Version::V5, "publisher");
@@ -110,12 +103,9 @@ fn reconnecting_client_resumes_its_session() {
         publisher.publish(&message(&topic, QoS::ExactlyOnce, client_id.as_bytes()));
     }
     for client_id in &client_ids {
-        let mut client = broker.open_socket(Version::V5);
-        let connack = client.connect(&persistent_connect(client_id));
-        assert!(matches!(connack.packet(), Packet::ConnAck(connack) if connack.session_present));
-        let received = client.receive();
+        let mut client = broker.expect_session(&persistent_connect(Version::V5, client_id), true);
+        let received = client.receive_and_ack();
         assert_eq!(received.as_publish().payload, client_id.as_bytes());
-        client.acknowledge(&received.as_publish());
     }
 }
 
@@ -123,16 +113,10 @@ fn reconnecting_client_resumes_its_session() {
 fn client_with_assigned_id_resumes_its_session() {
     let broker = broker();
     for _ in 0..CLIENTS {
-        let mut client = broker.open_socket(Version::V5);
-        let connack = client.connect(&persistent_connect(""));
-        let Packet::ConnAck(connack) = connack.packet() else {
-            panic!("{connack:?}");
-        };
-        let assigned_id = connack.capabilities.assigned_client_id.unwrap().to_owned();
+        let (client, connack) = broker.connect_with_connack(&persistent_connect(Version::V5, ""));
         drop(client);
-        let mut client = broker.open_socket(Version::V5);
-        let connack = client.connect(&persistent_connect(&assigned_id));
-        assert!(matches!(connack.packet(), Packet::ConnAck(ack) if ack.session_present));
+        let id = connack.as_connack().capabilities.assigned_client_id;
+        broker.expect_session(&persistent_connect(Version::V5, id.unwrap()), true);
     }
 }
 
@@ -143,21 +127,14 @@ fn second_connection_takes_over_the_first() {
         let client_id = format!("c{number}");
         let mut first = broker.client(Version::V5, &client_id);
         let _second = broker.client(Version::V5, &client_id);
-        assert!(matches!(first.receive().packet(), Packet::Disconnect(_)));
-        assert!(first.try_receive().is_none());
+        first.expect_disconnect(ReasonCode::SessionTakenOver);
     }
 }
 
 #[test]
 fn shared_group_across_reactors_gets_each_message_once() {
     let broker = broker();
-    let mut members: Vec<_> = (0..CLIENTS)
-        .map(|number| {
-            let mut member = broker.client(Version::V5, &format!("member {number}"));
-            member.subscribe_to("$share/group/jobs/#", QoS::AtLeastOnce);
-            member
-        })
-        .collect();
+    let mut members = connect_clients(&broker, &[("$share/group/jobs/#", QoS::AtLeastOnce)]);
     let mut publisher = broker.client(Version::V5, "publisher");
     // Half of the members disconnect midway. Their unacknowledged messages go to the others.
     let publish = |publisher: &mut Client, numbers: std::ops::Range<u32>| {
@@ -192,9 +169,7 @@ fn shared_group_across_reactors_gets_each_message_once() {
 #[test]
 fn route_exists_exactly_while_it_has_subscribers() {
     let broker = broker();
-    let mut clients: Vec<_> = (0..CLIENTS)
-        .map(|number| broker.client(Version::V5, &format!("c{number}")))
-        .collect();
+    let mut clients = connect_clients(&broker, &[]);
     thread::scope(|scope| {
         for (number, client) in clients.iter_mut().enumerate() {
             scope.spawn(move || {
@@ -224,9 +199,7 @@ fn failed_route_proposal_is_not_shared_with_later_subscribers() {
     let broker = broker();
     let control_plane = &broker.control_plane;
     let mut refused = broker.client(Version::V5, "refused");
-    let mut others: Vec<_> = (0..CLIENTS)
-        .map(|number| broker.client(Version::V5, &format!("c{number}")))
-        .collect();
+    let mut others = connect_clients(&broker, &[]);
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     control_plane.pause_commits();
     // Queue two route proposals, then commit the first and keep the cluster state locked. The
@@ -269,9 +242,8 @@ fn connect_times_out_while_commits_are_paused() {
         config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
     });
     broker.control_plane.pause_commits();
-    let mut client = broker.open_socket(Version::V5);
-    client.send(&Packet::Connect(Connect::new(Version::V5, "early")));
-    client.expect_refusal(ReasonCode::ServerUnavailable);
+    let connect = Connect::new(Version::V5, "early");
+    broker.expect_refusal(&connect, ReasonCode::ServerUnavailable);
     broker.control_plane.resume_commits();
     broker.client(Version::V5, "early").expect_nothing_pending();
 }
@@ -297,23 +269,19 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
         let broker = TestBroker::with_config(|config| config.threads = 1);
         let control_plane = &broker.control_plane;
         control_plane.pause_commits();
-        let mut client = broker.open_socket(Version::V5);
-        client.send(&Packet::Connect(persistent_connect("client")));
+        let mut client = broker.send_connect(&persistent_connect(Version::V5, "client"));
         control_plane.wait_for_pending_proposals(1);
         match action {
             AfterConnect::Close | AfterConnect::StayConnected => {}
-            AfterConnect::DisconnectAndClose => {
-                client.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
-            }
+            AfterConnect::DisconnectAndClose => client.send_disconnect(),
             AfterConnect::PublishAndClose => {
-                client.send(&Packet::Publish(message("t", QoS::AtMostOnce, b"quick")));
+                client.send_publish(&message("t", QoS::AtMostOnce, b"quick"));
             }
         }
         // In every case but `StayConnected`, this drops `client` and so closes its socket.
         let _open_connection = matches!(action, AfterConnect::StayConnected).then_some(client);
         // Once `other` has its CONNACK, the broker has also handled the earlier rejection.
-        let mut other = broker.open_socket(Version::V5);
-        other.send(&Packet::Connect(persistent_connect("other")));
+        let mut other = broker.send_connect(&persistent_connect(Version::V5, "other"));
         control_plane.wait_for_pending_proposals(2);
         control_plane.reject_next_claim();
         control_plane.commit_next();
@@ -370,8 +338,7 @@ fn fan_in_to_one_subscriber_delivers_every_message() {
         config.limits.max_queue_messages = usize::MAX;
     });
     let payload = vec![7; 20_000];
-    let mut subscriber = broker.client(Version::V5, "subscriber");
-    subscriber.subscribe_to("flood/#", QoS::AtLeastOnce);
+    let mut subscriber = broker.subscriber(Version::V5, "subscriber", "flood/#", QoS::AtLeastOnce);
     let mut publishers: Vec<_> = (0..8)
         .map(|number| broker.client(Version::V5, &format!("publisher {number}")))
         .collect();
@@ -380,9 +347,9 @@ fn fan_in_to_one_subscriber_delivers_every_message() {
             scope.spawn(|| {
                 for batch in 0..MESSAGES / 20 {
                     for number in 0..20 {
-                        let mut publish = message("flood/x", QoS::AtLeastOnce, &payload);
-                        publish.packet_id = Some(to_packet_id(1 + batch * 20 + number));
-                        publisher.send(&Packet::Publish(publish));
+                        let id = 1 + batch * 20 + number;
+                        let publish = numbered_message(id, "flood/x", QoS::AtLeastOnce, &payload);
+                        publisher.send_publish(&publish);
                     }
                     for _ in 0..20 {
                         assert!(matches!(publisher.receive().packet(), Packet::PubAck(_)));
@@ -391,9 +358,8 @@ fn fan_in_to_one_subscriber_delivers_every_message() {
             });
         }
         for _ in 0..8 * MESSAGES {
-            let received = subscriber.receive();
+            let received = subscriber.receive_and_ack();
             assert_eq!(received.as_publish().payload.len(), payload.len());
-            subscriber.acknowledge(&received.as_publish());
         }
     });
 }
@@ -410,13 +376,7 @@ fn shared_message_skips_member_with_full_queue() {
         config.limits.max_queue_messages = 2;
     });
     // No member acknowledges anything.
-    let mut members: Vec<_> = (0..CLIENTS)
-        .map(|number| {
-            let mut member = broker.client(Version::V5, &format!("member {number}"));
-            member.subscribe_to("$share/g/t", QoS::AtLeastOnce);
-            member
-        })
-        .collect();
+    let mut members = connect_clients(&broker, &[("$share/g/t", QoS::AtLeastOnce)]);
     let mut publisher = broker.client(Version::V5, "publisher");
     for _ in 0..MESSAGES {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
@@ -443,16 +403,9 @@ fn rate_limited_client_resumes_after_migration() {
     // Most of these connections are accepted by a reactor other than their owner.
     let clients = (0..CLIENTS).map(|number| {
         let client_id = format!("client {number}");
-        let mut client = broker.open_socket(Version::V3_1_1);
-        let mut bytes = Vec::new();
-        let connect = Packet::Connect(Connect::new(Version::V3_1_1, &client_id));
-        encode(Version::V3_1_1, &connect, &mut bytes);
-        for _ in 0..4 {
-            let publish = Packet::Publish(message("t", QoS::AtLeastOnce, b"x"));
-            encode(Version::V3_1_1, &publish, &mut bytes);
-        }
-        client.send_bytes(&bytes);
-        client
+        let mut packets = vec![Packet::Connect(Connect::new(Version::V3_1_1, &client_id))];
+        packets.resize(5, Packet::Publish(message("t", QoS::AtLeastOnce, b"x")));
+        broker.open_and_send(Version::V3_1_1, &encode_all(Version::V3_1_1, &packets))
     });
     let mut clients: Vec<_> = clients.collect();
     for client in &mut clients {
@@ -470,12 +423,8 @@ fn shutdown_leaves_wills_to_the_cluster() {
     let ids: Vec<String> = (0..CLIENTS).map(|number| number.to_string()).collect();
     let clients = ids.iter().map(|id| {
         let will = LastWill {
-            topic: "will",
-            payload: b"gone",
-            qos: QoS::AtMostOnce,
             retain: true,
-            delay_s: 0,
-            properties: Default::default(),
+            ..last_will("will", QoS::AtMostOnce, b"gone")
         };
         broker.connect(&Connect {
             will: Some(will),
@@ -495,19 +444,14 @@ fn shutdown_leaves_wills_to_the_cluster() {
 fn last_of_three_racing_connections_wins() {
     let broker = TestBroker::start();
     let connect = Connect::new(Version::V5, "client");
-    let start_connect = || {
-        let mut client = broker.open_socket(Version::V5);
-        client.send(&Packet::Connect(connect.clone()));
-        client
-    };
     broker.control_plane.pause_commits();
-    let mut first = start_connect();
+    let mut first = broker.send_connect(&connect);
     broker.control_plane.wait_for_pending_proposals(1);
-    let mut second = start_connect();
+    let mut second = broker.send_connect(&connect);
     broker.control_plane.wait_for_pending_proposals(2);
     broker.control_plane.commit_next();
     assert!(matches!(first.receive().packet(), Packet::ConnAck(_)));
-    let mut third = start_connect();
+    let mut third = broker.send_connect(&connect);
     broker.control_plane.wait_for_pending_proposals(2);
     // The second connection's claim is rejected, because the client ID has gained an owner since
     // the claim was made. The retry is queued behind the third connection's claim.

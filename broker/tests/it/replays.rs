@@ -2,31 +2,16 @@
 //! messages after a SUBSCRIBE, and the retransmissions after a reconnect.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message};
-
-fn publish_retained(publisher: &mut Client, topic: &str) {
-    let retained = Publish {
-        retain: true,
-        ..message(topic, QoS::AtLeastOnce, b"retained")
-    };
-    publisher.publish(&retained);
-}
+use crate::support::{Client, TestBroker, message, persistent_connect, retained_message};
 
 fn publish_many_retained(broker: &TestBroker, count: usize) {
     let mut publisher = broker.client(Version::V5, "publisher");
     for number in 0..count {
-        publish_retained(&mut publisher, &format!("many/{number}"));
-    }
-}
-
-fn persistent_connect(version: Version) -> Connect<'static> {
-    Connect {
-        clean_start: false,
-        session_expiry_s: version.is_v5().then_some(600),
-        ..Connect::new(version, "persistent")
+        let topic = format!("many/{number}");
+        publisher.publish(&retained_message(&topic, QoS::AtLeastOnce, b"retained"));
     }
 }
 
@@ -68,9 +53,9 @@ fn incremental_scan_delivers_all_retained_messages() {
 #[test]
 fn repeated_subscribe_queues_one_retained_replay() {
     let broker = TestBroker::start();
-    publish_retained(&mut broker.client(Version::V5, "publisher"), "retained");
-    let mut client = broker.client(Version::V3_1_1, "client");
-    client.subscribe_to("t", QoS::AtLeastOnce);
+    let retained = retained_message("retained", QoS::AtLeastOnce, b"retained");
+    broker.publish(Version::V5, &retained);
+    let mut client = broker.subscriber(Version::V3_1_1, "client", "t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     // One more than the default in-flight window of 32.
     for _ in 0..33 {
@@ -101,17 +86,14 @@ fn retained_replay_resumes_after_reconnect() {
     for version in [Version::V3_1_1, Version::V5] {
         let broker = TestBroker::start();
         publish_many_retained(&broker, RETAINED);
-        let mut client = broker.connect(&persistent_connect(version));
+        let mut client = broker.connect(&persistent_connect(version, "client"));
         client.subscribe_to("many/+", QoS::AtLeastOnce);
         let unacked_topic = client.receive().as_publish().topic.to_owned();
         client.close_without_disconnect();
 
-        let mut client = broker.connect(&persistent_connect(version));
+        let mut client = broker.connect(&persistent_connect(version, "client"));
         let mut topics = receive_topics(&mut client, RETAINED);
-        assert!(
-            topics.contains(&unacked_topic),
-            "the unacknowledged message should be sent again"
-        );
+        assert!(topics.contains(&unacked_topic), "not resent");
         topics.sort_unstable();
         topics.dedup();
         assert_eq!(topics.len(), RETAINED);
@@ -125,7 +107,7 @@ fn large_retransmissions_do_not_wait_for_acks() {
     const MESSAGES: usize = 32;
     let payload = vec![7; 30_000];
     let broker = TestBroker::start();
-    let mut client = broker.connect(&persistent_connect(Version::V5));
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client"));
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     for _ in 0..MESSAGES {
@@ -133,7 +115,7 @@ fn large_retransmissions_do_not_wait_for_acks() {
         client.expect_message("t", &payload);
     }
     client.close_without_disconnect();
-    let mut client = broker.connect(&persistent_connect(Version::V5));
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client"));
     for _ in 0..MESSAGES {
         let received = client.expect_message("t", &payload);
         assert!(received.as_publish().duplicate);

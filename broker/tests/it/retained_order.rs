@@ -1,30 +1,20 @@
 //! Tests of races between publishing a retained message and subscribing to its topic.
 //!
-//! Both are proposed to the replicated cluster state and take effect when they commit, whereas live
-//! delivery to subscribers does not wait. A fake cluster, `control_plane`, lets a test hold
-//! proposals back and commit them one by one.
+//! Both take effect when they commit to the cluster state, whereas live delivery to subscribers
+//! does not wait.
 
 use std::thread;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Packet, Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, message};
-
-fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
-    Publish {
-        retain: true,
-        ..message(topic, QoS::AtMostOnce, payload)
-    }
-}
+use crate::support::{Client, TestBroker, retained_message};
 
 /// Sends a SUBSCRIBE with packet ID 1, without waiting for the SUBACK.
 fn send_subscribe(client: &mut Client, filter: &str) {
-    client.send_subscribe(
-        1,
-        &[(filter, SubscriptionOptions::from_qos(QoS::AtMostOnce))],
-    );
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    client.send_subscribe(1, &[(filter, options)]);
 }
 
 /// Returns the payloads of all messages that arrive before the response to a new PINGREQ.
@@ -51,14 +41,11 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
         let mut publisher = broker.client(Version::V5, "publisher");
         let mut subscriber = broker.client(Version::V5, "subscriber");
         let mut late_subscriber = broker.client(Version::V5, "later");
-        publisher.publish(&retained_message("t", b"old"));
-        // QoS 0 has no ack, so a ping shows that the broker has processed the publish.
-        publisher.send(&Packet::PingReq);
-        assert_eq!(publisher.receive().packet(), Packet::PingResp);
+        publisher.publish_and_ping(&retained_message("t", QoS::AtMostOnce, b"old"));
         broker.control_plane.pause_commits();
         send_subscribe(&mut subscriber, "t");
         broker.control_plane.wait_for_pending_proposals(1);
-        publisher.publish(&retained_message("t", newer));
+        publisher.publish(&retained_message("t", QoS::AtMostOnce, newer));
         broker.control_plane.wait_for_pending_proposals(2);
         assert_eq!(pending_payloads(&mut subscriber), [newer]);
         // Commit the subscription. No message may follow the SUBACK (`[b""; 0]` is an empty list).
@@ -102,7 +89,7 @@ fn retained_message_reaches_concurrent_subscribers() {
                     }
                 });
             }
-            publisher.publish(&retained_message(topic, b"x"));
+            publisher.publish(&retained_message(topic, QoS::AtMostOnce, b"x"));
         });
     }
 }

@@ -1,11 +1,4 @@
 //! Conformance tests for the reason codes of PUBACK, PUBREC, PUBREL and PUBCOMP.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
-//!
-//! The raw `publish` encoder takes the version, flags (QoS in bits 1 and 2, RETAIN in bit 0),
-//! topic, packet ID, encoded properties and payload.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
@@ -14,7 +7,7 @@ use quorate_mqtt::version::Version;
 use super::raw_packets::{
     PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish,
 };
-use crate::support::{Client, TestBroker, message};
+use crate::support::{TestBroker, message};
 
 conformance! {
     puback_uses_only_valid_reason_codes: v5 ["3.4.2-1"];
@@ -58,48 +51,28 @@ fn expect_only_valid_codes_accepted(first_byte: u8, valid_codes: &[u8]) {
 fn collect_publish_reason_codes(qos: QoS, ack_first_byte: u8) -> Vec<u8> {
     let broker = TestBroker::start();
     let mut client = broker.client(Version::V5, "client");
-    let mut subscriber = broker.client(Version::V5, "subscriber");
-    subscriber.subscribe_to("subscribed", QoS::AtMostOnce);
+    let _watcher = broker.watcher("subscribed");
     let flags = (qos as u8) << 1;
-    let send_and_read_code = |client: &mut Client, bytes: &[u8]| {
-        client.send_bytes(bytes);
-        let received = client.receive();
-        assert_eq!(
-            (received.first_byte, &received.body[..2]),
-            (ack_first_byte, &[0, 9][..])
-        );
+    let mut code_for = |flags: u8, topic: &str, property_bytes: &[u8], payload: &[u8]| {
+        let bytes = publish(Version::V5, flags, topic, Some(9), property_bytes, payload);
+        client.send_bytes(&bytes);
+        let received = client.expect_response(ack_first_byte, 9);
         if qos == QoS::ExactlyOnce {
-            client.send_bytes(&acknowledgement(PUBREL, 9));
-            assert_eq!(client.receive().first_byte, PUBCOMP);
+            client.expect_reply_type(&acknowledgement(PUBREL, 9), PUBCOMP);
         }
         // The reason code follows the packet ID, and may be omitted for Success.
         received.body.get(2).copied().unwrap_or(0)
     };
-    let plain_publish = |flags, topic| publish(Version::V5, flags, topic, Some(9), &[], b"x");
-    // Property 0x01, the Payload Format Indicator, declares that the payload is UTF-8.
-    let invalid_utf8 = publish(
-        Version::V5,
-        flags,
-        "subscribed",
-        Some(9),
-        &[0x01, 1],
-        b"\xff",
-    );
     let mut codes = vec![
-        send_and_read_code(&mut client, &plain_publish(flags, "subscribed")),
-        send_and_read_code(&mut client, &plain_publish(flags, "unsubscribed")),
-        send_and_read_code(&mut client, &invalid_utf8),
+        code_for(flags, "subscribed", &[], b"x"),
+        code_for(flags, "unsubscribed", &[], b"x"),
+        // Property 0x01, the Payload Format Indicator, declares that the payload is UTF-8.
+        code_for(flags, "subscribed", &[0x01, 1], b"\xff"),
     ];
     broker.control_plane.set_unavailable(true);
-    codes.push(send_and_read_code(
-        &mut client,
-        &plain_publish(flags | 1, "subscribed"),
-    ));
+    codes.push(code_for(flags | 1, "subscribed", &[], b"x"));
     broker.control_plane.set_unavailable(false);
-    codes.push(send_and_read_code(
-        &mut client,
-        &plain_publish(flags | 1, "unsubscribed"),
-    ));
+    codes.push(code_for(flags | 1, "unsubscribed", &[], b"x"));
     codes
 }
 
@@ -121,18 +94,14 @@ fn pubrec_uses_only_valid_reason_codes() {
 fn pubrel_uses_only_valid_reason_codes() {
     expect_only_valid_codes_accepted(PUBREL, &PUBREL_PUBCOMP_CODES);
     let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("t", QoS::ExactlyOnce);
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
-    let received = client.expect_message("t", b"x");
-    let id = received.as_publish().packet_id.unwrap().get();
+    let mut client = broker.subscriber(Version::V5, "client", "t", QoS::ExactlyOnce);
+    broker.publish(Version::V5, &message("t", QoS::ExactlyOnce, b"x"));
+    let id = client.expect_message("t", b"x").publish_id();
     client.send_bytes(&acknowledgement(PUBREC, id));
     // The PUBREL holds only the packet ID: the reason code Success is omitted.
     assert_eq!(client.receive().body, id.to_be_bytes());
-    client.send_bytes(&acknowledgement(PUBREC, 777));
     // The PUBREL holds the unknown packet ID 777 (0x0309), then Packet Identifier not found.
-    assert_eq!(client.receive().body, [3, 9, 0x92]);
+    client.expect_reply_body(&acknowledgement(PUBREC, 777), &[3, 9, 0x92]);
 }
 
 fn pubcomp_uses_only_valid_reason_codes() {
@@ -142,6 +111,5 @@ fn pubcomp_uses_only_valid_reason_codes() {
     client.publish(&message("t", QoS::ExactlyOnce, b"x"));
     // The exchange for packet ID 1 is complete, so a second PUBREL gets Packet Identifier not
     // found.
-    client.send_bytes(&acknowledgement(PUBREL, 1));
-    assert_eq!(client.receive().body, [0, 1, 0x92]);
+    client.expect_reply_body(&acknowledgement(PUBREL, 1), &[0, 1, 0x92]);
 }

@@ -1,28 +1,18 @@
 //! Conformance tests for CONNACK: its order, flags and size, and the capabilities that it
 //! advertises.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
-//! tests use to make the cluster unavailable.
-//!
-//! A CONNACK's first byte is 0x20, and its body starts with Session Present and the reason code.
-//! The last argument of `persistent_connect` is Clean Start. `expect_any_refusal` expects the
-//! connection to close, and returns the code of the refusing CONNACK if there was one.
-//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
-//!
-//! The raw `subscribe` encoder takes the version, packet ID, properties, and pairs of a filter and
-//! its options byte. `publish` takes the version, flags (`0b0010` is QoS 1 and `0b0100` is QoS 2),
-//! topic, packet ID, properties and payload.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{ConnAck, Connect, LastWill, Packet};
+use quorate_mqtt::packet::{Connect, LastWill};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PINGREQ, RawConnect, join, length_prefixed, publish, subscribe};
-use crate::support::{ReceivedPacket, TestBroker, VERSIONS, message};
+use super::raw_packets::{
+    CONNACK, PINGREQ, RawConnect, join, length_prefixed, simple_publish, subscribe,
+};
+use crate::support::{
+    EVERY_QOS, TestBroker, VERSIONS, clean_start_connect, last_will, message, persistent_connect,
+};
 
 conformance! {
     valid_connect_gets_success_connack: v5 ["3.1.4-5"], v3 ["3.1.4-4"];
@@ -43,23 +33,14 @@ conformance! {
     plain_v3_client_needs_no_extensions: v3 ["7.0.0-2"];
 }
 
-fn decode_connack(received: &ReceivedPacket) -> ConnAck<'_> {
-    match received.packet() {
-        Packet::ConnAck(connack) => connack,
-        other => panic!("expected a CONNACK, got {other:?}"),
-    }
-}
-
 fn valid_connect_gets_success_connack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&RawConnect::new(version, "client").encode());
+        let mut client =
+            broker.open_and_send(version, &RawConnect::new(version, "client").encode());
         let received = client.receive();
-        assert_eq!(
-            (received.first_byte, &received.body[..2]),
-            (0x20, &[0, 0][..])
-        );
+        assert_eq!(received.first_byte, CONNACK);
+        assert_eq!(received.body[..2], [0, 0]);
         if !version.is_v5() {
             assert_eq!(received.body.len(), 2);
         }
@@ -75,9 +56,9 @@ fn connack_is_first_packet() {
             &RawConnect::new(version, "client").encode(),
             &PINGREQ,
             &subscribe(version, 1, &[], &[(b"t", 1)]),
-            &publish(version, 0b0010, "t", Some(2), &[], b"x"),
+            &simple_publish(version, 0b0010, 2),
         ]));
-        assert_eq!(client.receive().first_byte, 0x20);
+        assert_eq!(client.receive().first_byte, CONNACK);
         let mut first_bytes = [(); 4].map(|()| client.receive().first_byte);
         first_bytes.sort_unstable();
         // PUBLISH (QoS 1), PUBACK, SUBACK and PINGRESP.
@@ -88,10 +69,8 @@ fn connack_is_first_packet() {
 fn queued_messages_follow_connack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::ExactlyOnce);
-        client.disconnect();
+        let connect = persistent_connect(version, "client");
+        broker.subscribe_offline(&connect, "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for number in 0..3 {
             publisher.publish(&message("t", QoS::ExactlyOnce, &[number]));
@@ -101,8 +80,7 @@ fn queued_messages_follow_connack() {
         for number in 0..3 {
             client.expect_message("t", &[number]);
         }
-        // A clean start discards the session before the next version is tested.
-        broker.client(version, "client").disconnect();
+        broker.discard_session(version, "client");
     }
 }
 
@@ -113,62 +91,45 @@ fn only_one_connack_is_sent() {
     client.send_bytes(&RawConnect::new(Version::V5, "client").encode());
     client.expect_disconnect(ReasonCode::ProtocolError);
     // After a refusing CONNACK, a pipelined second CONNECT gets no response.
-    let mut refused = broker.open_socket(Version::V3_1_1);
-    let mut connect = RawConnect::new(Version::V5, "client");
-    // No MQTT version has this protocol level.
-    connect.protocol_level = 6;
-    refused.send_bytes(&connect.encode().repeat(2));
-    // 1 is the MQTT 3 return code for an unacceptable protocol version.
-    assert_eq!(refused.expect_any_refusal(), Some(1));
+    // No MQTT version has level 6, and 1 is the return code for an unacceptable protocol version.
+    let bytes = RawConnect::new(Version::V5, "client").level(6).encode();
+    let code = broker.expect_any_refusal(Version::V3_1_1, &bytes.repeat(2));
+    assert_eq!(code, Some(1));
 }
 
 /// Session Present must be 0 in a refusal even though the session exists.
 fn refusal_clears_session_present_and_closes() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = persistent_connect(version, "client", false);
+        let connect = persistent_connect(version, "client");
         broker.connect(&connect).disconnect();
         broker.control_plane.set_unavailable(true);
-        let mut client = broker.open_socket(version);
-        client.send(&Packet::Connect(connect.clone()));
-        let received = client.receive();
+        let mut client = broker.send_connect(&connect);
         // Server unavailable: 0x88 (followed by a property length of 0) in MQTT 5, 3 in MQTT 3.
-        let expected: &[u8] = if version.is_v5() {
-            &[0, 0x88, 0]
-        } else {
-            &[0, 3]
-        };
-        assert_eq!((received.first_byte, &received.body[..]), (0x20, expected));
+        match version.is_v5() {
+            true => client.expect_packet(CONNACK, &[0, 0x88, 0]),
+            false => client.expect_packet(CONNACK, &[0, 3]),
+        }
         client.expect_closed();
         broker.control_plane.set_unavailable(false);
-        let mut client = broker.open_socket(version);
-        // The session has survived the refusal. MQTT 3.1 has no Session Present flag.
-        let session_present = u8::from(version != Version::V3_1);
-        assert_eq!(client.connect(&connect).body[0], session_present);
+        broker.expect_session(&connect, true);
     }
 }
 
 fn connack_reserved_flags_are_zero() {
     let broker = TestBroker::start();
-    for clean_start in [false, true] {
-        let connect = persistent_connect(Version::V5, "client", clean_start);
-        let mut client = broker.open_socket(Version::V5);
-        assert_eq!(client.connect(&connect).body[0], 0);
-        let mut client = broker.open_socket(Version::V5);
-        let connack = client.connect(&persistent_connect(Version::V5, "client", false));
-        assert_eq!(connack.body[0], 1);
+    let resume = persistent_connect(Version::V5, "client");
+    for first in [&resume, &clean_start_connect(Version::V5, "client")] {
+        let _first = broker.expect_session(first, false);
+        broker.expect_session(&resume, true);
     }
 }
 
 fn connect_with_retained_will(version: Version) -> Connect<'static> {
     let mut connect = Connect::new(version, "client");
     connect.will = Some(LastWill {
-        topic: "will",
-        payload: b"bye",
-        qos: QoS::AtMostOnce,
         retain: true,
-        delay_s: 0,
-        properties: Default::default(),
+        ..last_will("will", QoS::AtMostOnce, b"bye")
     });
     connect
 }
@@ -184,8 +145,7 @@ fn start_broker_without_retain() -> TestBroker {
 fn v3_refusal_without_return_code_sends_no_connack() {
     let broker = start_broker_without_retain();
     for version in [Version::V3_1, Version::V3_1_1] {
-        let mut client = broker.open_socket(version);
-        client.send(&Packet::Connect(connect_with_retained_will(version)));
+        let mut client = broker.send_connect(&connect_with_retained_will(version));
         client.expect_closed();
     }
 }
@@ -193,18 +153,16 @@ fn v3_refusal_without_return_code_sends_no_connack() {
 fn retained_will_is_refused_if_retain_is_unavailable() {
     let broker = start_broker_without_retain();
     let mut connect = connect_with_retained_will(Version::V5);
-    let mut client = broker.open_socket(Version::V5);
-    client.send(&Packet::Connect(connect.clone()));
+    let mut client = broker.send_connect(&connect);
     // 0x9a is Retain Not Supported.
     assert_eq!(client.expect_any_refusal(), Some(0x9a));
     // Accepted clients learn from the CONNACK that retain is unavailable.
     connect.will = None;
     let received = broker.open_socket(Version::V5).connect(&connect);
-    assert!(!decode_connack(&received).capabilities.retain_available);
-    let received = TestBroker::start()
-        .open_socket(Version::V5)
-        .connect(&connect);
-    assert!(decode_connack(&received).capabilities.retain_available);
+    assert!(!received.as_connack().capabilities.retain_available);
+    let broker = TestBroker::start();
+    let received = broker.open_socket(Version::V5).connect(&connect);
+    assert!(received.as_connack().capabilities.retain_available);
 }
 
 fn maximum_qos_is_advertised_and_enforced() {
@@ -215,7 +173,7 @@ fn maximum_qos_is_advertised_and_enforced() {
         });
         let mut watcher = broker.open_socket(Version::V5);
         let received = watcher.connect(&Connect::new(Version::V5, "watcher"));
-        assert_eq!(decode_connack(&received).capabilities.maximum_qos, max_qos);
+        assert_eq!(received.as_connack().capabilities.maximum_qos, max_qos);
         for (id, requested_qos) in [(1, 0), (2, 1), (3, 2)] {
             watcher.send_bytes(&subscribe(Version::V5, id, &[], &[(b"t", requested_qos)]));
             let granted = requested_qos.min(max_qos as u8);
@@ -224,23 +182,22 @@ fn maximum_qos_is_advertised_and_enforced() {
         }
         for requested_qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut publisher = broker.client(Version::V5, "publisher");
-            publisher.send(&Packet::Publish(message("t", requested_qos, b"x")));
+            publisher.send_publish(&message("t", requested_qos, b"x"));
             let mut with_will = connect_with_retained_will(Version::V5);
             with_will.will.as_mut().unwrap().qos = requested_qos;
-            let mut client = broker.open_socket(Version::V5);
-            client.send(&Packet::Connect(with_will));
+            let mut client = broker.send_connect(&with_will);
             if requested_qos > max_qos {
                 publisher.expect_disconnect(ReasonCode::QoSNotSupported);
                 // 0x9b is QoS Not Supported.
                 assert_eq!(client.expect_any_refusal(), Some(0x9b));
             } else {
                 watcher.expect_and_ack("t", b"x");
-                assert_eq!(client.receive().first_byte, 0x20);
+                assert_eq!(client.receive().first_byte, CONNACK);
             }
         }
         // MQTT 3 has no reason code for this, so the broker only closes the connection.
         let mut publisher = broker.client(Version::V3_1_1, "publisher");
-        publisher.send_bytes(&publish(Version::V3_1_1, 0b0100, "t", Some(1), &[], b"x"));
+        publisher.send_bytes(&simple_publish(Version::V3_1_1, 0b0100, 1));
         publisher.expect_closed();
         watcher.expect_nothing_pending();
     }
@@ -251,13 +208,11 @@ fn all_qos_levels_are_advertised_and_honoured() {
     let broker = TestBroker::start();
     let mut watcher = broker.open_socket(Version::V5);
     let received = watcher.connect(&Connect::new(Version::V5, "watcher"));
-    assert_eq!(
-        decode_connack(&received).capabilities.maximum_qos,
-        QoS::ExactlyOnce
-    );
+    let capabilities = received.as_connack().capabilities;
+    assert_eq!(capabilities.maximum_qos, QoS::ExactlyOnce);
     watcher.subscribe_to("will", QoS::ExactlyOnce);
     watcher.subscribe_to("t", QoS::ExactlyOnce);
-    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+    for qos in EVERY_QOS {
         watcher.subscribe_to("other", qos);
         let mut connect = connect_with_retained_will(Version::V5);
         connect.will.as_mut().unwrap().qos = qos;
@@ -269,51 +224,41 @@ fn all_qos_levels_are_advertised_and_honoured() {
     }
 }
 
-/// A client whose Maximum Packet Size (property 0x27) fits the full CONNACK receives it. With any
-/// smaller limit, the CONNACK must stay within that limit.
+/// Property 0x27 is the client's Maximum Packet Size.
+fn connect_with_max_size(size: u32) -> RawConnect {
+    RawConnect::new(Version::V5, "client").property(&join(&[&[0x27], &size.to_be_bytes()]))
+}
+
+/// A client whose Maximum Packet Size fits the full CONNACK receives it. With any smaller limit,
+/// the CONNACK must stay within that limit.
 fn connack_omits_properties_to_fit() {
     let broker = TestBroker::start();
-    let connect_with_max_size = |size: u32| {
-        let property = join(&[&[0x27], &size.to_be_bytes()]);
-        RawConnect::new(Version::V5, "client").property(&property)
+    let connack_for = |size| {
+        let bytes = connect_with_max_size(size).encode();
+        broker.open_and_send(Version::V5, &bytes).receive()
     };
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&connect_with_max_size(1000).encode());
-    let full_connack = client.receive();
+    let full_connack = connack_for(1000);
     // Add the two bytes of the fixed header. The smallest possible CONNACK has five bytes.
     let size = full_connack.body.len() as u32 + 2;
     for smaller_size in 5..size {
-        let mut client = broker.open_socket(Version::V5);
-        client.send_bytes(&connect_with_max_size(smaller_size).encode());
-        assert!(client.receive().body.len() as u32 + 2 <= smaller_size);
+        assert!(connack_for(smaller_size).body.len() as u32 + 2 <= smaller_size);
     }
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&connect_with_max_size(size).encode());
-    assert_eq!(client.receive().body, full_connack.body);
+    assert_eq!(connack_for(size).body, full_connack.body);
     // A refusal (here of an overlong client ID, code 0x85) also omits the properties that do not
     // fit.
     let mut refused = connect_with_max_size(5);
     refused.payload = length_prefixed("x".repeat(2000));
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&refused.encode());
+    let mut client = broker.open_and_send(Version::V5, &refused.encode());
     assert_eq!(client.receive().body, [0, 0x85, 0]);
     client.expect_closed();
 }
 
 fn client_is_refused_if_connack_cannot_fit() {
     let broker = TestBroker::start();
-    // Property 0x27 is the client's Maximum Packet Size.
-    for size in [1_u32, 2, 4, 5, 10] {
-        let property = join(&[&[0x27], &size.to_be_bytes()]);
-        let connect = RawConnect::new(Version::V5, "client").property(&property);
-        let mut client = broker.open_socket(Version::V5);
-        client.send_bytes(&join(&[&connect.encode(), &PINGREQ]));
-        let code = client.expect_any_refusal();
-        assert_eq!(
-            code.is_some(),
-            size >= 5,
-            "a refusing CONNACK needs 5 bytes"
-        );
+    for size in [1, 2, 4, 5, 10] {
+        let bytes = join(&[&connect_with_max_size(size).encode(), &PINGREQ]);
+        let code = broker.expect_any_refusal(Version::V5, &bytes);
+        assert_eq!(code.is_some(), size >= 5, "a refusal needs 5 bytes");
     }
 }
 
@@ -328,14 +273,11 @@ fn response_information_is_sent_only_on_request() {
         (&[0x19, 0], None),
         (&[0x19, 1], Some("responses/client")),
     ] {
-        let mut client = broker.open_socket(Version::V5);
         let connect = RawConnect::new(Version::V5, "client").property(property);
-        client.send_bytes(&connect.encode());
+        let mut client = broker.open_and_send(Version::V5, &connect.encode());
         let received = client.receive();
-        assert_eq!(
-            decode_connack(&received).capabilities.response_information,
-            expected
-        );
+        let capabilities = received.as_connack().capabilities;
+        assert_eq!(capabilities.response_information, expected);
     }
 }
 

@@ -1,27 +1,22 @@
 //! Conformance tests for CONNECT: validation, client IDs, takeover, and starting or resuming a
 //! session.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! Packets are often encoded by hand, and `join` concatenates the bytes. The raw `publish` takes
-//! the version, the flags (bit 0 is RETAIN and bits 1 and 2 are the QoS), topic, packet ID,
-//! properties and payload. A CONNECT starts with 0x10. A CONNACK starts with 0x20, and its body
-//! with the Session Present flag and the result code.
 
 use std::collections::BTreeSet;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{
-    PINGREQ, PUBREL, RawConnect, acknowledgement, join, length_prefixed, packet, publish, subscribe,
+    CONNACK, PINGREQ, PUBREL, RawConnect, acknowledgement, join, length_prefixed, packet, publish,
+    simple_publish, subscribe,
 };
-use crate::support::users::UserFile;
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use crate::support::users::broker_with_users;
+use crate::support::{
+    Client, TestBroker, VERSIONS, clean_start_connect, message, persistent_connect,
+};
 
 conformance! {
     first_packet_must_be_connect: v5 ["3.1.0-1"], v3 ["3.1.0-1"];
@@ -47,12 +42,11 @@ conformance! {
 
 fn first_packet_must_be_connect() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     for version in VERSIONS {
         for bytes in [
             publish(version, 0, "t", None, &[], b"x"),
-            publish(version, 0b0011, "t", Some(1), &[], b"x"),
+            simple_publish(version, 0b0011, 1),
             subscribe(version, 1, &[], &[(b"t", 0)]),
             acknowledgement(PUBREL, 1),
             PINGREQ.to_vec(),
@@ -81,8 +75,7 @@ fn second_connect_closes_connection() {
         // Two CONNECTs in one write, the second with a different client ID.
         let mut client = broker.open_socket(version);
         let other = RawConnect::new(version, "other").encode();
-        client.send_bytes(&join(&[&connect, &other]));
-        assert_eq!(client.receive().first_byte, 0x20);
+        client.expect_reply_type(&join(&[&connect, &other]), CONNACK);
         client.expect_disconnect(ReasonCode::ProtocolError);
     }
 }
@@ -93,18 +86,14 @@ fn wrong_protocol_name_is_refused() {
         for name in ["", "mqtt", "MQTt", "MQTT ", "MQIsdq", "HTTP"] {
             let mut connect = RawConnect::new(version, "id");
             connect.protocol_name = length_prefixed(name);
-            let mut client = broker.open_socket(version);
-            client.send_bytes(&connect.encode());
-            client.expect_any_refusal();
+            broker.expect_any_refusal(version, &connect.encode());
         }
     }
     // The correct name with a wrong or missing length prefix.
     for name in [&b"\0\x05MQTT"[..], b"\0\x03MQTT", b"MQTT"] {
         let mut connect = RawConnect::new(Version::V5, "id");
         connect.protocol_name = name.to_vec();
-        let mut client = broker.open_socket(Version::V5);
-        client.send_bytes(&connect.encode());
-        client.expect_any_refusal();
+        broker.expect_any_refusal(Version::V5, &connect.encode());
     }
 }
 
@@ -121,43 +110,22 @@ fn unknown_protocol_level_is_refused() {
         (Version::V5, 0x85),
         (Version::V5, 255),
     ] {
-        let mut connect = RawConnect::new(version, "id");
-        connect.protocol_level = level;
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&connect.encode());
+        let connect = RawConnect::new(version, "id").level(level);
+        let mut client = broker.open_and_send(version, &connect.encode());
         let connack = client.receive();
-        assert_eq!(connack.first_byte, 0x20, "level {level}");
+        assert_eq!(connack.first_byte, CONNACK, "level {level}");
         // Return code 1 is Unacceptable protocol version, in the MQTT 3.1.1 format.
         assert_eq!(connack.body, [0, 1], "level {level}");
         client.expect_closed();
     }
 }
 
-/// Builds a CONNECT that requests a persistent session. In MQTT 5 the session expires after 60
-/// seconds; in MQTT 3 it persists only if `clean_start` is false.
-pub(crate) fn persistent_connect(version: Version, id: &str, clean_start: bool) -> Connect<'_> {
-    let mut connect = Connect::new(version, id);
-    connect.clean_start = clean_start;
-    connect.session_expiry_s = version.is_v5().then_some(60);
-    connect
-}
-
-/// Asserts a successful CONNACK and its Session Present flag, which is always 0 in MQTT 3.1.
-fn assert_session_present(
-    connack: &crate::support::ReceivedPacket,
-    version: Version,
-    present: bool,
-) {
-    let expected = u8::from(present && version != Version::V3_1);
-    assert_eq!(connack.body[..2], [expected, 0], "{version}");
-}
-
 /// Creates an offline session with a subscription, one in-flight message and one queued message.
 fn create_offline_session(broker: &TestBroker, version: Version) {
-    let mut client = broker.open_socket(version);
+    let mut connect = persistent_connect(version, "client");
     // In MQTT 3 a session persists only if Clean Session is 0.
-    let connack = client.connect(&persistent_connect(version, "client", version.is_v5()));
-    assert_session_present(&connack, version, false);
+    connect.clean_start = version.is_v5();
+    let mut client = broker.expect_session(&connect, false);
     client.subscribe_to("t", QoS::AtLeastOnce);
     let mut publisher = broker.client(version, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"in flight"));
@@ -170,18 +138,14 @@ fn clean_start_discards_session() {
     for version in VERSIONS {
         let broker = TestBroker::start();
         create_offline_session(&broker, version);
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", true));
-        assert_session_present(&connack, version, false);
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"no subscriber"));
+        let mut client = broker.expect_session(&clean_start_connect(version, "client"), false);
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"no subscriber"));
         client.expect_nothing_pending();
         client.close_without_disconnect();
         // The discarded state does not reappear on the next connection. The new, empty session is
         // present only in MQTT 5, because an MQTT 3 clean session ends with its connection.
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", false));
-        assert_session_present(&connack, version, version.is_v5());
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.expect_session(&connect, version.is_v5());
         client.expect_nothing_pending();
     }
 }
@@ -190,13 +154,10 @@ fn existing_session_is_resumed() {
     for version in VERSIONS {
         let broker = TestBroker::start();
         create_offline_session(&broker, version);
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", false));
-        assert_session_present(&connack, version, true);
+        let mut client = broker.expect_session(&persistent_connect(version, "client"), true);
         client.expect_and_ack("t", b"in flight");
         client.expect_and_ack("t", b"queued");
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"new"));
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"new"));
         client.expect_and_ack("t", b"new");
         client.expect_nothing_pending();
     }
@@ -205,33 +166,23 @@ fn existing_session_is_resumed() {
 fn missing_session_is_created() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", false));
-        assert_session_present(&connack, version, false);
+        let mut client = broker.expect_session(&persistent_connect(version, "client"), false);
         client.subscribe_to("t", QoS::AtLeastOnce);
         client.disconnect();
         // The session now exists.
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", false));
-        assert_session_present(&connack, version, true);
-        // Discard the session, so that the next version starts without one.
-        let mut connect = Connect::new(version, "client");
-        connect.clean_start = true;
-        broker.connect(&connect).disconnect();
+        let _resumed = broker.expect_session(&persistent_connect(version, "client"), true);
+        broker.discard_session(version, "client");
     }
 }
 
 fn v3_clean_session_leaves_no_state() {
     for version in [Version::V3_1, Version::V3_1_1] {
         let broker = TestBroker::start();
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let client = broker.subscriber(version, "client", "t", QoS::AtLeastOnce);
         client.disconnect();
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"missed"));
-        let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", false));
-        assert_session_present(&connack, version, false);
+        let mut client = broker.expect_session(&persistent_connect(version, "client"), false);
         publisher.publish(&message("t", QoS::AtLeastOnce, b"no subscriber"));
         client.expect_nothing_pending();
     }
@@ -247,12 +198,8 @@ fn sessions_are_keyed_by_client_id() {
         .collect();
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect_session = |id, is_present| {
-            let mut client = broker.open_socket(version);
-            let connack = client.connect(&persistent_connect(version, id, false));
-            assert_session_present(&connack, version, is_present);
-            client
-        };
+        let connect_session =
+            |id, is_present| broker.expect_session(&persistent_connect(version, id), is_present);
         for (topic, id) in &sessions {
             let mut client = connect_session(id, false);
             client.subscribe_to(topic, QoS::AtLeastOnce);
@@ -297,9 +244,7 @@ fn malformed_connect_is_refused() {
             partial_header,
             packet(0x10, &[]),
         ] {
-            let mut client = broker.open_socket(version);
-            client.send_bytes(&bytes);
-            client.expect_refused_as_malformed();
+            broker.expect_malformed_connect(version, &bytes);
         }
     }
     for property in [
@@ -320,9 +265,7 @@ fn malformed_connect_is_refused() {
         &[0x7f, 0],
     ] {
         let connect = RawConnect::new(Version::V5, "id").property(property);
-        let mut client = broker.open_socket(Version::V5);
-        client.send_bytes(&connect.encode());
-        client.expect_any_refusal();
+        broker.expect_any_refusal(Version::V5, &connect.encode());
     }
 }
 
@@ -331,13 +274,8 @@ fn overlong_client_id_is_refused() {
     let max_id_bytes = Limits::default().max_client_id_bytes;
     for version in VERSIONS {
         drop(broker.client(version, &"x".repeat(max_id_bytes)));
-        let mut client = broker.open_socket(version);
-        let connect = Connect::new(version, "");
         let too_long = "x".repeat(max_id_bytes + 1);
-        client.send(&Packet::Connect(Connect {
-            client_id: &too_long,
-            ..connect
-        }));
+        let mut client = broker.send_connect(&Connect::new(version, &too_long));
         // Client Identifier not valid: 0x85 in MQTT 5, 2 in MQTT 3.
         let code = if version.is_v5() { 0x85 } else { 2 };
         assert_eq!(client.expect_any_refusal(), Some(code));
@@ -345,33 +283,21 @@ fn overlong_client_id_is_refused() {
 }
 
 fn bad_credentials_are_refused() {
-    let users = UserFile::new("conformance-not-known", &[("user", "secret")]);
-    // `false` disallows anonymous clients.
-    let broker = TestBroker::with_authentication(users.auth_config(false));
+    let (broker, _users) = broker_with_users(false);
     for version in VERSIONS {
-        let with_credentials = |name: &str, password: &str| {
-            // The User Name, Password and Clean Start flags.
-            RawConnect::new(version, "client")
-                .flags(0b1100_0010)
-                .payload_field(&length_prefixed(name))
-                .payload_field(&length_prefixed(password))
-        };
-        let (bad_credentials, not_authorised) = if version.is_v5() {
-            (0x86, 0x87)
-        } else {
-            (4, 5)
-        };
+        let anonymous = || RawConnect::new(version, "client");
+        let bad_credentials = if version.is_v5() { 0x86 } else { 4 };
+        let not_authorised = if version.is_v5() { 0x87 } else { 5 };
         for (connect, code) in [
-            (with_credentials("user", "Secret"), bad_credentials),
-            (with_credentials("other", "secret"), bad_credentials),
-            (RawConnect::new(version, "client"), not_authorised),
+            (anonymous().credentials("alice", "Pencil"), bad_credentials),
+            (anonymous().credentials("other", "pencil"), bad_credentials),
+            (anonymous(), not_authorised),
         ] {
-            let mut client = broker.open_socket(version);
-            client.send_bytes(&connect.encode());
-            assert_eq!(client.expect_any_refusal(), Some(code));
+            let actual = broker.expect_any_refusal(version, &connect.encode());
+            assert_eq!(actual, Some(code));
         }
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&with_credentials("user", "secret").encode());
+        let connect = anonymous().credentials("alice", "pencil");
+        let mut client = broker.open_and_send(version, &connect.encode());
         assert_eq!(client.receive().body[..2], [0, 0]);
         client.expect_nothing_pending();
     }
@@ -395,36 +321,28 @@ fn new_connection_takes_over_client_id() {
 
 fn packets_after_refused_connect_are_ignored() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     for version in VERSIONS {
-        let mut malformed = RawConnect::new(version, "id");
-        // Set the reserved connect flag.
-        malformed.flags |= 1;
-        let mut unknown_level = RawConnect::new(version, "id");
-        unknown_level.protocol_level = 9;
-        let overlong_id = RawConnect::new(version, &"x".repeat(2000));
-        for connect in [malformed, unknown_level, overlong_id] {
+        let valid = RawConnect::new(version, "id");
+        for (connect, reply_version) in [
+            // Clean Start and the reserved flag.
+            (valid.clone().flags(0b11), version),
             // An unknown level is refused in the 3.1.1 format.
-            let is_known_level = connect.protocol_level == version.level();
-            let mut client = broker.open_socket(if is_known_level {
-                version
-            } else {
-                Version::V3_1_1
-            });
-            client.send_bytes(&join(&[
+            (valid.level(9), Version::V3_1_1),
+            (RawConnect::new(version, &"x".repeat(2000)), version),
+        ] {
+            let bytes = join(&[
                 &connect.encode(),
                 &publish(version, 0b0001, "t", None, &[], b"x"),
                 &RawConnect::new(version, "again").encode(),
-                &publish(version, 0b0011, "t", Some(1), &[], b"x"),
-            ]));
-            client.expect_any_refusal();
+                &simple_publish(version, 0b0011, 1),
+            ]);
+            broker.expect_any_refusal(reply_version, &bytes);
         }
     }
     watcher.expect_nothing_pending();
     // The ignored publishes had RETAIN set, so check that none was stored either.
-    let mut later = broker.client(Version::V5, "later");
-    later.subscribe_to("#", QoS::AtMostOnce);
+    let mut later = broker.subscriber(Version::V5, "later", "#", QoS::AtMostOnce);
     later.expect_nothing_pending();
 }
 
@@ -434,12 +352,8 @@ fn alphanumeric_ids_up_to_23_bytes_are_accepted() {
     for version in VERSIONS {
         for length in 1..=23 {
             // Start at a different character for each length, to vary the IDs.
-            let id: String = alphabet
-                .iter()
-                .cycle()
-                .skip(length * 7)
-                .take(length)
-                .collect();
+            let characters = alphabet.iter().cycle().skip(length * 7);
+            let id: String = characters.take(length).collect();
             broker.client(version, &id).disconnect();
         }
         for id in alphabet.chunks(23) {
@@ -448,13 +362,11 @@ fn alphanumeric_ids_up_to_23_bytes_are_accepted() {
     }
 }
 
-/// Connects and returns the Assigned Client Identifier from the CONNACK.
-fn connect_and_read_assigned_id(client: &mut Client, connect: &Connect<'_>) -> String {
-    let connack = client.connect(connect);
-    let Packet::ConnAck(connack) = connack.packet() else {
-        panic!("{connack:?}");
-    };
-    connack.capabilities.assigned_client_id.unwrap().to_owned()
+/// Connects and also returns the Assigned Client Identifier from the CONNACK.
+fn connect_for_id(broker: &TestBroker, connect: &Connect<'_>) -> (Client, Option<String>) {
+    let (client, connack) = broker.connect_with_connack(connect);
+    let id = connack.as_connack().capabilities.assigned_client_id;
+    (client, id.map(str::to_owned))
 }
 
 fn empty_client_id_gets_assigned_id() {
@@ -465,58 +377,41 @@ fn empty_client_id_gets_assigned_id() {
         for client in &mut clients {
             client.subscribe_to("t", QoS::AtMostOnce);
         }
-        broker
-            .client(version, "publisher")
-            .publish(&message("t", QoS::AtLeastOnce, b"to all"));
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"to all"));
         for client in &mut clients {
             client.expect_message("t", b"to all");
         }
     }
-    let ids: BTreeSet<String> = (0..20)
-        .map(|_| {
-            connect_and_read_assigned_id(
-                &mut broker.open_socket(Version::V5),
-                &Connect::new(Version::V5, ""),
-            )
-        })
-        .collect();
+    let assigned_id = |id| connect_for_id(&broker, &Connect::new(Version::V5, id)).1;
+    let ids: BTreeSet<String> = (0..20).map(|_| assigned_id("").unwrap()).collect();
     assert_eq!(ids.len(), 20);
     assert!(!ids.contains(""));
     // A client that supplies an ID is not assigned one.
-    let mut client = broker.open_socket(Version::V5);
-    let connack = client.connect(&Connect::new(Version::V5, "own"));
-    let Packet::ConnAck(connack) = connack.packet() else {
-        panic!("{connack:?}");
-    };
-    assert_eq!(connack.capabilities.assigned_client_id, None);
+    assert_eq!(assigned_id("own"), None);
 }
 
 fn assigned_client_id_can_resume_session() {
     let broker = TestBroker::start();
-    let mut client = broker.open_socket(Version::V5);
-    let id = connect_and_read_assigned_id(&mut client, &persistent_connect(Version::V5, "", false));
+    let (mut client, id) = connect_for_id(&broker, &persistent_connect(Version::V5, ""));
+    let id = id.unwrap();
     client.subscribe_to("t", QoS::AtLeastOnce);
-    let mut second = broker.open_socket(Version::V5);
-    let connack = second.connect(&persistent_connect(Version::V5, &id, false));
-    assert_session_present(&connack, Version::V5, true);
+    let mut second = broker.expect_session(&persistent_connect(Version::V5, &id), true);
     client.expect_disconnect(ReasonCode::SessionTakenOver);
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::AtLeastOnce, b"still there"));
+    broker.publish(Version::V5, &message("t", QoS::AtLeastOnce, b"still there"));
     second.expect_and_ack("t", b"still there");
 }
 
 fn v3_empty_client_id_requires_clean_session() {
     let broker = TestBroker::start();
-    // No flags, so Clean Session is 0. Return code 2 is Identifier rejected.
-    let connect = RawConnect::new(Version::V3_1_1, "").flags(0);
-    let mut client = broker.open_socket(Version::V3_1_1);
-    client.send_bytes(&connect.encode());
-    assert_eq!(client.expect_any_refusal(), Some(2));
     // MQTT 3.1 does not allow empty client IDs, even with Clean Session (`0b10`).
-    for flags in [0, 0b10] {
-        let connect = RawConnect::new(Version::V3_1, "").flags(flags);
-        let mut client = broker.open_socket(Version::V3_1);
-        client.send_bytes(&connect.encode());
-        assert_eq!(client.expect_any_refusal(), Some(2));
+    for (version, flags) in [
+        (Version::V3_1_1, 0),
+        (Version::V3_1, 0),
+        (Version::V3_1, 0b10),
+    ] {
+        let bytes = RawConnect::new(version, "").flags(flags).encode();
+        // Return code 2 is Identifier rejected.
+        let code = broker.expect_any_refusal(version, &bytes);
+        assert_eq!(code, Some(2), "{version}");
     }
 }

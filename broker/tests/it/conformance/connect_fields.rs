@@ -1,13 +1,10 @@
 //! Conformance tests for the CONNECT flags and the payload fields that must match them.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{RawConnect, join, length_prefixed};
-use crate::support::{Client, TestBroker, VERSIONS};
+use crate::support::{Client, EVERY_QOS, TestBroker, VERSIONS};
 
 conformance! {
     reserved_connect_flag_must_be_zero: v5 ["3.1.2-3"], v3 ["3.1.2-3"];
@@ -42,20 +39,16 @@ fn raw_connect(version: Version, flags: u8) -> RawConnect {
 /// Builds a CONNECT whose payload holds a will (topic "will", message "bye"), even if `flags` lacks
 /// the Will flag.
 fn connect_with_will(version: Version, flags: u8) -> RawConnect {
-    let connect = raw_connect(version, flags).will_properties(&[]);
-    connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]))
+    raw_connect(version, flags).will("will", &[]).flags(flags)
 }
 
 fn expect_malformed(broker: &TestBroker, connect: &RawConnect) {
-    let mut client = broker.open_socket(connect.version);
-    client.send_bytes(&connect.encode());
-    client.expect_refused_as_malformed();
+    broker.expect_malformed_connect(connect.version, &connect.encode());
 }
 
 /// Sends `connect` and expects a CONNACK with Session Present clear and a success code.
 fn expect_accepted(broker: &TestBroker, connect: &RawConnect) -> Client {
-    let mut client = broker.open_socket(connect.version);
-    client.send_bytes(&connect.encode());
+    let mut client = broker.open_and_send(connect.version, &connect.encode());
     assert_eq!(client.receive().body[..2], [0, 0]);
     client
 }
@@ -80,10 +73,8 @@ fn will_flag_requires_will_fields() {
         if version.is_v5() {
             expect_malformed(&broker, &no_fields);
         }
-        expect_malformed(
-            &broker,
-            &no_fields.clone().payload_field(&length_prefixed("will")),
-        );
+        let no_message = no_fields.clone().payload_field(&length_prefixed("will"));
+        expect_malformed(&broker, &no_message);
         let truncated_payload = join(&[&length_prefixed("will"), &[0, 4], b"bye"]);
         expect_malformed(&broker, &no_fields.payload_field(&truncated_payload));
     }
@@ -129,9 +120,8 @@ fn will_qos_3_is_refused() {
 fn every_valid_will_qos_is_accepted() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut watcher = broker.client(Version::V5, "watcher");
-        watcher.subscribe_to("will", QoS::ExactlyOnce);
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        let mut watcher = broker.subscriber(Version::V5, "watcher", "will", QoS::ExactlyOnce);
+        for qos in EVERY_QOS {
             let connect = connect_with_will(version, WILL | (qos as u8) << 3);
             expect_accepted(&broker, &connect).close_without_disconnect();
             let received = watcher.expect_and_ack("will", b"bye");
@@ -143,27 +133,17 @@ fn every_valid_will_qos_is_accepted() {
 fn user_name_must_match_its_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let name = length_prefixed("user");
-        expect_accepted(
-            &broker,
-            &raw_connect(version, CLEAN_START | USER_NAME).payload_field(&name),
-        );
-        expect_malformed(
-            &broker,
-            &raw_connect(version, CLEAN_START).payload_field(&name),
-        );
+        let with_field = |flags: u8, field: &str| {
+            raw_connect(version, CLEAN_START | flags).payload_field(&length_prefixed(field))
+        };
+        expect_accepted(&broker, &with_field(USER_NAME, "user"));
+        expect_malformed(&broker, &with_field(0, "user"));
         // An empty user name counts as present.
-        let empty =
-            raw_connect(version, CLEAN_START | USER_NAME).payload_field(&length_prefixed(""));
-        expect_accepted(&broker, &empty);
+        expect_accepted(&broker, &with_field(USER_NAME, ""));
         // MQTT 3.1 tolerates a flag without its field; later versions do not.
-        let both_flags = CLEAN_START | USER_NAME | PASSWORD;
         if version != Version::V3_1 {
             expect_malformed(&broker, &raw_connect(version, CLEAN_START | USER_NAME));
-            expect_malformed(
-                &broker,
-                &raw_connect(version, both_flags).payload_field(&length_prefixed("secret")),
-            );
+            expect_malformed(&broker, &with_field(USER_NAME | PASSWORD, "secret"));
         }
     }
 }
@@ -174,10 +154,8 @@ fn password_must_match_its_flag() {
         let both_flags = CLEAN_START | USER_NAME | PASSWORD;
         // A password is binary data and need not be UTF-8.
         let fields = join(&[&length_prefixed("user"), &length_prefixed(b"\xff\0")]);
-        expect_accepted(
-            &broker,
-            &raw_connect(version, both_flags).payload_field(&fields),
-        );
+        let complete = raw_connect(version, both_flags).payload_field(&fields);
+        expect_accepted(&broker, &complete);
         let without_flag = raw_connect(version, CLEAN_START | USER_NAME).payload_field(&fields);
         expect_malformed(&broker, &without_flag);
         let truncated = raw_connect(version, both_flags).payload_field(&fields[..fields.len() - 1]);
@@ -206,8 +184,7 @@ fn password_without_user_name_requires_v5() {
 fn payload_fields_are_read_in_order() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut watcher = broker.client(Version::V5, "watcher");
-        watcher.subscribe_to("will/#", QoS::AtMostOnce);
+        let mut watcher = broker.watcher("will/#");
         let all_flags = WILL | USER_NAME | PASSWORD;
         let fields = ["will/topic", "will/payload", "user/name", "secret"];
         let connect = raw_connect(version, all_flags).will_properties(&[]);
@@ -226,11 +203,9 @@ fn connect_without_client_id_is_refused() {
     for version in VERSIONS {
         let mut connect = RawConnect::new(version, "");
         // No client ID at all, half of its length prefix, then fewer bytes than the prefix says.
-        connect.payload.clear();
-        expect_malformed(&broker, &connect);
-        connect.payload = vec![0];
-        expect_malformed(&broker, &connect);
-        connect.payload = vec![0, 5, b'i', b'd'];
-        expect_malformed(&broker, &connect);
+        for payload in [vec![], vec![0], vec![0, 5, b'i', b'd']] {
+            connect.payload = payload;
+            expect_malformed(&broker, &connect);
+        }
     }
 }

@@ -1,23 +1,15 @@
 //! Conformance tests for data representation: UTF-8 strings, Variable Byte Integers and string
 //! pairs.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! `packet` encodes a raw packet from its first byte and body. `publish` encodes a raw PUBLISH from
-//! the version, flags, topic, packet ID, properties and payload. `subscribe` encodes a raw
-//! SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options byte,
-//! whose lowest two bits are the QoS. `string_property` takes a property identifier and its value.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{
-    INVALID_UTF8, RawConnect, join, length_prefixed, packet, publish, string_property, subscribe,
-    unsubscribe, user_property,
+    INVALID_UTF8, RawConnect, SUBACK, join, length_prefixed, packet, properties, publish,
+    string_property, subscribe, unsubscribe, user_property,
 };
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
     invalid_utf8_topic_closes_connection:
@@ -37,31 +29,25 @@ conformance! {
     user_property_is_a_string_pair: v5 ["1.5.7-1"];
 }
 
-/// Connects, sends `bytes` and expects the broker to close the connection with `reason`.
-fn expect_disconnected(broker: &TestBroker, version: Version, bytes: &[u8], reason: ReasonCode) {
-    let mut client = broker.client(version, "hostile");
-    client.send_bytes(bytes);
-    client.expect_disconnect(reason);
-}
-
 fn invalid_utf8_topic_closes_connection() {
     let broker = TestBroker::start();
     let malformed = ReasonCode::MalformedPacket;
     for version in VERSIONS {
         for text in INVALID_UTF8 {
-            let publish_bytes = publish(version, 0, text, None, &[], b"x");
-            expect_disconnected(&broker, version, &publish_bytes, malformed);
-            let subscribe_bytes = subscribe(version, 1, &[], &[(b"fine", 0), (text, 0)]);
-            expect_disconnected(&broker, version, &subscribe_bytes, malformed);
-            let unsubscribe_bytes = unsubscribe(version, 1, &[b"fine", text]);
-            expect_disconnected(&broker, version, &unsubscribe_bytes, malformed);
+            for bytes in [
+                publish(version, 0, text, None, &[], b"x"),
+                subscribe(version, 1, &[], &[(b"fine", 0), (text, 0)]),
+                unsubscribe(version, 1, &[b"fine", text]),
+            ] {
+                broker.expect_violation(version, &bytes, malformed);
+            }
         }
     }
 }
 
 /// Returns a valid CONNECT, followed by three that use `text` as the client ID, the will topic and
 /// the user name respectively.
-fn connect_variants(version: Version, text: &[u8]) -> Vec<Vec<u8>> {
+fn connect_variants(version: Version, text: &[u8]) -> [Vec<u8>; 4] {
     let build_connect = |client_id: &[u8], topic: &[u8], user_name: &[u8]| {
         // The flags are User Name, Will Flag and Clean Start.
         let mut connect = RawConnect::new(version, "").flags(0b1000_0110);
@@ -74,28 +60,20 @@ fn connect_variants(version: Version, text: &[u8]) -> Vec<Vec<u8>> {
         ]);
         connect.payload_field(&fields).encode()
     };
-    let valid = build_connect(b"id", b"will", b"user");
-    let invalid = [
+    [
+        build_connect(b"id", b"will", b"user"),
         build_connect(text, b"will", b"user"),
         build_connect(b"id", text, b"user"),
         build_connect(b"id", b"will", text),
-    ];
-    std::iter::once(valid).chain(invalid).collect()
+    ]
 }
 
 fn expect_only_first_accepted(broker: &TestBroker, version: Version, connects: &[Vec<u8>]) {
-    for (index, connect) in connects.iter().enumerate() {
-        let mut client = broker.open_socket(version);
-        client.send_bytes(connect);
-        match index {
-            // The CONNACK's flags and reason code.
-            0 => assert_eq!(
-                client.receive().body[..2],
-                [0, 0],
-                "the valid CONNECT was refused"
-            ),
-            _ => client.expect_refused_as_malformed(),
-        }
+    // The CONNACK's flags and reason code.
+    let connack = broker.open_and_send(version, &connects[0]).receive();
+    assert_eq!(connack.body[..2], [0, 0], "the valid CONNECT was refused");
+    for connect in &connects[1..] {
+        broker.expect_malformed_connect(version, connect);
     }
 }
 
@@ -113,16 +91,10 @@ fn connect_with_null_character_is_refused() {
     for version in VERSIONS {
         expect_only_first_accepted(&broker, version, &connect_variants(version, b"a\0b"));
     }
-    let build_connect = |property_bytes: &[u8]| {
-        RawConnect::new(Version::V5, "id")
-            .property(property_bytes)
-            .encode()
-    };
-    let connects = [
-        build_connect(&user_property("key", "value")),
-        build_connect(&user_property("k\0y", "value")),
-        build_connect(&user_property("key", "\0")),
-    ];
+    let connects = [("key", "value"), ("k\0y", "value"), ("key", "\0")].map(|(key, value)| {
+        let connect = RawConnect::new(Version::V5, "id");
+        connect.property(&user_property(key, value)).encode()
+    });
     expect_only_first_accepted(&broker, Version::V5, &connects);
 }
 
@@ -142,25 +114,18 @@ fn invalid_utf8_property_closes_connection() {
     for text in INVALID_UTF8 {
         for property in string_properties(text) {
             let bytes = publish(Version::V5, 0, "topic", None, &property, b"x");
-            expect_disconnected(&broker, Version::V5, &bytes, ReasonCode::MalformedPacket);
+            broker.expect_violation(Version::V5, &bytes, ReasonCode::MalformedPacket);
         }
+        let reason_string = properties(Version::V5, &string_property(0x1f, text));
         for bytes in [
             subscribe(Version::V5, 1, &user_property("key", text), &[(b"a", 0)]),
             // A PUBACK and a DISCONNECT with a reason string.
-            packet(
-                0x40,
-                &with_properties(&[0, 1, 0], &string_property(0x1f, text)),
-            ),
-            packet(0xe0, &with_properties(&[0], &string_property(0x1f, text))),
+            packet(0x40, &join(&[&[0, 1, 0], &reason_string])),
+            packet(0xe0, &join(&[&[0], &reason_string])),
         ] {
-            expect_disconnected(&broker, Version::V5, &bytes, ReasonCode::MalformedPacket);
+            broker.expect_violation(Version::V5, &bytes, ReasonCode::MalformedPacket);
         }
     }
-}
-
-/// Builds a packet body: `prefix`, then the properties with their one-byte length.
-fn with_properties(prefix: &[u8], property_bytes: &[u8]) -> Vec<u8> {
-    join(&[prefix, &[property_bytes.len() as u8], property_bytes])
 }
 
 fn null_character_closes_connection() {
@@ -173,12 +138,12 @@ fn null_character_closes_connection() {
                 subscribe(version, 1, &[], &[(text, 0)]),
                 unsubscribe(version, 1, &[text]),
             ] {
-                expect_disconnected(&broker, version, &bytes, malformed);
+                broker.expect_violation(version, &bytes, malformed);
             }
         }
         for property in string_properties(text) {
             let bytes = publish(Version::V5, 0, "topic", None, &property, b"x");
-            expect_disconnected(&broker, Version::V5, &bytes, malformed);
+            broker.expect_violation(Version::V5, &bytes, malformed);
         }
     }
 }
@@ -187,10 +152,8 @@ fn byte_order_mark_is_preserved() {
     const BOM_TOPIC: &str = "\u{feff}a\u{feff}/b";
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut plain_subscriber = broker.client(version, "plain");
-        plain_subscriber.subscribe_to("a/b", QoS::AtLeastOnce);
-        let mut bom_subscriber = broker.client(version, "marked");
-        bom_subscriber.subscribe_to(BOM_TOPIC, QoS::AtLeastOnce);
+        let mut plain_subscriber = broker.subscriber(version, "plain", "a/b", QoS::AtLeastOnce);
+        let mut bom_subscriber = broker.subscriber(version, "marked", BOM_TOPIC, QoS::AtLeastOnce);
         // A leading byte order mark makes this a different client ID, so there is no takeover.
         let mut publisher = broker.client(version, "\u{feff}plain");
         publisher.publish(&message(BOM_TOPIC, QoS::AtLeastOnce, b"marked"));
@@ -219,7 +182,7 @@ fn non_minimal_variable_integer_closes_connection() {
         // Subscription Identifier 1 encoded in two bytes.
         subscribe(Version::V5, 1, &[0x0b, 0x81, 0x00], &[(b"a", 0)]),
     ] {
-        expect_disconnected(&broker, Version::V5, &bytes, malformed);
+        broker.expect_violation(Version::V5, &bytes, malformed);
     }
 }
 
@@ -227,40 +190,26 @@ fn broker_encodes_variable_integers_minimally() {
     let broker = TestBroker::start();
     let mut subscriber = broker.client(Version::V5, "subscriber");
     let subscription_id_128 = [0x0b, 0x80, 0x01];
-    subscriber.send_bytes(&subscribe(
-        Version::V5,
-        1,
-        &subscription_id_128,
-        &[(b"t", 0)],
-    ));
-    // 0x90 is SUBACK.
-    assert_eq!(subscriber.receive().first_byte, 0x90);
+    let bytes = subscribe(Version::V5, 1, &subscription_id_128, &[(b"t", 0)]);
+    subscriber.expect_reply_type(&bytes, SUBACK);
     let mut publisher = broker.client(Version::V5, "publisher");
     // The rest of the body takes 7 bytes, so these straddle the remaining lengths 128 and 16,384,
     // at which the encoding gains a byte.
     for payload_len in [0, 119, 120, 121, 16_376, 16_377, 200_000] {
         let payload = vec![7; payload_len];
         publisher.send_bytes(&publish(Version::V5, 0, "t", None, &[], &payload));
-        expect_shortest_length(
-            &mut subscriber,
-            // The topic `t`, a Property Length of 3, that property and the payload.
-            &join(&[&[0, 1, b't', 3], &subscription_id_128, &payload]),
-        );
+        // The topic `t`, a Property Length of 3, that property and the payload.
+        let body = join(&[&[0, 1, b't', 3], &subscription_id_128, &payload]);
+        let expected = packet(0x30, &body);
+        let mut bytes = vec![0; expected.len()];
+        subscriber.read_exact(&mut bytes);
+        assert!(bytes == expected, "{:?}", &bytes[..8.min(bytes.len())]);
     }
-}
-
-/// Reads a PUBLISH as raw bytes and compares it with the minimal encoding of `body`.
-fn expect_shortest_length(client: &mut Client, body: &[u8]) {
-    let expected = packet(0x30, body);
-    let mut bytes = vec![0; expected.len()];
-    client.read_exact(&mut bytes);
-    assert!(bytes == expected, "{:?}", &bytes[..8.min(bytes.len())]);
 }
 
 fn user_property_is_a_string_pair() {
     let broker = TestBroker::start();
-    let mut subscriber = broker.client(Version::V5, "subscriber");
-    subscriber.subscribe_to("t", QoS::AtMostOnce);
+    let mut subscriber = broker.subscriber(Version::V5, "subscriber", "t", QoS::AtMostOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     // An empty key and value are valid.
     let property_bytes = join(&[&user_property("", ""), &user_property("é", "✓")]);
@@ -272,6 +221,6 @@ fn user_property_is_a_string_pair() {
     // properties.
     for property_bytes in [&[0x26, 0, 1, b'k'][..], &[0x26, 0, 1, b'k', 0, 9, b'v']] {
         let bytes = publish(Version::V5, 0, "t", None, property_bytes, b"");
-        expect_disconnected(&broker, Version::V5, &bytes, ReasonCode::MalformedPacket);
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::MalformedPacket);
     }
 }

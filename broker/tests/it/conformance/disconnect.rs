@@ -1,21 +1,11 @@
 //! Conformance tests for DISCONNECT, sent by the broker or by the client.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! In raw packets, a first byte of 0xe0 is DISCONNECT. `publish` encodes a raw PUBLISH from the
-//! version, flags, topic, packet ID, properties and payload. The flags `0b0010` mean QoS 1.
-//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
-//! filter and its options byte, whose lowest two bits are the QoS.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PINGREQ, RawConnect, join, packet, publish, subscribe};
-use crate::support::{Client, TestBroker, message};
+use super::raw_packets::{PINGREQ, RawConnect, join, packet, publish, simple_publish, subscribe};
+use crate::support::{TestBroker, clean_start_connect, message};
 
 conformance! {
     no_disconnect_before_connack: v5 ["3.14.0-1"];
@@ -28,18 +18,15 @@ conformance! {
 
 fn no_disconnect_before_connack() {
     let broker = TestBroker::start();
-    // Set the reserved flag.
-    let mut malformed = RawConnect::new(Version::V5, "id");
-    malformed.flags |= 1;
+    // Clean Start and the reserved flag.
+    let malformed = RawConnect::new(Version::V5, "id").flags(0b11);
     // Receive Maximum (0x21), twice.
     let duplicate_property = RawConnect::new(Version::V5, "id").property(&[0x21, 0, 1, 0x21, 0, 1]);
     let overlong_id = RawConnect::new(Version::V5, &"x".repeat(2_000));
-    let mut unknown_level = RawConnect::new(Version::V5, "id");
-    unknown_level.protocol_level = 6;
-    let mut client = broker.open_socket(Version::V3_1_1);
-    client.send_bytes(&unknown_level.encode());
+    let unknown_level = RawConnect::new(Version::V5, "id").level(6).encode();
     // Return code 1 is Unacceptable Protocol Version.
-    assert_eq!(client.expect_any_refusal(), Some(1));
+    let code = broker.expect_any_refusal(Version::V3_1_1, &unknown_level);
+    assert_eq!(code, Some(1));
     // The Authentication Method property (0x15), for the AUTH packet below.
     let auth_method = [0x15, 0, 4, b'n', b'o', b'n', b'e'];
     for bytes in [
@@ -55,90 +42,53 @@ fn no_disconnect_before_connack() {
         packet(0xf0, &join(&[&[0x18, 7], &auth_method])),
         vec![0xe0, 0],
     ] {
-        let mut client = broker.open_socket(Version::V5);
-        client.send_bytes(&bytes);
         // The broker may send a refusing CONNACK, but nothing else.
-        client.expect_any_refusal();
-    }
-}
-
-fn decode_disconnect(received: &crate::support::ReceivedPacket) -> Disconnect<'_> {
-    match received.packet() {
-        Packet::Disconnect(disconnect) => disconnect,
-        other => panic!("expected a DISCONNECT, got {other:?}"),
+        broker.expect_any_refusal(Version::V5, &bytes);
     }
 }
 
 /// Returns packets that are invalid on an established connection, each with the reason code of the
 /// DISCONNECT that it must cause.
 fn protocol_violations() -> Vec<(Vec<u8>, ReasonCode)> {
-    let v5 = Version::V5;
-    // `flags` holds the DUP, QoS and RETAIN bits. A packet ID is added if the QoS is above 0.
-    let publish = |flags, topic: &str, property_bytes: &[u8]| {
-        publish(
-            v5,
-            flags,
-            topic,
-            (flags & 6 != 0).then_some(1),
-            property_bytes,
-            b"x",
-        )
+    use ReasonCode::{
+        MalformedPacket, PacketTooLarge, ProtocolError, TopicAliasInvalid, TopicFilterInvalid,
+        TopicNameInvalid,
     };
-    let mut unknown_level = RawConnect::new(v5, "id");
-    unknown_level.protocol_level = 6;
+    let v5 = Version::V5;
+    let qos0 = |topic: &str, properties: &[u8]| publish(v5, 0, topic, None, properties, b"x");
+    let unknown_level = RawConnect::new(v5, "id").level(6);
     vec![
         // QoS 3.
-        (publish(6, "t", &[]), ReasonCode::MalformedPacket),
+        (simple_publish(v5, 0b0110, 1), MalformedPacket),
         // Session Expiry Interval is not a PUBLISH property.
-        (
-            publish(0, "t", &[0x11, 0, 0, 0, 1]),
-            ReasonCode::MalformedPacket,
-        ),
+        (qos0("t", &[0x11, 0, 0, 0, 1]), MalformedPacket),
         // An invalid Payload Format Indicator, then a repeated one.
-        (publish(0, "t", &[0x01, 2]), ReasonCode::ProtocolError),
-        (
-            publish(0, "t", &[0x01, 0, 0x01, 0]),
-            ReasonCode::ProtocolError,
-        ),
+        (qos0("t", &[0x01, 2]), ProtocolError),
+        (qos0("t", &[0x01, 0, 0x01, 0]), ProtocolError),
         // An empty topic without a Topic Alias, then a wildcard as the topic.
-        (publish(0, "", &[]), ReasonCode::ProtocolError),
-        (publish(0, "#", &[]), ReasonCode::TopicNameInvalid),
+        (qos0("", &[]), ProtocolError),
+        (qos0("#", &[]), TopicNameInvalid),
         // Topic Alias 0, then one above the maximum.
-        (
-            publish(0, "t", &[0x23, 0, 0]),
-            ReasonCode::TopicAliasInvalid,
-        ),
-        (
-            publish(0, "t", &[0x23, 0xff, 0xff]),
-            ReasonCode::TopicAliasInvalid,
-        ),
-        (
-            subscribe(v5, 1, &[], &[(b"a#", 0)]),
-            ReasonCode::TopicFilterInvalid,
-        ),
+        (qos0("t", &[0x23, 0, 0]), TopicAliasInvalid),
+        (qos0("t", &[0x23, 0xff, 0xff]), TopicAliasInvalid),
+        (subscribe(v5, 1, &[], &[(b"a#", 0)]), TopicFilterInvalid),
         // A SUBSCRIBE without filters, then a second CONNECT.
-        (subscribe(v5, 1, &[], &[]), ReasonCode::ProtocolError),
-        (
-            RawConnect::new(v5, "id").encode(),
-            ReasonCode::ProtocolError,
-        ),
+        (subscribe(v5, 1, &[], &[]), ProtocolError),
+        (RawConnect::new(v5, "id").encode(), ProtocolError),
         // A second CONNECT with an unknown level is a protocol error too, because Unsupported
         // Protocol Version is a CONNACK code and is not valid in a DISCONNECT.
-        (unknown_level.encode(), ReasonCode::ProtocolError),
+        (unknown_level.encode(), ProtocolError),
         // The header of a PUBLISH with the largest possible Remaining Length.
-        (
-            vec![0x30, 0xff, 0xff, 0xff, 0x7f],
-            ReasonCode::PacketTooLarge,
-        ),
+        (vec![0x30, 0xff, 0xff, 0xff, 0x7f], PacketTooLarge),
         // CONNACK, SUBACK, UNSUBACK and PINGRESP, which only a server may send.
-        (vec![0x20, 3, 0, 0, 0], ReasonCode::ProtocolError),
-        (vec![0x90, 4, 0, 1, 0, 0], ReasonCode::ProtocolError),
-        (vec![0xb0, 4, 0, 1, 0, 0], ReasonCode::ProtocolError),
-        (vec![0xd0, 0], ReasonCode::ProtocolError),
+        (vec![0x20, 3, 0, 0, 0], ProtocolError),
+        (vec![0x90, 4, 0, 1, 0, 0], ProtocolError),
+        (vec![0xb0, 4, 0, 1, 0, 0], ProtocolError),
+        (vec![0xd0, 0], ProtocolError),
         // Packet type 0, a PINGREQ with a body, and an AUTH outside an authentication exchange.
-        (vec![0x00, 0], ReasonCode::MalformedPacket),
-        (vec![0xc0, 1, 0], ReasonCode::MalformedPacket),
-        (vec![0xf0, 0], ReasonCode::ProtocolError),
+        (vec![0x00, 0], MalformedPacket),
+        (vec![0xc0, 1, 0], MalformedPacket),
+        (vec![0xf0, 0], ProtocolError),
     ]
 }
 
@@ -148,26 +98,17 @@ fn broker_disconnect_reports_cause() {
         let mut client = broker.client(Version::V5, "hostile");
         client.send_bytes(&bytes);
         let received = client.receive();
-        assert_eq!(decode_disconnect(&received).reason, reason, "{bytes:?}");
+        assert_eq!(received.as_disconnect().reason, reason, "{bytes:?}");
         client.expect_closed();
     }
     let mut taken_over = broker.client(Version::V5, "same");
     let _new_owner = broker.client(Version::V5, "same");
-    let received = taken_over.receive();
-    assert_eq!(
-        decode_disconnect(&received).reason,
-        ReasonCode::SessionTakenOver
-    );
+    taken_over.expect_disconnect(ReasonCode::SessionTakenOver);
     let mut client_at_shutdown = broker.client(Version::V5, "last");
     client_at_shutdown.expect_nothing_pending();
     // Dropping the broker shuts it down gracefully, and blocks until it has stopped.
     let shutdown = std::thread::spawn(move || drop(broker));
-    let received = client_at_shutdown.receive();
-    assert_eq!(
-        decode_disconnect(&received).reason,
-        ReasonCode::ServerShuttingDown
-    );
-    client_at_shutdown.expect_closed();
+    client_at_shutdown.expect_disconnect(ReasonCode::ServerShuttingDown);
     drop((client_at_shutdown, taken_over, _new_owner));
     shutdown.join().unwrap();
 }
@@ -192,13 +133,12 @@ fn broker_disconnect_has_no_session_expiry() {
     let broker = TestBroker::start();
     for expiry in [None, Some(60), Some(u32::MAX)] {
         for (bytes, _) in protocol_violations() {
-            // `true` sets Clean Start.
-            let mut connect = persistent_connect(Version::V5, "hostile", true);
+            let mut connect = clean_start_connect(Version::V5, "hostile");
             connect.session_expiry_s = expiry;
             let mut client = broker.connect(&connect);
             client.send_bytes(&bytes);
             let received = client.receive();
-            assert_eq!(decode_disconnect(&received).session_expiry_s, None);
+            assert_eq!(received.as_disconnect().session_expiry_s, None);
         }
     }
 }
@@ -208,8 +148,7 @@ fn broker_sends_nothing_after_disconnect() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
     for (bytes, reason) in protocol_violations() {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let mut client = broker.subscriber(Version::V5, "hostile", "t", QoS::AtLeastOnce);
         let own_publish = publish(Version::V5, 0b0010, "t", Some(1), &[], b"own");
         client.send_bytes(&join(&[&bytes, &PINGREQ, &own_publish]));
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
@@ -219,15 +158,14 @@ fn broker_sends_nothing_after_disconnect() {
             assert_eq!(received.as_publish().payload, b"x");
             received = client.receive();
         }
-        assert_eq!(decode_disconnect(&received).reason, reason);
+        assert_eq!(received.as_disconnect().reason, reason);
         client.expect_closed();
     }
 }
 
 fn packets_after_client_disconnect_are_ignored() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     // Valid DISCONNECTs: empty, normal, with will (0x04), and normal with empty properties.
     for disconnect_bytes in [
         &[0xe0, 0][..],
@@ -235,7 +173,7 @@ fn packets_after_client_disconnect_are_ignored() {
         &[0xe0, 1, 4],
         &[0xe0, 2, 0, 0],
     ] {
-        let mut client: Client = broker.client(Version::V5, "client");
+        let mut client = broker.client(Version::V5, "client");
         let late_publish = publish(Version::V5, 0b0010, "t", Some(1), &[], b"late");
         client.send_bytes(&join(&[disconnect_bytes, &late_publish, &PINGREQ]));
         client.expect_closed();

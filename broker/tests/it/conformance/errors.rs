@@ -1,28 +1,15 @@
 //! Conformance tests for error handling: a malformed packet or protocol error closes the offending
 //! connection and affects no other.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which tests use to delay
-//! or fail commits to the cluster state.
-//!
-//! `packet` encodes a raw packet from its first byte and body. `publish` encodes a raw PUBLISH from
-//! the version, flags, topic, packet ID, properties and payload. `subscribe` encodes a raw
-//! SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options byte,
-//! whose lowest two bits are the QoS. The last argument of `persistent_connect` is Clean Start.
-//!
-//! `expect_disconnect` expects the connection to close, in MQTT 5 after a DISCONNECT with the given
-//! reason. `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next
-//! packet.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PUBACK, RawConnect, acknowledgement, join, packet, publish, subscribe};
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use super::raw_packets::{
+    PUBACK, RawConnect, acknowledgement, join, packet, publish, simple_publish, subscribe,
+};
+use crate::support::{TestBroker, VERSIONS, clean_start_connect, message, persistent_connect};
 
 conformance! {
     malformed_packet_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
@@ -75,12 +62,7 @@ fn malformed_packet_closes_connection() {
             packets.push(packet(0xf0, &[]));
         }
         for bytes in packets {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&bytes);
-            match version.is_v5() {
-                true => client.expect_disconnect(ReasonCode::MalformedPacket),
-                false => client.expect_closed(),
-            }
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
     }
 }
@@ -99,9 +81,7 @@ fn server_only_packet_closes_connection() {
             packet(0xb0, &join(&[&[0, 1], property_bytes, reason_codes])),
             vec![0xd0, 0],
         ] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&bytes);
-            client.expect_disconnect(ReasonCode::ProtocolError);
+            broker.expect_violation(version, &bytes, ReasonCode::ProtocolError);
         }
     }
 }
@@ -113,15 +93,9 @@ fn oversized_packet_closes_connection() {
     });
     for version in VERSIONS {
         let mut client = broker.open_socket(version);
-        let connack = client.connect(&persistent_connect(version, "client", true));
-        let Packet::ConnAck(connack) = connack.packet() else {
-            panic!("{connack:?} instead of a CONNACK");
-        };
-        let advertised_size = connack
-            .capabilities
-            .maximum_packet_size
-            .map(std::num::NonZeroU32::get);
-        assert_eq!(advertised_size, version.is_v5().then_some(100));
+        let connack = client.connect(&clean_start_connect(version, "client"));
+        let advertised = connack.as_connack().capabilities.maximum_packet_size;
+        assert_eq!(advertised.map(u32::from), version.is_v5().then_some(100));
         client.subscribe_to("t", QoS::AtMostOnce);
         // Fixed header (2), topic (3) and, in MQTT 5, Property Length (1).
         let header_len = if version.is_v5() { 6 } else { 5 };
@@ -137,12 +111,10 @@ fn oversized_packet_closes_connection() {
 fn refused_connect_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let overlong_id = RawConnect::new(version, &"x".repeat(2_000));
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&overlong_id.encode());
+        let overlong_id = RawConnect::new(version, &"x".repeat(2_000)).encode();
         // Client Identifier not valid: 0x85 in MQTT 5, 2 in MQTT 3.
         let code = if version.is_v5() { 0x85 } else { 2 };
-        assert_eq!(client.expect_any_refusal(), Some(code));
+        assert_eq!(broker.expect_any_refusal(version, &overlong_id), Some(code));
     }
 }
 
@@ -150,23 +122,21 @@ fn refused_connect_closes_connection() {
 /// closes the connection so that the client retries.
 fn transient_error_closes_v3_connection() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("t", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("t");
     for version in [Version::V3_1, Version::V3_1_1] {
         // A retained PUBLISH at QoS 1, then at QoS 2. The retry adds the DUP flag, `0b1000`.
         for flags in [0b0011, 0b0101] {
-            let connect = persistent_connect(version, "client", false);
+            let connect = persistent_connect(version, "client");
             let mut client = broker.connect(&connect);
             broker.control_plane.set_unavailable(true);
-            let bytes = publish(version, flags, "t", Some(1), &[], b"x");
+            let bytes = simple_publish(version, flags, 1);
             client.send_bytes(&bytes);
             client.expect_closed();
             broker.control_plane.set_unavailable(false);
             // The retry succeeds once the cluster is reachable.
             let mut client = broker.connect(&connect);
-            client.send_bytes(&publish(version, flags | 0b1000, "t", Some(1), &[], b"x"));
             // The PUBACK or PUBREC for packet ID 1.
-            assert_eq!(client.receive().body, [0, 1]);
+            client.expect_reply_body(&simple_publish(version, flags | 0b1000, 1), &[0, 1]);
             // The first attempt was delivered. At QoS 1 the retry is delivered too; at QoS 2 it is
             // discarded as a duplicate.
             watcher.expect_message("t", b"x");
@@ -174,10 +144,8 @@ fn transient_error_closes_v3_connection() {
                 watcher.expect_message("t", b"x");
             }
             watcher.expect_nothing_pending();
-            // Discard the persistent session by connecting with a clean start.
-            broker.client(version, "client").disconnect();
-            let mut late_subscriber = broker.client(version, "late");
-            late_subscriber.subscribe_to("t", QoS::AtMostOnce);
+            broker.discard_session(version, "client");
+            let mut late_subscriber = broker.subscriber(version, "late", "t", QoS::AtMostOnce);
             late_subscriber.expect_message("t", b"x");
         }
     }
@@ -185,9 +153,7 @@ fn transient_error_closes_v3_connection() {
 
 fn malformed_packet_does_not_affect_other_clients() {
     let broker = TestBroker::start();
-    let mut others: Vec<Client> = VERSIONS
-        .map(|version| broker.client(version, &version.to_string()))
-        .into();
+    let mut others = VERSIONS.map(|version| broker.client(version, &version.to_string()));
     for version in VERSIONS {
         for bytes in malformed_packets(version) {
             let mut client = broker.client(version, "hostile");
@@ -204,14 +170,12 @@ fn malformed_packet_does_not_affect_other_clients() {
 fn session_survives_malformed_packet() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
         // A PINGREQ with a reserved flag set.
         client.send_bytes(&[0xc1, 0]);
         client.expect_disconnect(ReasonCode::MalformedPacket);
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"x"));
         broker.connect(&connect).expect_and_ack("t", b"x");
     }
 }

@@ -1,26 +1,13 @@
 //! Conformance tests for the packet type and flags in the fixed header, and for the MQTT 5 Property
 //! Length field.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! The high four bits of a packet's first byte are its type: 2 CONNACK, 3 PUBLISH, 4 PUBACK, 5
-//! PUBREC, 6 PUBREL, 7 PUBCOMP, 8 SUBSCRIBE, 9 SUBACK, a UNSUBSCRIBE, b UNSUBACK, c PINGREQ, e
-//! DISCONNECT and f AUTH. The low four bits are its flags.
-//!
-//! `packet` encodes a packet from its first byte and body, and `acknowledgement` from its first
-//! byte and packet ID. `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID,
-//! properties and payload. The flags `0b0010` mean QoS 1 and `0b0100` QoS 2. `subscribe` encodes a
-//! raw SUBSCRIBE from the version, packet ID, properties, and pairs of a filter and its options
-//! byte, whose lowest two bits are the QoS.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{
-    PINGREQ, PINGRESP, PUBREC, PUBREL, RawConnect, acknowledgement, join, packet, publish,
-    subscribe, unsubscribe,
+    PINGREQ, PINGRESP, PUBACK, PUBCOMP, PUBREC, PUBREL, RawConnect, SUBACK, UNSUBACK,
+    acknowledgement, packet, publish, simple_publish, subscribe, unsubscribe,
 };
 use crate::support::{TestBroker, VERSIONS, message};
 
@@ -55,21 +42,18 @@ fn expect_wrong_flags_refused(valid_packet: &[u8], v3_1_allows_dup: bool, versio
             if checked_flags == valid_packet[0] & 0x0f {
                 continue;
             }
-            let mut client = broker.client(*version, "hostile");
             let mut bytes = valid_packet.to_vec();
             bytes[0] = valid_packet[0] & 0xf0 | flags;
-            client.send_bytes(&bytes);
-            client.expect_disconnect(MALFORMED);
+            broker.expect_violation(*version, &bytes, MALFORMED);
         }
     }
 }
 
 fn reserved_flags_close_connection() {
-    // PUBACK, PUBREC, PUBCOMP and PINGREQ.
     for valid_packet in [
-        acknowledgement(0x40, 1),
-        acknowledgement(0x50, 1),
-        acknowledgement(0x70, 1),
+        acknowledgement(PUBACK, 1),
+        acknowledgement(PUBREC, 1),
+        acknowledgement(PUBCOMP, 1),
         PINGREQ.to_vec(),
     ] {
         expect_wrong_flags_refused(&valid_packet, false, &VERSIONS);
@@ -82,9 +66,7 @@ fn connect_with_reserved_flags_is_refused() {
         for flags in 1..16 {
             let mut connect = RawConnect::new(version, "hostile");
             connect.first_byte |= flags;
-            let mut client = broker.open_socket(version);
-            client.send_bytes(&connect.encode());
-            client.expect_refused_as_malformed();
+            broker.expect_malformed_connect(version, &connect.encode());
         }
     }
 }
@@ -98,13 +80,7 @@ fn reserved_packet_types_close_connection() {
             first_bytes.push(0xf0);
         }
         for first_byte in first_bytes {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&[first_byte, 0]);
-            if version.is_v5() {
-                client.expect_disconnect(MALFORMED);
-            } else {
-                client.expect_closed();
-            }
+            broker.expect_violation(version, &[first_byte, 0], MALFORMED);
         }
     }
 }
@@ -131,16 +107,9 @@ fn wrong_disconnect_flags_close_connection_and_publish_will() {
     expect_wrong_flags_refused(&[0xe0, 0], false, &VERSIONS);
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut watcher = broker.client(Version::V5, "watcher");
-        watcher.subscribe_to("will", QoS::AtMostOnce);
-        // The Will and Clean Start flags.
-        let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
-        let connect = connect.will_properties(&[]);
-        // The will topic and payload, each with its length.
-        let connect = connect.payload_field(&join(&[&[0, 4], b"will", &[0, 3], b"bye"]));
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&connect.encode());
-        assert_eq!(client.receive().first_byte, 0x20);
+        let mut watcher = broker.watcher("will");
+        let connect = RawConnect::new(version, "hostile").will("will", &[]);
+        let mut client = broker.expect_accepted(version, &connect.encode());
         client.send_bytes(&[0xe1, 0]);
         client.expect_disconnect(MALFORMED);
         watcher.expect_message("will", b"bye");
@@ -158,33 +127,26 @@ fn wrong_auth_flags_close_connection() {
 fn broker_sets_no_reserved_flags() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&RawConnect::new(version, "client").encode());
-        assert_eq!(client.receive().first_byte, 0x20);
-        client.send_bytes(&subscribe(version, 1, &[], &[(b"t", 2)]));
-        assert_eq!(client.receive().first_byte, 0x90);
-        client.send_bytes(&unsubscribe(version, 2, &[b"other"]));
-        assert_eq!(client.receive().first_byte, 0xb0);
+        let mut client =
+            broker.expect_accepted(version, &RawConnect::new(version, "client").encode());
+        client.expect_reply_type(&subscribe(version, 1, &[], &[(b"t", 2)]), SUBACK);
+        client.expect_reply_type(&unsubscribe(version, 2, &[b"other"]), UNSUBACK);
         client.send_bytes(&PINGREQ);
-        let pingresp = client.receive();
-        assert_eq!((pingresp.first_byte, pingresp.body.len()), (PINGRESP[0], 0));
+        client.expect_packet(PINGRESP[0], &[]);
         // The client publishes to itself at QoS 2, so it sees both sides of the handshake.
-        client.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
+        client.send_bytes(&simple_publish(version, 0b0100, 9));
         let mut first_bytes = [client.receive().first_byte, client.receive().first_byte];
         first_bytes.sort_unstable();
         assert_eq!(first_bytes, [0x34, 0x50]);
-        client.send_bytes(&acknowledgement(PUBREL, 9));
-        assert_eq!(client.receive().first_byte, 0x70);
+        client.expect_reply_type(&acknowledgement(PUBREL, 9), PUBCOMP);
         // The broker's own PUBLISH (0x34) was its first on this connection, so it has packet ID 1.
-        client.send_bytes(&acknowledgement(PUBREC, 1));
-        assert_eq!(client.receive().first_byte, 0x62);
+        client.expect_reply_type(&acknowledgement(PUBREC, 1), PUBREL);
         let mut other = broker.client(version, "other");
         other.send_bytes(&publish(version, 0b0010, "none", Some(3), &[], b"x"));
-        assert_eq!(other.receive().first_byte, 0x40);
+        assert_eq!(other.receive().first_byte, PUBACK);
         if version.is_v5() {
             // Provoke a DISCONNECT with a PINGREQ that has a reserved flag set.
-            other.send_bytes(&[0xc1, 0]);
-            assert_eq!(other.receive().first_byte, 0xe0);
+            other.expect_reply_type(&[0xc1, 0], 0xe0);
         }
     }
 }
@@ -199,16 +161,13 @@ fn empty_properties_are_sent_as_zero_length() {
     assert_eq!(client.receive().body, [1, 2, 0, 1]);
     client.send_bytes(&publish(version, 0, "t", None, &[], b"x"));
     assert_eq!(client.receive().body, [0, 1, b't', 0, b'x']);
-    client.send_bytes(&unsubscribe(version, 0x0304, &[b"t"]));
-    assert_eq!(client.receive().body, [3, 4, 0, 0]);
+    client.expect_reply_body(&unsubscribe(version, 0x0304, &[b"t"]), &[3, 4, 0, 0]);
     client.publish(&message("t", QoS::AtMostOnce, b""));
     client.expect_nothing_pending();
     // A refusing CONNACK has a Property Length too.
-    let mut refused = broker.open_socket(version);
-    let mut connect = RawConnect::new(version, "client");
     // An authentication method that the broker does not support.
-    connect.properties = vec![0x15, 0, 1, b'?'];
-    refused.send_bytes(&connect.encode());
+    let connect = RawConnect::new(version, "client").property(&[0x15, 0, 1, b'?']);
+    let mut refused = broker.open_and_send(version, &connect.encode());
     // 0x8c is Bad authentication method.
     assert_eq!(refused.receive().body, [0, 0x8c, 0]);
 }
@@ -224,9 +183,7 @@ fn missing_property_length_is_malformed() {
         packet(0x30, &[0, 1, b't', 3, 1]),
         packet(0x82, &[0, 1, 9, 0, 1, b't', 0]),
     ] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&bytes);
-        client.expect_disconnect(MALFORMED);
+        broker.expect_violation(Version::V5, &bytes, MALFORMED);
     }
     let mut connect = RawConnect::new(Version::V5, "");
     connect.payload = Vec::new();
@@ -234,7 +191,5 @@ fn missing_property_length_is_malformed() {
     // Remove the Property Length, which is the last byte of this CONNECT.
     bytes.pop();
     bytes[1] -= 1;
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&bytes);
-    client.expect_any_refusal();
+    broker.expect_any_refusal(Version::V5, &bytes);
 }

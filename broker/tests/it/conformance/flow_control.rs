@@ -1,29 +1,22 @@
 //! Conformance tests for MQTT 5 flow control: Receive Maximum limits the QoS 1 and 2 messages in
 //! flight in each direction. Here the *window* is the client's limit on the broker, with one *slot*
 //! per message, and the *quota* is the broker's limit on the client.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
-//! tests use to delay commits to the cluster state.
-//!
-//! The raw `publish` takes the version, the flags (bit 0 is RETAIN and bits 1 and 2 are the QoS),
-//! topic, packet ID, properties and payload. `expect_nothing_pending` checks with a ping that the
-//! broker has sent no further packet.
 
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
 use super::raw_packets::{
-    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish, subscribe,
-    unsubscribe,
+    PUBACK, PUBCOMP, PUBREC, PUBREL, SUBACK, UNSUBACK, ack_with_reason, acknowledgement,
+    invalid_utf8_publish, publish, simple_publish, subscribe, unsubscribe,
 };
-use crate::support::{Client, TestBroker, message, to_packet_id};
+use crate::support::{
+    Client, TestBroker, clean_start_connect, message, numbered_message, persistent_connect,
+};
 
 conformance! {
     broker_respects_client_receive_maximum: v5 ["3.3.4-9", "4.9.0-1", "4.9.0-2"];
@@ -41,11 +34,9 @@ conformance! {
 
 /// Connects a subscriber with the given Receive Maximum and publishes 40 numbered messages to it.
 fn subscriber_with_backlog(broker: &TestBroker, receive_maximum: u16, qos: QoS) -> Client {
-    // `true` sets Clean Start, which discards the session of any earlier call.
-    let mut connect = persistent_connect(Version::V5, "client", true);
+    let mut connect = clean_start_connect(Version::V5, "client");
     connect.receive_maximum = NonZeroU16::new(receive_maximum);
-    let mut client = broker.connect(&connect);
-    client.subscribe_to("t", QoS::ExactlyOnce);
+    let client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     for sequence in 0..40 {
         publisher.publish(&message("t", qos, &[sequence]));
@@ -55,8 +46,12 @@ fn subscriber_with_backlog(broker: &TestBroker, receive_maximum: u16, qos: QoS) 
 
 /// Expects the message numbered `sequence` and returns its packet ID without acknowledging it.
 fn receive_packet_id(client: &mut Client, sequence: u8) -> u16 {
-    let received = client.expect_message("t", &[sequence]);
-    received.as_publish().packet_id.unwrap().get()
+    client.expect_message("t", &[sequence]).publish_id()
+}
+
+/// Expects the first `count` messages and returns their packet IDs.
+fn receive_packet_ids(client: &mut Client, count: u8) -> Vec<u16> {
+    (0..count).map(|n| receive_packet_id(client, n)).collect()
 }
 
 fn broker_respects_client_receive_maximum() {
@@ -64,9 +59,7 @@ fn broker_respects_client_receive_maximum() {
     for maximum in [1, 2, 7, 20] {
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             let mut client = subscriber_with_backlog(&broker, maximum, qos);
-            for sequence in 0..maximum {
-                receive_packet_id(&mut client, sequence as u8);
-            }
+            receive_packet_ids(&mut client, maximum as u8);
             client.expect_nothing_pending();
         }
     }
@@ -75,9 +68,7 @@ fn broker_respects_client_receive_maximum() {
 fn puback_frees_one_slot() {
     let broker = TestBroker::start();
     let mut client = subscriber_with_backlog(&broker, 3, QoS::AtLeastOnce);
-    let mut in_flight: Vec<u16> = (0..3)
-        .map(|sequence| receive_packet_id(&mut client, sequence))
-        .collect();
+    let mut in_flight = receive_packet_ids(&mut client, 3);
     for sequence in 3..40 {
         client.expect_nothing_pending();
         // Acknowledge out of order.
@@ -95,13 +86,10 @@ fn puback_frees_one_slot() {
 fn pubrec_does_not_free_slot() {
     let broker = TestBroker::start();
     let mut client = subscriber_with_backlog(&broker, 2, QoS::ExactlyOnce);
-    let mut in_flight: Vec<u16> = (0..2)
-        .map(|sequence| receive_packet_id(&mut client, sequence))
-        .collect();
+    let mut in_flight = receive_packet_ids(&mut client, 2);
     for sequence in 2..20 {
         let id = in_flight.remove(0);
-        client.send_bytes(&acknowledgement(PUBREC, id));
-        assert_eq!(client.receive().first_byte, PUBREL);
+        client.expect_reply_type(&acknowledgement(PUBREC, id), PUBREL);
         client.expect_nothing_pending();
         client.send_bytes(&acknowledgement(PUBCOMP, id));
         in_flight.push(receive_packet_id(&mut client, sequence));
@@ -129,30 +117,25 @@ fn other_packets_flow_while_window_is_full() {
     let id = receive_packet_id(&mut client, 0);
     client.expect_nothing_pending();
     client.subscribe_to("other", QoS::AtMostOnce);
-    assert_eq!(
-        client.unsubscribe(&["never"]),
-        [ReasonCode::NoSubscriptionExisted]
-    );
+    let codes = client.unsubscribe(&["never"]);
+    assert_eq!(codes, [ReasonCode::NoSubscriptionExisted]);
     client.publish(&message("nobody", QoS::AtLeastOnce, b"x"));
     client.publish(&message("nobody", QoS::ExactlyOnce, b"x"));
     let mut publisher = broker.client(Version::V5, "publisher");
     // The subscription to "other" downgrades this message to QoS 0.
     publisher.publish(&message("other", QoS::ExactlyOnce, b"qos 0"));
     client.expect_message("other", b"qos 0");
-    client.send_bytes(&acknowledgement(PUBREC, id));
-    assert_eq!(client.receive().first_byte, PUBREL);
+    client.expect_reply_type(&acknowledgement(PUBREC, id), PUBREL);
     client.expect_nothing_pending();
 }
 
 fn resent_messages_count_against_window() {
     let broker = TestBroker::start();
     let mut client = subscriber_with_backlog(&broker, 5, QoS::AtLeastOnce);
-    let ids: Vec<u16> = (0..5)
-        .map(|sequence| receive_packet_id(&mut client, sequence))
-        .collect();
+    let ids = receive_packet_ids(&mut client, 5);
     client.close_without_disconnect();
     // Reconnect with a Receive Maximum below the number of messages in flight.
-    let mut connect = persistent_connect(Version::V5, "client", false);
+    let mut connect = persistent_connect(Version::V5, "client");
     connect.receive_maximum = NonZeroU16::new(2);
     let mut client = broker.connect(&connect);
     for sequence in 0..5 {
@@ -175,36 +158,24 @@ fn start_broker_with_receive_maximum(receive_maximum: u16) -> TestBroker {
     })
 }
 
-fn connect_and_read_receive_maximum(client: &mut Client) -> Option<u16> {
-    let connack = client.connect(&Connect::new(Version::V5, "client"));
-    match connack.packet() {
-        Packet::ConnAck(connack) => connack.capabilities.receive_maximum.map(NonZeroU16::get),
-        other => panic!("expected a CONNACK, got {other:?}"),
-    }
-}
-
 fn qos2_publish(id: u16) -> Vec<u8> {
     publish(Version::V5, 0b0100, "nobody", Some(id), &[], b"x")
 }
 
 fn exceeding_receive_maximum_closes_connection() {
     let broker = start_broker_with_receive_maximum(3);
-    let mut client = broker.open_socket(Version::V5);
-    assert_eq!(connect_and_read_receive_maximum(&mut client), Some(3));
-    for id in 1..=3 {
-        client.send_bytes(&qos2_publish(id));
-        assert_eq!(client.receive().first_byte, PUBREC);
+    // A QoS 1 publish exceeds the same quota as a QoS 2 one.
+    for excess in [qos2_publish(4), simple_publish(Version::V5, 0b0010, 4)] {
+        let connect = Connect::new(Version::V5, "client");
+        let (mut client, connack) = broker.connect_with_connack(&connect);
+        let advertised = connack.as_connack().capabilities.receive_maximum;
+        assert_eq!(advertised, NonZeroU16::new(3));
+        for id in 1..=3 {
+            client.expect_reply_type(&qos2_publish(id), PUBREC);
+        }
+        client.send_bytes(&excess);
+        client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
     }
-    client.send_bytes(&qos2_publish(4));
-    client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
-    // A QoS 1 publish exceeds the same quota.
-    let mut client = broker.client(Version::V5, "client");
-    for id in 1..=3 {
-        client.send_bytes(&qos2_publish(id));
-        assert_eq!(client.receive().first_byte, PUBREC);
-    }
-    client.send_bytes(&publish(Version::V5, 0b0010, "t", Some(4), &[], b"x"));
-    client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
 }
 
 /// Retained messages are acknowledged only after the cluster commits them, so delaying commits
@@ -212,7 +183,7 @@ fn exceeding_receive_maximum_closes_connection() {
 fn unacked_qos1_publishes_count_against_quota() {
     let broker = start_broker_with_receive_maximum(3);
     // The flags are QoS 1 and RETAIN.
-    let retained_publish = |id| publish(Version::V5, 0b0011, "t", Some(id), &[], b"x");
+    let retained_publish = |id| simple_publish(Version::V5, 0b0011, id);
     let mut compliant = broker.client(Version::V5, "compliant");
     let mut violator = broker.client(Version::V5, "violator");
     broker.control_plane.pause_commits();
@@ -226,11 +197,7 @@ fn unacked_qos1_publishes_count_against_quota() {
     violator.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
     broker.control_plane.resume_commits();
     for id in 1..=3 {
-        let puback = compliant.receive();
-        assert_eq!(
-            (puback.first_byte, &puback.body[..2]),
-            (PUBACK, &[0, id][..])
-        );
+        compliant.expect_puback(id);
     }
     // The PUBACKs restored the full quota.
     broker.control_plane.pause_commits();
@@ -248,27 +215,18 @@ fn acks_restore_client_quota() {
     let mut client = broker.client(Version::V5, "client");
     // The client never sends PUBREL for this message, so it holds one of the two units of quota
     // throughout.
-    client.send_bytes(&qos2_publish(1));
-    assert_eq!(client.receive().first_byte, PUBREC);
+    client.expect_reply_type(&qos2_publish(1), PUBREC);
     for _ in 0..10 {
         // A PUBACK, a PUBCOMP and a PUBREC with an error code each restore the quota.
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
-            let mut publish = message("nobody", qos, b"x");
-            publish.packet_id = Some(to_packet_id(2));
-            client.publish(&publish);
+            client.publish(&numbered_message(2, "nobody", qos, b"x"));
         }
-        // A QoS 2 payload that is wrongly declared as UTF-8 gets Payload Format Invalid (0x99).
-        let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(2), &[0x01, 1], b"\xff");
-        client.send_bytes(&invalid_utf8);
-        assert_eq!(client.receive().body, [0, 2, 0x99]);
+        client.expect_reply_body(&invalid_utf8_publish(0b0100, 2), &[0, 2, 0x99]);
     }
     // Resending a message that still awaits its PUBREL uses no additional quota.
-    client.send_bytes(&qos2_publish(1));
-    assert_eq!(client.receive().first_byte, PUBREC);
-    client.send_bytes(&qos2_publish(2));
-    assert_eq!(client.receive().first_byte, PUBREC);
-    client.send_bytes(&qos2_publish(1));
-    assert_eq!(client.receive().first_byte, PUBREC);
+    client.expect_reply_type(&qos2_publish(1), PUBREC);
+    client.expect_reply_type(&qos2_publish(2), PUBREC);
+    client.expect_reply_type(&qos2_publish(1), PUBREC);
     client.send_bytes(&qos2_publish(3));
     client.expect_disconnect(ReasonCode::ReceiveMaximumExceeded);
 }
@@ -276,20 +234,15 @@ fn acks_restore_client_quota() {
 fn client_without_quota_may_send_other_packets() {
     let broker = start_broker_with_receive_maximum(1);
     let mut client = broker.client(Version::V5, "client");
-    client.send_bytes(&qos2_publish(1));
-    assert_eq!(client.receive().first_byte, PUBREC);
+    client.expect_reply_type(&qos2_publish(1), PUBREC);
     client.expect_nothing_pending();
-    // Subscribe at QoS 0 with packet ID 2. 0x90 is a SUBACK and 0xb0 an UNSUBACK.
-    client.send_bytes(&subscribe(Version::V5, 2, &[], &[(b"own", 0)]));
-    assert_eq!(client.receive().first_byte, 0x90);
+    client.expect_reply_type(&subscribe(Version::V5, 2, &[], &[(b"own", 0)]), SUBACK);
     for _ in 0..3 {
         client.send_bytes(&publish(Version::V5, 0, "own", None, &[], b"x"));
         client.expect_message("own", b"x");
     }
-    client.send_bytes(&unsubscribe(Version::V5, 3, &[b"own"]));
-    assert_eq!(client.receive().first_byte, 0xb0);
-    client.send_bytes(&acknowledgement(PUBREL, 1));
-    assert_eq!(client.receive().first_byte, PUBCOMP);
+    client.expect_reply_type(&unsubscribe(Version::V5, 3, &[b"own"]), UNSUBACK);
+    client.expect_reply_type(&acknowledgement(PUBREL, 1), PUBCOMP);
     client.disconnect();
 }
 

@@ -1,21 +1,17 @@
 //! Conformance tests for keep-alive: the broker disconnects a client that sends nothing for 1.5
 //! times the keep-alive interval.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). `expect_nothing_pending` checks with a PINGREQ that the client is
-//! still connected and has no other packet to receive.
 
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Connect, LastWill, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{PUBACK, PUBREL, acknowledgement, publish};
-use crate::support::{ReceivedPacket, TEST_TIMEOUT, TestBroker, VERSIONS, message};
+use super::raw_packets::{PUBACK, PUBCOMP, PUBREL, acknowledgement, publish};
+use crate::support::{ReceivedPacket, TEST_TIMEOUT, TestBroker, VERSIONS, last_will, message};
 
 conformance! {
     idle_client_is_disconnected_after_keep_alive:
@@ -35,10 +31,7 @@ fn connect_with_keep_alive(version: Version, id: &str) -> Connect<'_> {
 }
 
 fn server_keep_alive(connack: &ReceivedPacket) -> Option<u16> {
-    match connack.packet() {
-        Packet::ConnAck(connack) => connack.capabilities.server_keep_alive_s,
-        other => panic!("expected a CONNACK, got {other:?}"),
-    }
+    connack.as_connack().capabilities.server_keep_alive_s
 }
 
 /// Asserts that 1.5 keep-alive intervals have passed, allowing for clock rounding. The session
@@ -58,17 +51,10 @@ fn idle_client_is_disconnected_after_keep_alive() {
         for (version, id) in VERSIONS.into_iter().zip(["a", "b", "c"]) {
             let broker = &broker;
             scope.spawn(move || {
-                let mut watcher = broker.client(Version::V5, &format!("watcher {id}"));
-                watcher.subscribe_to(id, QoS::AtMostOnce);
+                let mut watcher =
+                    broker.subscriber(Version::V5, &format!("watcher {id}"), id, QoS::AtMostOnce);
                 let mut connect = connect_with_keep_alive(version, id);
-                connect.will = Some(LastWill {
-                    topic: id,
-                    payload: b"silent",
-                    qos: QoS::AtMostOnce,
-                    retain: false,
-                    delay_s: 0,
-                    properties: Default::default(),
-                });
+                connect.will = Some(last_will(id, QoS::AtMostOnce, b"silent"));
                 let mut idle_client = broker.open_socket(version);
                 let since = Instant::now();
                 assert_eq!(server_keep_alive(&idle_client.connect(&connect)), None);
@@ -94,20 +80,13 @@ fn deliveries_do_not_extend_keep_alive() {
     scope(|scope| {
         let reader = scope.spawn(|| {
             for (client, since) in &mut idle_clients {
-                let mut first_bytes = Vec::new();
-                while let Some(packet) = client.try_receive() {
-                    first_bytes.push(packet.first_byte);
-                }
+                let packets = std::iter::from_fn(|| client.try_receive());
+                let first_bytes: Vec<u8> = packets.map(|packet| packet.first_byte).collect();
                 // Only PUBLISH packets (0x30) arrive, followed in MQTT 5 by a DISCONNECT (0xe0).
                 let expected_disconnect = client.version.is_v5().then_some(0xe0);
-                assert!(
-                    first_bytes.contains(&0x30),
-                    "no PUBLISH among {first_bytes:?}"
-                );
-                assert_eq!(
-                    first_bytes.iter().find(|first_byte| **first_byte != 0x30),
-                    expected_disconnect.as_ref()
-                );
+                assert!(first_bytes.contains(&0x30), "{first_bytes:?}");
+                let other = first_bytes.into_iter().find(|byte| *byte != 0x30);
+                assert_eq!(other, expected_disconnect);
                 assert_keep_alive_elapsed(*since);
             }
         });
@@ -146,7 +125,7 @@ fn any_client_packet_extends_keep_alive() {
                     client.send_bytes(&bytes);
                 }
                 // The PUBCOMP for the PUBREL; the other two packets get no response.
-                assert_eq!(client.receive().first_byte, 0x70);
+                assert_eq!(client.receive().first_byte, PUBCOMP);
                 sleep(send_interval);
                 client.expect_nothing_pending();
             });

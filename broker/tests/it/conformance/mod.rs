@@ -2,7 +2,8 @@
 //! real sockets.
 //!
 //! Each test module covers one packet type or section of the standards and registers its tests with
-//! the `conformance!` macro. Three modules support them:
+//! the `conformance!` macro, in which `v5` is MQTT 5.0 and `v3` is MQTT 3.1.1. Three modules
+//! support them:
 //!
 //! - `registry` defines that macro, which maps tests to statements.
 //! - `raw_packets` builds valid and malformed packets without the codec under test.

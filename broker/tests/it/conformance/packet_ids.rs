@@ -1,24 +1,18 @@
 //! Conformance tests for packet identifiers: their allocation and reuse, and matching responses to
 //! requests.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The raw `publish` encoder takes the fixed header flags after the
-//! version: `0b0010` is QoS 1 and `0b0100` is QoS 2.
-//!
-//! `expect_disconnect` expects the connection to close, in MQTT 5 after a DISCONNECT with the given
-//! reason. `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next
-//! packet.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
+use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{
-    PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, join, publish, subscribe, unsubscribe,
+    PUBACK, PUBCOMP, PUBREC, PUBREL, UNSUBACK, acknowledgement, join, publish, simple_publish,
+    subscribe, unsubscribe,
 };
 use crate::support::{TestBroker, VERSIONS, message};
 
@@ -42,23 +36,19 @@ const SAMPLE_IDS: [u16; 4] = [1, 0x00ff, 0x1234, 0xffff];
 fn qos0_publish_has_no_packet_id() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         // At QoS 0 the bytes after the topic are payload, not a packet ID.
         client.send_bytes(&publish(version, 0, "t", None, &[], &[0, 5]));
-        let received = client.receive();
         // The length-prefixed topic, a property length of 0 in MQTT 5, then the payload.
         let expected: &[u8] = match version.is_v5() {
             true => &[0, 1, b't', 0, 0, 5],
             false => &[0, 1, b't', 0, 5],
         };
-        assert_eq!((received.first_byte, &received.body[..]), (0x30, expected));
+        client.expect_packet(0x30, expected);
         // A message downgraded to QoS 0 by the subscription has no packet ID either.
         client.subscribe_to("t", QoS::AtMostOnce);
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::ExactlyOnce, &[0, 5]));
-        let received = client.receive();
-        assert_eq!((received.first_byte, &received.body[..]), (0x30, expected));
+        broker.publish(version, &message("t", QoS::ExactlyOnce, &[0, 5]));
+        client.expect_packet(0x30, expected);
     }
 }
 
@@ -66,16 +56,14 @@ fn packet_id_zero_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for bytes in [
-            publish(version, 0b0010, "t", Some(0), &[], b"x"),
-            publish(version, 0b0100, "t", Some(0), &[], b"x"),
+            simple_publish(version, 0b0010, 0),
+            simple_publish(version, 0b0100, 0),
             subscribe(version, 0, &[], &[(b"t", 0)]),
             unsubscribe(version, 0, &[b"t"]),
             acknowledgement(PUBACK, 0),
             acknowledgement(PUBREL, 0),
         ] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&bytes);
-            client.expect_disconnect(ReasonCode::MalformedPacket);
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
     }
 }
@@ -83,8 +71,7 @@ fn packet_id_zero_closes_connection() {
 fn broker_assigns_unused_packet_ids() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut subscriber = broker.client(version, "subscriber");
-        subscriber.subscribe_to("t", QoS::ExactlyOnce);
+        let mut subscriber = broker.subscriber(version, "subscriber", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for number in 0..20 {
             let qos = [QoS::AtLeastOnce, QoS::ExactlyOnce][number % 2];
@@ -93,16 +80,9 @@ fn broker_assigns_unused_packet_ids() {
         let mut ids = BTreeSet::new();
         for number in 0..20 {
             let received = subscriber.expect_message("t", &[number]);
-            let packet_id = received.as_publish().packet_id.unwrap().get();
-            assert!(
-                packet_id > 0 && ids.insert(packet_id),
-                "packet ID {packet_id} is zero or already in use"
-            );
-            assert_eq!(
-                received.first_byte & 0b1000,
-                0,
-                "DUP is set on a first delivery"
-            );
+            let packet_id = received.publish_id();
+            assert!(packet_id > 0 && ids.insert(packet_id), "{packet_id}");
+            assert!(!received.as_publish().duplicate);
         }
     }
 }
@@ -121,16 +101,14 @@ fn ids_in_use_are_skipped_on_wraparound() {
     };
     let broker = TestBroker::with_limits(limits);
     for version in [Version::V3_1_1, Version::V5] {
-        let mut subscriber = broker.client(version, "subscriber");
-        subscriber.subscribe_to("t", QoS::ExactlyOnce);
+        let mut subscriber = broker.subscriber(version, "subscriber", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(Version::V3_1_1, "publisher");
         let in_use = [QoS::AtLeastOnce, QoS::ExactlyOnce].map(|qos| {
             publisher.publish(&message("t", qos, b"held"));
-            let received = subscriber.expect_message("t", b"held");
-            received.as_publish().packet_id.unwrap().get()
+            subscriber.expect_message("t", b"held").publish_id()
         });
         subscriber.send_bytes(&acknowledgement(PUBREC, in_use[1]));
-        assert_eq!(receive_response_id(&mut subscriber, PUBREL), in_use[1]);
+        subscriber.expect_response(PUBREL, in_use[1]);
         let mut previous_id = 0;
         let mut wraparounds = 0;
         for batch in 0..MAX_SEQUENTIAL_ID / BATCH_SIZE + 1 {
@@ -138,8 +116,7 @@ fn ids_in_use_are_skipped_on_wraparound() {
             publisher.send_bytes(&publish_bytes.repeat(BATCH_SIZE as usize));
             let mut pubacks = Vec::new();
             for index in 0..BATCH_SIZE {
-                let received = subscriber.receive();
-                let packet_id = received.as_publish().packet_id.unwrap().get();
+                let packet_id = subscriber.receive().publish_id();
                 let is_free = !in_use.contains(&packet_id);
                 assert!(
                     is_free,
@@ -166,24 +143,12 @@ fn acks_echo_publish_packet_id() {
         let mut client = broker.client(version, "client");
         for id in SAMPLE_IDS {
             let id_bytes = id.to_be_bytes();
-            client.send_bytes(&publish(version, 0b0010, "t", Some(id), &[], b"x"));
-            let puback = client.receive();
-            assert_eq!(
-                (puback.first_byte, puback.body),
-                (PUBACK, join(&[&id_bytes, no_subscribers_code]))
-            );
-            client.send_bytes(&publish(version, 0b0100, "t", Some(id), &[], b"x"));
-            let pubrec = client.receive();
-            assert_eq!(
-                (pubrec.first_byte, pubrec.body),
-                (PUBREC, join(&[&id_bytes, no_subscribers_code]))
-            );
+            for (flags, first_byte) in [(0b0010, PUBACK), (0b0100, PUBREC)] {
+                client.send_bytes(&simple_publish(version, flags, id));
+                client.expect_packet(first_byte, &join(&[&id_bytes, no_subscribers_code]));
+            }
             client.send_bytes(&acknowledgement(PUBREL, id));
-            let pubcomp = client.receive();
-            assert_eq!(
-                (pubcomp.first_byte, &pubcomp.body[..]),
-                (PUBCOMP, &id_bytes[..])
-            );
+            client.expect_packet(PUBCOMP, &id_bytes);
         }
     }
 }
@@ -191,26 +156,16 @@ fn acks_echo_publish_packet_id() {
 fn broker_pubrel_echoes_packet_id() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut subscriber = broker.client(version, "subscriber");
-        subscriber.subscribe_to("t", QoS::ExactlyOnce);
+        let mut subscriber = broker.subscriber(version, "subscriber", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for number in 0..3 {
             publisher.publish(&message("t", QoS::ExactlyOnce, &[number]));
         }
-        let ids: Vec<u16> = (0..3)
-            .map(|number| {
-                let received = subscriber.expect_message("t", &[number]);
-                received.as_publish().packet_id.unwrap().get()
-            })
-            .collect();
+        let ids = [0, 1, 2].map(|number| subscriber.expect_message("t", &[number]).publish_id());
         // Acknowledge out of order, so that only the packet ID identifies each PUBREL.
         for id in [ids[1], ids[2], ids[0]] {
             subscriber.send_bytes(&acknowledgement(PUBREC, id));
-            let pubrel = subscriber.receive();
-            assert_eq!(
-                (pubrel.first_byte, &pubrel.body[..]),
-                (PUBREL, &id.to_be_bytes()[..])
-            );
+            subscriber.expect_packet(PUBREL, &id.to_be_bytes());
             subscriber.send_bytes(&acknowledgement(PUBCOMP, id));
         }
         subscriber.expect_nothing_pending();
@@ -221,27 +176,22 @@ fn suback_and_unsuback_echo_packet_id() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
-        // Pipeline all requests, so that only the packet ID identifies each SUBACK (0x90).
+        // Pipeline all requests, so that only the packet ID identifies each SUBACK.
         for id in SAMPLE_IDS {
             client.send_bytes(&subscribe(version, id, &[], &[(b"t", 0)]));
         }
-        let mut suback_ids: Vec<_> = SAMPLE_IDS
-            .map(|_| receive_response_id(&mut client, 0x90))
-            .into();
+        let mut suback_ids = SAMPLE_IDS.map(|_| match client.receive().packet() {
+            Packet::SubAck(suback) => suback.packet_id.get(),
+            other => panic!("expected a SUBACK, got {other:?}"),
+        });
         suback_ids.sort_unstable();
         assert_eq!(suback_ids, SAMPLE_IDS);
         for id in SAMPLE_IDS {
-            // Only the first UNSUBSCRIBE matches a subscription, but each gets an UNSUBACK (0xb0).
+            // Only the first UNSUBSCRIBE matches a subscription, but each gets an UNSUBACK.
             client.send_bytes(&unsubscribe(version, id, &[b"t"]));
-            assert_eq!(receive_response_id(&mut client, 0xb0), id);
+            client.expect_response(UNSUBACK, id);
         }
     }
-}
-
-fn receive_response_id(client: &mut crate::support::Client, first_byte: u8) -> u16 {
-    let received = client.receive();
-    assert_eq!(received.first_byte, first_byte);
-    u16::from_be_bytes([received.body[0], received.body[1]])
 }
 
 /// The `message` helper gives every QoS 1 and 2 PUBLISH the packet ID 1, so the publisher reuses
@@ -249,8 +199,7 @@ fn receive_response_id(client: &mut crate::support::Client, first_byte: u8) -> u
 fn packet_id_is_reusable_after_ack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut subscriber = broker.client(version, "subscriber");
-        subscriber.subscribe_to("t", QoS::ExactlyOnce);
+        let mut subscriber = broker.subscriber(version, "subscriber", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for number in 0..3 {
             for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {

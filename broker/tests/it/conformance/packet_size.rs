@@ -1,19 +1,8 @@
 //! Conformance tests for the client's MQTT 5 Maximum Packet Size and Request Problem Information,
 //! which limit what the broker may send.
 //!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, which stands in for the
-//! cluster. While a test makes the control plane unavailable, subscriptions and retained messages
-//! cannot be committed and fail with Unspecified error (0x80).
-//!
-//! Other reason codes used here are No matching subscribers (0x10), No subscription existed (0x11)
-//! and Packet Identifier not found (0x92). In the flags of a raw PUBLISH, `0b0010` is QoS 1,
-//! `0b0100` is QoS 2 and the lowest bit is RETAIN.
-//!
-//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
-//! payload. `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs
-//! of a filter and its options byte, whose lowest two bits are the QoS. The last argument of
-//! `persistent_connect` is Clean Start.
+//! The reason codes used here are No matching subscribers (0x10), No subscription existed (0x11),
+//! Unspecified error (0x80) and Packet Identifier not found (0x92).
 
 use std::num::{NonZeroU16, NonZeroU32};
 
@@ -22,12 +11,11 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
 use super::raw_packets::{
-    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish, subscribe,
-    unsubscribe, user_property,
+    PUBACK, PUBCOMP, PUBREC, PUBREL, SUBACK, ack_with_reason, acknowledgement,
+    invalid_utf8_publish, publish, simple_publish, subscribe, unsubscribe, user_property,
 };
-use crate::support::{Client, ReceivedPacket, TestBroker, message};
+use crate::support::{Client, EVERY_QOS, ReceivedPacket, TestBroker, clean_start_connect, message};
 
 conformance! {
     oversized_message_is_not_sent: v5 ["3.1.2-24", "3.1.2-25"];
@@ -49,7 +37,7 @@ conformance! {
 /// A CONNECT with Clean Start and a Maximum Packet Size of `size`. The session outlives the
 /// connection.
 fn connect_with_max_size(size: u32) -> Connect<'static> {
-    let mut connect = persistent_connect(Version::V5, "client", true);
+    let mut connect = clean_start_connect(Version::V5, "client");
     connect.maximum_packet_size = NonZeroU32::new(size);
     connect
 }
@@ -57,10 +45,7 @@ fn connect_with_max_size(size: u32) -> Connect<'static> {
 /// Returns the size of the CONNACK that the broker sends when it has ample space. These tests use
 /// it as a small Maximum Packet Size with which a client can still connect.
 fn connack_size(broker: &TestBroker) -> u32 {
-    let connack = broker
-        .open_socket(Version::V5)
-        .connect(&connect_with_max_size(1_000));
-    connack.body.len() as u32 + 2
+    packet_size(&broker.connect_with_connack(&connect_with_max_size(1_000)).1)
 }
 
 /// The size of a short packet, whose fixed header takes two bytes.
@@ -76,14 +61,12 @@ fn payload_for_packet_size(size: u32, qos: QoS) -> Vec<u8> {
     vec![b'x'; size as usize - header_len]
 }
 
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
 fn oversized_message_is_not_sent() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
     for size in [connack_size(&broker), 100, 127, 128] {
-        let mut client = broker.connect(&connect_with_max_size(size));
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client =
+            broker.subscriber_with(&connect_with_max_size(size), "t", QoS::ExactlyOnce);
         for qos in EVERY_QOS {
             let fits = payload_for_packet_size(size, qos);
             let too_large = payload_for_packet_size(size + 1, qos);
@@ -104,8 +87,7 @@ fn oversized_message_uses_no_quota() {
     let broker = TestBroker::start();
     let mut connect = connect_with_max_size(connack_size(&broker));
     connect.receive_maximum = NonZeroU16::new(1);
-    let mut client = broker.connect(&connect);
-    client.subscribe_to("t", QoS::ExactlyOnce);
+    let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let too_large = [7; 100];
     for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
@@ -125,11 +107,8 @@ fn oversized_message_still_reaches_other_clients() {
     let broker = TestBroker::start();
     let mut limited_client = broker.connect(&connect_with_max_size(connack_size(&broker)));
     limited_client.subscribe_to("t", QoS::AtLeastOnce);
-    let mut others = [Version::V3_1_1, Version::V5].map(|version| {
-        let mut other = broker.client(version, &version.to_string());
-        other.subscribe_to("t", QoS::AtLeastOnce);
-        other
-    });
+    let mut others = [Version::V3_1_1, Version::V5]
+        .map(|version| broker.subscriber(version, &version.to_string(), "t", QoS::AtLeastOnce));
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, &[7; 1_000]));
     publisher.publish(&message("t", QoS::AtLeastOnce, b"small"));
@@ -144,8 +123,7 @@ fn oversized_message_still_reaches_other_clients() {
 fn queued_message_is_dropped_if_new_limit_is_smaller() {
     let broker = TestBroker::start();
     let min_size = connack_size(&broker);
-    let mut client = broker.connect(&connect_with_max_size(1_000));
-    client.subscribe_to("t", QoS::AtLeastOnce);
+    let mut client = broker.subscriber_with(&connect_with_max_size(1_000), "t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, &[7; 100]));
     client.expect_message("t", &[7; 100]);
@@ -168,9 +146,8 @@ fn properties_count_towards_packet_size() {
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut client = broker.connect(&connect_with_max_size(100));
     // The Subscription Identifier (0x0b), user properties and Message Expiry Interval (0x02) all
-    // add to the size. 0x90 is SUBACK.
-    client.send_bytes(&subscribe(Version::V5, 1, &[0x0b, 1], &[(b"t", 0)]));
-    assert_eq!(client.receive().first_byte, 0x90);
+    // add to the size.
+    client.expect_reply_type(&subscribe(Version::V5, 1, &[0x0b, 1], &[(b"t", 0)]), SUBACK);
     let expiry = [0x02, 0, 0, 1, 0];
     for property_bytes in [
         user_property("key", "v".repeat(40)),
@@ -181,14 +158,8 @@ fn properties_count_towards_packet_size() {
         let max_payload_len = 100 - 6 - 2 - property_bytes.len();
         for payload_len in [max_payload_len + 1, max_payload_len] {
             let payload = vec![7; payload_len];
-            publisher.send_bytes(&publish(
-                Version::V5,
-                0,
-                "t",
-                None,
-                &property_bytes,
-                &payload,
-            ));
+            let bytes = publish(Version::V5, 0, "t", None, &property_bytes, &payload);
+            publisher.send_bytes(&bytes);
         }
         let received = client.expect_message("t", &vec![7; max_payload_len]);
         assert_eq!(packet_size(&received), 100);
@@ -202,57 +173,51 @@ fn connect_with_small_limit(broker: &TestBroker) -> (Client, u32) {
     (broker.connect(&connect_with_max_size(min_size)), min_size)
 }
 
-/// Asserts that an ack has the given type and reason code and does not exceed `limit`.
-fn assert_ack_fits(received: &ReceivedPacket, first_byte: u8, reason: u8, limit: u32) {
-    assert_eq!(
-        (received.first_byte, received.body[2]),
-        (first_byte, reason)
-    );
-    assert!(packet_size(received) <= limit, "{received:?}");
+/// Sends `request` from a client with a small limit. Expects an ack that has the given type and
+/// reason code and does not exceed that limit.
+#[track_caller]
+fn expect_ack_fits(client: &mut Client, limit: u32, request: &[u8], first_byte: u8, reason: u8) {
+    client.send_bytes(request);
+    let received = client.receive();
+    assert_eq!(received.first_byte, first_byte);
+    assert_eq!(received.body[2], reason);
+    assert!(packet_size(&received) <= limit, "{received:?}");
 }
 
-/// Encodes a PUBLISH whose Payload Format Indicator (0x01) declares UTF-8, although the payload is
-/// not UTF-8. The broker rejects it with Payload format invalid (0x99).
-fn invalid_utf8_publish(flags: u8) -> Vec<u8> {
-    publish(Version::V5, flags, "t", Some(9), &[0x01, 1], b"\xff")
+fn expect_publish_acks_fit(flags: u8, first_byte: u8) {
+    let broker = TestBroker::start();
+    let (mut client, limit) = connect_with_small_limit(&broker);
+    let retained = simple_publish(Version::V5, flags | 1, 9);
+    for (request, is_unavailable, reason) in [
+        (simple_publish(Version::V5, flags, 8), false, 0x10),
+        (invalid_utf8_publish(flags, 9), false, 0x99),
+        (retained, true, 0x80),
+    ] {
+        broker.control_plane.set_unavailable(is_unavailable);
+        expect_ack_fits(&mut client, limit, &request, first_byte, reason);
+    }
 }
 
 fn puback_fits_client_limit() {
-    let broker = TestBroker::start();
-    let (mut client, limit) = connect_with_small_limit(&broker);
-    client.send_bytes(&publish(Version::V5, 0b0010, "t", Some(9), &[], b"x"));
-    assert_ack_fits(&client.receive(), PUBACK, 0x10, limit);
-    client.send_bytes(&invalid_utf8_publish(0b0010));
-    assert_ack_fits(&client.receive(), PUBACK, 0x99, limit);
-    broker.control_plane.set_unavailable(true);
-    client.send_bytes(&publish(Version::V5, 0b0011, "t", Some(9), &[], b"x"));
-    assert_ack_fits(&client.receive(), PUBACK, 0x80, limit);
+    expect_publish_acks_fit(0b0010, PUBACK);
 }
 
 fn pubrec_fits_client_limit() {
-    let broker = TestBroker::start();
-    let (mut client, limit) = connect_with_small_limit(&broker);
-    client.send_bytes(&publish(Version::V5, 0b0100, "t", Some(8), &[], b"x"));
-    assert_ack_fits(&client.receive(), PUBREC, 0x10, limit);
-    client.send_bytes(&invalid_utf8_publish(0b0100));
-    assert_ack_fits(&client.receive(), PUBREC, 0x99, limit);
-    broker.control_plane.set_unavailable(true);
-    client.send_bytes(&publish(Version::V5, 0b0101, "t", Some(9), &[], b"x"));
-    assert_ack_fits(&client.receive(), PUBREC, 0x80, limit);
+    expect_publish_acks_fit(0b0100, PUBREC);
 }
 
 fn pubrel_fits_client_limit() {
     let broker = TestBroker::start();
     let (mut client, limit) = connect_with_small_limit(&broker);
-    client.send_bytes(&acknowledgement(PUBREC, 9));
-    assert_ack_fits(&client.receive(), PUBREL, 0x92, limit);
+    let request = acknowledgement(PUBREC, 9);
+    expect_ack_fits(&mut client, limit, &request, PUBREL, 0x92);
 }
 
 fn pubcomp_fits_client_limit() {
     let broker = TestBroker::start();
     let (mut client, limit) = connect_with_small_limit(&broker);
-    client.send_bytes(&acknowledgement(PUBREL, 9));
-    assert_ack_fits(&client.receive(), PUBCOMP, 0x92, limit);
+    let request = acknowledgement(PUBREL, 9);
+    expect_ack_fits(&mut client, limit, &request, PUBCOMP, 0x92);
 }
 
 fn suback_fits_client_limit() {
@@ -261,10 +226,7 @@ fn suback_fits_client_limit() {
     broker.control_plane.set_unavailable(true);
     // Fill the SUBACK exactly: it takes 5 bytes, plus a one-byte reason code for each filter.
     let filters: Vec<String> = (5..limit).map(|number| format!("t/{number}")).collect();
-    let filters: Vec<_> = filters
-        .iter()
-        .map(|filter| (filter.as_bytes(), 0))
-        .collect();
+    let filters: Vec<_> = filters.iter().map(|name| (name.as_bytes(), 0)).collect();
     client.send_bytes(&subscribe(Version::V5, 1, &[], &filters));
     let suback = client.receive();
     assert_eq!((suback.first_byte, packet_size(&suback)), (0x90, limit));
@@ -296,9 +258,7 @@ fn oversized_suback_or_unsuback_closes_connection() {
         let (mut client, limit) = connect_with_small_limit(&broker);
         client.send_bytes(&bytes);
         let received = client.receive();
-        let Packet::Disconnect(disconnect) = received.packet() else {
-            panic!("expected a DISCONNECT, got {received:?}");
-        };
+        let disconnect = received.as_disconnect();
         assert_eq!(disconnect.reason, ReasonCode::PacketTooLarge);
         assert!(packet_size(&received) <= limit);
         client.expect_closed();
@@ -309,24 +269,17 @@ fn disconnect_omits_reason_string_to_fit() {
     let broker = TestBroker::start();
     let provoke_disconnect = |mut client: Client| {
         // A second CONNECT is a protocol error, which the DISCONNECT explains in a reason string.
-        client.send(&Packet::Connect(Connect::new(
-            Version::V5,
-            &"x".repeat(100),
-        )));
+        let id = "x".repeat(100);
+        client.send(&Packet::Connect(Connect::new(Version::V5, &id)));
         let received = client.receive();
-        let Packet::Disconnect(disconnect) = received.packet() else {
-            panic!("expected a DISCONNECT, got {received:?}");
-        };
+        let disconnect = received.as_disconnect();
         assert_eq!(disconnect.reason, ReasonCode::ProtocolError);
         let has_reason = disconnect.diagnostics.reason_string.is_some();
         client.expect_closed();
         (has_reason, packet_size(&received))
     };
     let (has_reason, full_size) = provoke_disconnect(broker.client(Version::V5, "client"));
-    assert!(
-        has_reason,
-        "the unrestricted DISCONNECT has no reason string to omit"
-    );
+    assert!(has_reason, "there is no reason string to omit");
     let min_size = connack_size(&broker);
     for size in min_size..=full_size {
         let (has_reason, actual_size) =
@@ -334,10 +287,7 @@ fn disconnect_omits_reason_string_to_fit() {
         assert_eq!(has_reason, size >= full_size);
         assert!(actual_size <= size);
     }
-    assert!(
-        full_size >= min_size,
-        "the full DISCONNECT is smaller than every limit tested"
-    );
+    assert!(full_size >= min_size, "no limit was tested");
 }
 
 /// With Request Problem Information set to 0, acknowledgements carry only a reason code. Each
@@ -345,33 +295,24 @@ fn disconnect_omits_reason_string_to_fit() {
 /// reason code.
 fn problem_information_is_omitted_on_request() {
     let broker = TestBroker::start();
-    let mut connect = persistent_connect(Version::V5, "client", true);
+    let mut connect = clean_start_connect(Version::V5, "client");
     connect.request_problem_information = false;
     let mut client = broker.connect(&connect);
-    client.send_bytes(&publish(Version::V5, 0b0010, "t", Some(9), &[], b"x"));
-    assert_eq!(client.receive().body, [0, 9, 0x10]);
-    client.send_bytes(&invalid_utf8_publish(0b0010));
-    assert_eq!(client.receive().body, [0, 9, 0x99]);
-    client.send_bytes(&invalid_utf8_publish(0b0100));
-    assert_eq!(client.receive().body, [0, 9, 0x99]);
-    client.send_bytes(&acknowledgement(PUBREC, 9));
-    assert_eq!(client.receive().body, [0, 9, 0x92]);
-    client.send_bytes(&acknowledgement(PUBREL, 9));
-    assert_eq!(client.receive().body, [0, 9, 0x92]);
-    client.send_bytes(&unsubscribe(Version::V5, 9, &[b"never"]));
-    assert_eq!(client.receive().body, [0, 9, 0, 0x11]);
+    client.expect_reply_body(&simple_publish(Version::V5, 0b0010, 9), &[0, 9, 0x10]);
+    client.expect_reply_body(&invalid_utf8_publish(0b0010, 9), &[0, 9, 0x99]);
+    client.expect_reply_body(&invalid_utf8_publish(0b0100, 9), &[0, 9, 0x99]);
+    client.expect_reply_body(&acknowledgement(PUBREC, 9), &[0, 9, 0x92]);
+    client.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9, 0x92]);
+    client.expect_reply_body(&unsubscribe(Version::V5, 9, &[b"never"]), &[0, 9, 0, 0x11]);
     broker.control_plane.set_unavailable(true);
     client.send_bytes(&subscribe(Version::V5, 9, &[], &[(b"t", 0)]));
     assert_eq!(client.receive().body, [0, 9, 0, 0x80]);
-    client.send_bytes(&publish(Version::V5, 0b0011, "t", Some(9), &[], b"x"));
-    assert_eq!(client.receive().body, [0, 9, 0x80]);
+    client.expect_reply_body(&simple_publish(Version::V5, 0b0011, 9), &[0, 9, 0x80]);
     // A PUBREC with an error code gets no response at all.
     broker.control_plane.set_unavailable(false);
     client.subscribe_to("t", QoS::ExactlyOnce);
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
-    let received = client.expect_message("t", b"x");
-    let id = received.as_publish().packet_id.unwrap().get();
+    broker.publish(Version::V5, &message("t", QoS::ExactlyOnce, b"x"));
+    let id = client.expect_message("t", b"x").publish_id();
     client.send_bytes(&ack_with_reason(PUBREC, id, 0x80));
     client.expect_nothing_pending();
 }

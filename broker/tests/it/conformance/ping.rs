@@ -1,7 +1,4 @@
 //! Conformance tests for PINGREQ and PINGRESP.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 

@@ -1,16 +1,5 @@
 //! Conformance tests for PUBLISH: header flags, topic names, acknowledgements and the QoS of
 //! deliveries.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! `expect_disconnect` expects the connection to close. In MQTT 5 it first expects a DISCONNECT
-//! with the given reason; in MQTT 3, where the server sends no DISCONNECT, it ignores the reason.
-//!
-//! The `publish` function encodes a raw packet, valid or not, from the version, flags, topic,
-//! packet ID, properties and payload. The flags are the low four bits of the first byte: DUP, two
-//! QoS bits, then RETAIN. The high bits give the packet type: 0x30 is PUBLISH, 0x40 PUBACK, 0x50
-//! PUBREC and 0x70 PUBCOMP.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
@@ -18,8 +7,11 @@ use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{PUBREL, acknowledgement, packet, publish, string_property};
-use crate::support::{TestBroker, VERSIONS, message};
+use super::raw_packets::{
+    PUBACK, PUBCOMP, PUBREC, PUBREL, acknowledgement, packet, publish, simple_publish,
+    string_property,
+};
+use crate::support::{EVERY_QOS, TestBroker, VERSIONS, message};
 
 conformance! {
     dup_flag_with_qos0_closes_connection: v5 ["3.3.1-2"], v3 ["3.3.1-2"];
@@ -38,15 +30,12 @@ conformance! {
         v3 ["3.3.5-2"];
 }
 
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
 fn dup_flag_with_qos0_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for flags in [0b1000, 0b1001] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&publish(version, flags, "t", None, &[], b"x"));
-            client.expect_disconnect(ReasonCode::MalformedPacket);
+            let bytes = publish(version, flags, "t", None, &[], b"x");
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
     }
 }
@@ -54,8 +43,7 @@ fn dup_flag_with_qos0_closes_connection() {
 fn qos0_delivery_never_sets_dup() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtMostOnce);
         let mut publisher = broker.client(version, "publisher");
         // The delivery's DUP flag is 0 whatever the QoS and DUP flag of the original PUBLISH.
         for flags in [0, 0b0010, 0b1010, 0b0100, 0b1100] {
@@ -70,11 +58,10 @@ fn qos0_delivery_never_sets_dup() {
 fn publisher_dup_flag_is_not_forwarded() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for (flags, id) in [(0b1010, 1), (0b0010, 2), (0b1100, 3), (0b0100, 4)] {
-            publisher.send_bytes(&publish(version, flags, "t", Some(id), &[], b"x"));
+            publisher.send_bytes(&simple_publish(version, flags, id));
             let received = client.expect_and_ack("t", b"x");
             // The QoS bits are kept, and DUP is cleared.
             assert_eq!(received.first_byte, 0x30 | flags & 0b0110);
@@ -86,9 +73,8 @@ fn publish_qos_3_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for flags in [0b0110, 0b0111, 0b1110, 0b1111] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&publish(version, flags, "t", Some(1), &[], b"x"));
-            client.expect_disconnect(ReasonCode::MalformedPacket);
+            let bytes = simple_publish(version, flags, 1);
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
     }
 }
@@ -105,12 +91,9 @@ fn topic_name_is_required_and_first() {
             packet(0x30, &[0, 9, b't', 0, b'x']),
             packet(0x32, &[0, 1, b't', 0]),
         ] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&bytes);
-            client.expect_disconnect(ReasonCode::MalformedPacket);
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("topic", QoS::AtLeastOnce);
+        let mut client = broker.subscriber(version, "client", "topic", QoS::AtLeastOnce);
         client.send_bytes(&publish(version, 0b0010, "topic", Some(5), &[], b"x"));
         let received = client.receive();
         assert_eq!(received.body[..7], *b"\0\x05topic");
@@ -121,15 +104,13 @@ fn topic_name_is_required_and_first() {
 
 fn wildcard_in_topic_closes_connection() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     for version in VERSIONS {
         for topic in ["#", "+", "a/#", "a/+/b", "a+", "#a", "a/b#"] {
             for flags in [0, 0b0010, 0b0100] {
                 let id = (flags > 0).then_some(1);
-                let mut client = broker.client(version, "hostile");
-                client.send_bytes(&publish(version, flags, topic, id, &[], b"x"));
-                client.expect_disconnect(ReasonCode::TopicNameInvalid);
+                let bytes = publish(version, flags, topic, id, &[], b"x");
+                broker.expect_violation(version, &bytes, ReasonCode::TopicNameInvalid);
             }
         }
     }
@@ -139,11 +120,10 @@ fn wildcard_in_topic_closes_connection() {
 fn wildcard_in_response_topic_closes_connection() {
     let broker = TestBroker::start();
     for topic in ["#", "+", "a/+", "a#b"] {
-        let mut client = broker.client(Version::V5, "hostile");
         // 0x08 is the Response Topic property.
         let property = string_property(0x08, topic);
-        client.send_bytes(&publish(Version::V5, 0, "t", None, &property, b"x"));
-        client.expect_disconnect(ReasonCode::TopicNameInvalid);
+        let bytes = publish(Version::V5, 0, "t", None, &property, b"x");
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::TopicNameInvalid);
     }
 }
 
@@ -181,25 +161,18 @@ fn delivery_keeps_original_topic() {
 fn each_qos_gets_matching_ack() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut subscriber = broker.client(version, "somebody");
-        subscriber.subscribe_to("somebody", QoS::AtMostOnce);
+        let _subscriber = broker.subscriber(version, "somebody", "somebody", QoS::AtMostOnce);
         let mut client = broker.client(version, "client");
         for topic in ["nobody", "somebody"] {
             client.send_bytes(&publish(version, 0, topic, None, &[], b"x"));
             client.expect_nothing_pending();
             client.send_bytes(&publish(version, 0b0010, topic, Some(7), &[], b"x"));
-            let puback = client.receive();
-            assert_eq!((puback.first_byte, &puback.body[..2]), (0x40, &[0, 7][..]));
+            client.expect_response(PUBACK, 7);
             client.expect_nothing_pending();
             client.send_bytes(&publish(version, 0b0100, topic, Some(8), &[], b"x"));
-            let pubrec = client.receive();
-            assert_eq!((pubrec.first_byte, &pubrec.body[..2]), (0x50, &[0, 8][..]));
+            client.expect_response(PUBREC, 8);
             client.send_bytes(&acknowledgement(PUBREL, 8));
-            let pubcomp = client.receive();
-            assert_eq!(
-                (pubcomp.first_byte, &pubcomp.body[..2]),
-                (0x70, &[0, 8][..])
-            );
+            client.expect_response(PUBCOMP, 8);
             client.expect_nothing_pending();
         }
     }
@@ -233,8 +206,7 @@ fn rejected_v3_publish_closes_connection() {
         retain_available: false,
         ..Limits::default()
     });
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     for version in [Version::V3_1, Version::V3_1_1] {
         for (flags, id) in [(0b0001, None), (0b0011, Some(1)), (0b0101, Some(1))] {
             let mut client = broker.client(version, "client");
@@ -243,13 +215,12 @@ fn rejected_v3_publish_closes_connection() {
         }
     }
     watcher.expect_nothing_pending();
-    // A retained message that cannot be stored is not acknowledged either. Retained messages are
-    // stored by the cluster, for which `control_plane` stands in during these tests.
+    // A retained message that cannot be stored is not acknowledged either.
     let broker = TestBroker::start();
     for version in [Version::V3_1, Version::V3_1_1] {
         let mut client = broker.client(version, "client");
         broker.control_plane.set_unavailable(true);
-        client.send_bytes(&publish(version, 0b0011, "t", Some(1), &[], b"x"));
+        client.send_bytes(&simple_publish(version, 0b0011, 1));
         client.expect_closed();
         broker.control_plane.set_unavailable(false);
     }

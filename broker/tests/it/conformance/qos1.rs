@@ -1,15 +1,11 @@
 //! Conformance tests for the QoS 1 flow (PUBLISH, PUBACK), with the broker as sender and as
 //! receiver.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The last argument of `persistent_connect` is Clean Start. `publish`
-//! encodes a raw packet, whose flags are 0b0010 for QoS 1 and 0b1010 for QoS 1 with DUP.
 
 use quorate_model::retained::QoS;
+use quorate_mqtt::packet::Connect;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PUBACK, PUBREC, acknowledgement, publish};
-use crate::support::{TestBroker, VERSIONS, message};
+use super::raw_packets::{PUBACK, PUBREC, acknowledgement, simple_publish};
+use crate::support::{Client, TestBroker, VERSIONS, message, persistent_connect};
 
 conformance! {
     first_qos1_delivery_has_no_dup_flag: v5 ["4.3.2-2"], v3 ["4.3.2-1"];
@@ -22,8 +18,7 @@ conformance! {
 fn first_qos1_delivery_has_no_dup_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtLeastOnce);
         let mut publisher = broker.client(version, "publisher");
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&message("t", qos, b"x"));
@@ -33,95 +28,86 @@ fn first_qos1_delivery_has_no_dup_flag() {
             assert!(received.as_publish().packet_id.is_some());
         }
         // The same holds for a message that was queued while the client was offline.
-        let connect = persistent_connect(version, "offline", false);
-        let mut offline = broker.connect(&connect);
-        offline.subscribe_to("t", QoS::AtLeastOnce);
-        offline.disconnect();
+        let connect = persistent_connect(version, "offline");
+        broker.subscribe_offline(&connect, "t", QoS::AtLeastOnce);
         publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        assert_eq!(
-            broker
-                .connect(&connect)
-                .expect_and_ack("t", b"x")
-                .first_byte,
-            0x32
-        );
-        // `client` connects with Clean Start, which discards the session, so that the next MQTT
-        // version starts without one.
-        broker.client(version, "offline").disconnect();
+        let received = broker.connect(&connect).expect_and_ack("t", b"x");
+        assert_eq!(received.first_byte, 0x32);
+        broker.discard_session(version, "offline");
     }
 }
 
 fn qos1_message_is_in_flight_until_puback() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::AtLeastOnce);
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
-        let id = client.receive().as_publish().packet_id.unwrap().get();
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"x"));
+        let id = client.receive().publish_id();
         // Neither a PUBACK with another ID nor a PUBREC acknowledges the message.
         client.send_bytes(&acknowledgement(PUBACK, id + 1));
         client.send_bytes(&acknowledgement(PUBREC, id));
         client.close_without_disconnect();
-        // The message is resent on every reconnect until it is acknowledged.
-        for _ in 0..2 {
-            let mut client = broker.connect(&connect);
-            let resent = client.expect_message("t", b"x");
-            // 0x3a is PUBLISH with QoS 1 and the DUP flag.
-            assert_eq!(
-                (
-                    resent.first_byte,
-                    resent.as_publish().packet_id.unwrap().get()
-                ),
-                (0x3a, id)
-            );
-            client.close_without_disconnect();
-        }
-        let mut client = broker.connect(&connect);
-        client.expect_and_ack("t", b"x");
-        client.expect_nothing_pending();
+        // 0x3a is PUBLISH with QoS 1 and the DUP flag.
+        let client = expect_resent_until_acked(&broker, &connect, 0x3a, id);
         client.close_without_disconnect();
         broker.connect(&connect).expect_nothing_pending();
-        broker.client(version, "client").disconnect();
+        broker.discard_session(version, "client");
     }
 }
 
-/// After PUBACK the message is delivered even if the publisher disconnects.
+/// Expects the message `x` to be resent with this first byte and packet ID on every reconnect. The
+/// last connection, which is returned, acknowledges it.
+pub(super) fn expect_resent_until_acked(
+    broker: &TestBroker,
+    connect: &Connect<'_>,
+    first_byte: u8,
+    id: u16,
+) -> Client {
+    for _ in 0..2 {
+        let mut client = broker.connect(connect);
+        let resent = client.expect_message("t", b"x");
+        assert_eq!((resent.first_byte, resent.publish_id()), (first_byte, id));
+        client.close_without_disconnect();
+    }
+    let mut client = broker.connect(connect);
+    client.expect_and_ack("t", b"x");
+    client.expect_nothing_pending();
+    client
+}
+
 fn puback_transfers_ownership_to_broker() {
+    expect_ack_transfers_ownership(QoS::AtLeastOnce, PUBACK);
+}
+
+/// After its first ack, a message is delivered even if the publisher disconnects.
+pub(super) fn expect_ack_transfers_ownership(qos: QoS, ack_first_byte: u8) {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "offline", false);
-        let mut offline = broker.connect(&connect);
-        offline.subscribe_to("t", QoS::AtLeastOnce);
-        offline.disconnect();
+        let connect = persistent_connect(version, "offline");
+        broker.subscribe_offline(&connect, "t", qos);
         let mut publisher = broker.client(version, "publisher");
-        publisher.send_bytes(&publish(version, 0b0010, "t", Some(0x0708), &[], b"x"));
-        // The body of the PUBACK is the packet ID, 0x0708.
-        let puback = publisher.receive();
-        assert_eq!((puback.first_byte, &puback.body[..]), (PUBACK, &[7, 8][..]));
+        publisher.send_bytes(&simple_publish(version, (qos as u8) << 1, 0x0708));
+        publisher.expect_packet(ack_first_byte, &[7, 8]);
         publisher.close_without_disconnect();
         broker.connect(&connect).expect_and_ack("t", b"x");
-        broker.client(version, "offline").disconnect();
+        broker.discard_session(version, "offline");
     }
 }
 
 fn packet_id_reused_after_puback_is_new_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         // The same packet ID and payload, with and without DUP.
         for flags in [0b0010, 0b1010, 0b0010, 0b1010] {
-            publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
-            assert_eq!(publisher.receive().body, [0, 9]);
+            publisher.expect_reply_body(&simple_publish(version, flags, 9), &[0, 9]);
             client.expect_and_ack("t", b"x");
         }
         // The same holds on a new connection.
         let mut publisher = broker.client(version, "publisher");
-        publisher.send_bytes(&publish(version, 0b1010, "t", Some(9), &[], b"x"));
-        assert_eq!(publisher.receive().body, [0, 9]);
+        publisher.expect_reply_body(&simple_publish(version, 0b1010, 9), &[0, 9]);
         client.expect_and_ack("t", b"x");
         client.expect_nothing_pending();
     }

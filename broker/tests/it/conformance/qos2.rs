@@ -1,26 +1,18 @@
 //! Conformance tests for the QoS 2 flow (PUBLISH, PUBREC, PUBREL, PUBCOMP), with the broker as
 //! sender and as receiver.
 //!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane, a stand-in for Raft that
-//! tests use to fail commits to the cluster state.
-//!
-//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
-//! payload. The flags `0b0100` mean QoS 2, and `0b1100` adds DUP. The last argument of
-//! `persistent_connect` is Clean Start.
-//!
 //! The body of an acknowledgement is its two-byte packet ID and an optional reason code. For
-//! example, `[0, 9]` reports success for packet ID 9. `broker.client` always connects with a clean
-//! start.
+//! example, `[0, 9]` reports success for packet ID 9.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
+use super::qos1::{expect_ack_transfers_ownership, expect_resent_until_acked};
 use super::raw_packets::{
-    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, publish,
+    PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement, invalid_utf8_publish,
+    publish, simple_publish,
 };
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use crate::support::{Client, TestBroker, VERSIONS, message, persistent_connect};
 
 conformance! {
     first_qos2_delivery_has_no_dup_flag: v5 ["4.3.3-2"], v3 ["4.3.3-1"];
@@ -40,9 +32,8 @@ conformance! {
 fn first_qos2_delivery_has_no_dup_flag() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
         // 0x34 is PUBLISH with QoS 2 and no DUP flag.
@@ -51,20 +42,17 @@ fn first_qos2_delivery_has_no_dup_flag() {
         publisher.publish(&message("t", QoS::ExactlyOnce, b"queued"));
         let mut client = broker.connect(&connect);
         assert_eq!(client.expect_and_ack("t", b"queued").first_byte, 0x34);
-        // A clean start discards the session before the next version is tested.
-        broker.client(version, "client").disconnect();
+        broker.discard_session(version, "client");
     }
 }
 
 /// Returns a client with a persistent session and the packet ID of a QoS 2 message that it has
 /// received but not acknowledged.
 fn subscriber_with_unacked_message(broker: &TestBroker, version: Version) -> (Client, u16) {
-    let mut client = broker.connect(&persistent_connect(version, "client", false));
+    let mut client = broker.connect(&persistent_connect(version, "client"));
     client.subscribe_to("t", QoS::ExactlyOnce);
-    let mut publisher = broker.client(version, "publisher");
-    publisher.publish(&message("t", QoS::ExactlyOnce, b"x"));
-    let received = client.expect_message("t", b"x");
-    let id = received.as_publish().packet_id.unwrap().get();
+    broker.publish(version, &message("t", QoS::ExactlyOnce, b"x"));
+    let id = client.expect_message("t", b"x").publish_id();
     (client, id)
 }
 
@@ -76,31 +64,10 @@ fn qos2_message_is_in_flight_until_pubrec() {
         client.send_bytes(&acknowledgement(PUBACK, id));
         client.send_bytes(&acknowledgement(PUBCOMP, id));
         client.close_without_disconnect();
-        for _ in 0..2 {
-            let mut client = broker.connect(&persistent_connect(version, "client", false));
-            let resent = client.expect_message("t", b"x");
-            // 0x3c is PUBLISH with QoS 2 and the DUP flag.
-            assert_eq!(
-                (
-                    resent.first_byte,
-                    resent.as_publish().packet_id.unwrap().get()
-                ),
-                (0x3c, id)
-            );
-            client.close_without_disconnect();
-        }
-        let mut client = broker.connect(&persistent_connect(version, "client", false));
-        client.expect_and_ack("t", b"x");
-        client.expect_nothing_pending();
+        let connect = persistent_connect(version, "client");
+        // 0x3c is PUBLISH with QoS 2 and the DUP flag.
+        expect_resent_until_acked(&broker, &connect, 0x3c, id);
     }
-}
-
-fn expect_pubrel(client: &mut Client, id: u16) {
-    let pubrel = client.receive();
-    assert_eq!(
-        (pubrel.first_byte, &pubrel.body[..]),
-        (PUBREL, &id.to_be_bytes()[..])
-    );
 }
 
 fn pubrec_gets_pubrel() {
@@ -108,11 +75,11 @@ fn pubrec_gets_pubrel() {
         let broker = TestBroker::start();
         let (mut client, id) = subscriber_with_unacked_message(&broker, version);
         client.send_bytes(&acknowledgement(PUBREC, id));
-        expect_pubrel(&mut client, id);
+        client.expect_packet(PUBREL, &id.to_be_bytes());
         client.expect_nothing_pending();
         // A duplicate PUBREC gets another PUBREL.
         client.send_bytes(&acknowledgement(PUBREC, id));
-        expect_pubrel(&mut client, id);
+        client.expect_packet(PUBREL, &id.to_be_bytes());
         client.send_bytes(&acknowledgement(PUBCOMP, id));
         client.expect_nothing_pending();
     }
@@ -122,7 +89,7 @@ fn pubrec_gets_pubrel() {
         let (mut client, id) = subscriber_with_unacked_message(&broker, Version::V5);
         client.send_bytes(&ack_with_reason(PUBREC, id, reason));
         if expects_pubrel {
-            expect_pubrel(&mut client, id);
+            client.expect_packet(PUBREL, &id.to_be_bytes());
         }
         client.expect_nothing_pending();
     }
@@ -131,76 +98,49 @@ fn pubrec_gets_pubrel() {
 fn pubrel_is_resent_until_pubcomp() {
     for version in VERSIONS {
         let broker = TestBroker::start();
+        let connect = persistent_connect(version, "client");
         let (mut client, id) = subscriber_with_unacked_message(&broker, version);
         client.send_bytes(&acknowledgement(PUBREC, id));
-        expect_pubrel(&mut client, id);
+        client.expect_packet(PUBREL, &id.to_be_bytes());
         client.close_without_disconnect();
         for _ in 0..2 {
-            let mut client = broker.connect(&persistent_connect(version, "client", false));
-            expect_pubrel(&mut client, id);
+            let mut client = broker.connect(&connect);
+            client.expect_packet(PUBREL, &id.to_be_bytes());
             // The PUBLISH itself is not resent.
             client.expect_nothing_pending();
             client.close_without_disconnect();
         }
-        let mut client = broker.connect(&persistent_connect(version, "client", false));
-        expect_pubrel(&mut client, id);
+        let mut client = broker.connect(&connect);
+        client.expect_packet(PUBREL, &id.to_be_bytes());
         client.send_bytes(&acknowledgement(PUBCOMP, id));
         client.expect_nothing_pending();
         client.close_without_disconnect();
-        broker
-            .connect(&persistent_connect(version, "client", false))
-            .expect_nothing_pending();
+        broker.connect(&connect).expect_nothing_pending();
     }
 }
 
+/// Delivery does not wait for PUBREL.
 fn pubrec_transfers_ownership_to_broker() {
-    let broker = TestBroker::start();
-    for version in VERSIONS {
-        let connect = persistent_connect(version, "offline", false);
-        let mut offline = broker.connect(&connect);
-        offline.subscribe_to("t", QoS::ExactlyOnce);
-        offline.disconnect();
-        let mut publisher = broker.client(version, "publisher");
-        publisher.send_bytes(&publish(version, 0b0100, "t", Some(0x0708), &[], b"x"));
-        let pubrec = publisher.receive();
-        assert_eq!((pubrec.first_byte, &pubrec.body[..]), (PUBREC, &[7, 8][..]));
-        // Delivery does not wait for PUBREL.
-        publisher.close_without_disconnect();
-        broker.connect(&connect).expect_and_ack("t", b"x");
-        broker.client(version, "offline").disconnect();
-    }
+    expect_ack_transfers_ownership(QoS::ExactlyOnce, PUBREC);
 }
 
 fn packet_id_reused_after_error_is_new_message() {
     let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("t", QoS::ExactlyOnce);
+    let mut client = broker.subscriber(Version::V5, "client", "t", QoS::ExactlyOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
-    // The payload is declared as UTF-8 but is invalid, so it gets Payload Format Invalid (0x99).
-    let invalid_utf8 = publish(Version::V5, 0b0100, "t", Some(9), &[0x01, 1], b"\xff");
-    publisher.send_bytes(&invalid_utf8);
-    let pubrec = publisher.receive();
-    assert_eq!(
-        (pubrec.first_byte, &pubrec.body[..]),
-        (PUBREC, &[0, 9, 0x99][..])
-    );
+    publisher.send_bytes(&invalid_utf8_publish(0b0100, 9));
+    publisher.expect_packet(PUBREC, &[0, 9, 0x99]);
     // The error has freed packet ID 9, so the next PUBLISH with that ID is a new message.
     for flags in [0b0100, 0b1100] {
-        publisher.send_bytes(&publish(Version::V5, flags, "t", Some(9), &[], b"x"));
-        assert_eq!(publisher.receive().body, [0, 9]);
+        publisher.expect_reply_body(&simple_publish(Version::V5, flags, 9), &[0, 9]);
         client.expect_and_ack("t", b"x");
-        publisher.send_bytes(&acknowledgement(PUBREL, 9));
-        assert_eq!(publisher.receive().body, [0, 9]);
+        publisher.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9]);
     }
     // The packet ID is also freed when the error, Unspecified error (0x80), comes from an
     // unreachable cluster. This message has RETAIN set, so it needs a commit.
     broker.control_plane.set_unavailable(true);
     publisher.send_bytes(&publish(Version::V5, 0b0101, "u", Some(9), &[], b"x"));
-    let pubrec = publisher.receive();
-    assert_eq!(
-        (pubrec.first_byte, &pubrec.body[..]),
-        (PUBREC, &[0, 9, 0x80][..])
-    );
+    publisher.expect_packet(PUBREC, &[0, 9, 0x80]);
     broker.control_plane.set_unavailable(false);
     publisher.send_bytes(&publish(Version::V5, 0b0100, "t", Some(9), &[], b"y"));
     assert_eq!(publisher.receive().body, [0, 9]);
@@ -210,21 +150,18 @@ fn packet_id_reused_after_error_is_new_message() {
 fn duplicate_before_pubrel_is_not_delivered() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for (attempt, flags) in [0b0100, 0b1100, 0b0100, 0b1100].into_iter().enumerate() {
-            publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
-            let pubrec = publisher.receive();
-            assert_eq!((pubrec.first_byte, &pubrec.body[..]), (PUBREC, &[0, 9][..]));
+            publisher.send_bytes(&simple_publish(version, flags, 9));
+            publisher.expect_packet(PUBREC, &[0, 9]);
             if attempt == 0 {
                 client.expect_and_ack("t", b"x");
             }
             client.expect_nothing_pending();
         }
         // A different packet ID is a new message.
-        publisher.send_bytes(&publish(version, 0b0100, "t", Some(10), &[], b"x"));
-        assert_eq!(publisher.receive().body, [0, 10]);
+        publisher.expect_reply_body(&simple_publish(version, 0b0100, 10), &[0, 10]);
         client.expect_and_ack("t", b"x");
     }
 }
@@ -232,14 +169,12 @@ fn duplicate_before_pubrel_is_not_delivered() {
 fn duplicate_after_reconnect_is_not_delivered() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
-        let connect = persistent_connect(version, "publisher", false);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
+        let connect = persistent_connect(version, "publisher");
         for attempt in 0..3 {
             let mut publisher = broker.connect(&connect);
             let flags = if attempt == 0 { 0b0100 } else { 0b1100 };
-            publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
-            assert_eq!(publisher.receive().body, [0, 9]);
+            publisher.expect_reply_body(&simple_publish(version, flags, 9), &[0, 9]);
             if attempt == 0 {
                 client.expect_and_ack("t", b"x");
             }
@@ -248,8 +183,7 @@ fn duplicate_after_reconnect_is_not_delivered() {
         }
         // A clean start discards the unreleased packet ID.
         let mut publisher = broker.client(version, "publisher");
-        publisher.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
-        assert_eq!(publisher.receive().body, [0, 9]);
+        publisher.expect_reply_body(&simple_publish(version, 0b0100, 9), &[0, 9]);
         client.expect_and_ack("t", b"x");
         publisher.close_without_disconnect();
     }
@@ -259,16 +193,11 @@ fn every_pubrel_gets_pubcomp() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
-        publisher.send_bytes(&publish(version, 0b0100, "t", Some(9), &[], b"x"));
-        assert_eq!(publisher.receive().first_byte, PUBREC);
+        publisher.expect_reply_type(&simple_publish(version, 0b0100, 9), PUBREC);
         // The second PUBREL simulates a lost PUBCOMP and gets Packet Identifier not found.
         for reason in [0, 0x92] {
             publisher.send_bytes(&acknowledgement(PUBREL, 9));
-            let pubcomp = publisher.receive();
-            assert_eq!(
-                (pubcomp.first_byte, &pubcomp.body[..2]),
-                (PUBCOMP, &[0, 9][..])
-            );
+            let pubcomp = publisher.expect_response(PUBCOMP, 9);
             let actual_reason = pubcomp.body.get(2).copied().unwrap_or(0);
             assert_eq!(actual_reason, if version.is_v5() { reason } else { 0 });
         }
@@ -280,15 +209,12 @@ fn every_pubrel_gets_pubcomp() {
 fn packet_id_reused_after_pubrel_is_new_message() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for flags in [0b0100, 0b1100, 0b0100] {
-            publisher.send_bytes(&publish(version, flags, "t", Some(9), &[], b"x"));
-            assert_eq!(publisher.receive().body, [0, 9]);
+            publisher.expect_reply_body(&simple_publish(version, flags, 9), &[0, 9]);
             client.expect_and_ack("t", b"x");
-            publisher.send_bytes(&acknowledgement(PUBREL, 9));
-            assert_eq!(publisher.receive().body, [0, 9]);
+            publisher.expect_reply_body(&acknowledgement(PUBREL, 9), &[0, 9]);
         }
         client.expect_nothing_pending();
     }

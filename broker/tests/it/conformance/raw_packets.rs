@@ -80,6 +80,11 @@ impl RawConnect {
         self
     }
 
+    pub(crate) fn level(mut self, protocol_level: u8) -> Self {
+        self.protocol_level = protocol_level;
+        self
+    }
+
     /// Appends an encoded field to the payload.
     pub(crate) fn payload_field(mut self, field: &[u8]) -> Self {
         self.payload.extend_from_slice(field);
@@ -90,6 +95,21 @@ impl RawConnect {
     pub(crate) fn will_properties(self, property_bytes: &[u8]) -> Self {
         let properties = properties(self.version, property_bytes);
         self.payload_field(&properties)
+    }
+
+    /// Sets the Will flag and appends a will with the message `bye`.
+    pub(crate) fn will(mut self, topic: &str, property_bytes: &[u8]) -> Self {
+        self.flags |= 0b0000_0100;
+        self.will_properties(property_bytes)
+            .payload_field(&length_prefixed(topic))
+            .payload_field(&length_prefixed("bye"))
+    }
+
+    /// Sets the User Name and Password flags and appends both fields.
+    pub(crate) fn credentials(mut self, user_name: &str, password: &str) -> Self {
+        self.flags |= 0b1100_0000;
+        self.payload_field(&length_prefixed(user_name))
+            .payload_field(&length_prefixed(password))
     }
 
     /// Appends an encoded CONNECT property.
@@ -110,8 +130,8 @@ impl RawConnect {
     }
 }
 
-/// Encodes a PUBLISH. `flags` holds the DUP, QoS and RETAIN bits; `packet_id` is written if
-/// present, regardless of the QoS.
+/// Encodes a PUBLISH. `flags` holds DUP (bit 3), the QoS (bits 1 and 2) and RETAIN (bit 0).
+/// `packet_id` is written if present, regardless of the QoS.
 pub(crate) fn publish(
     version: Version,
     flags: u8,
@@ -127,7 +147,19 @@ pub(crate) fn publish(
     packet(0x30 | flags, &body)
 }
 
-/// Encodes a SUBSCRIBE from pairs of a topic filter and its subscription options byte.
+/// Encodes a QoS 1 or 2 PUBLISH of `x` to the topic `t`, without properties.
+pub(crate) fn simple_publish(version: Version, flags: u8, packet_id: u16) -> Vec<u8> {
+    publish(version, flags, "t", Some(packet_id), &[], b"x")
+}
+
+/// Encodes a PUBLISH to `t` whose Payload Format Indicator (0x01) wrongly declares UTF-8. The
+/// broker rejects it with Payload format invalid (0x99).
+pub(crate) fn invalid_utf8_publish(flags: u8, id: u16) -> Vec<u8> {
+    publish(Version::V5, flags, "t", Some(id), &[0x01, 1], b"\xff")
+}
+
+/// Encodes a SUBSCRIBE from pairs of a topic filter and its options byte: the QoS (bits 0 and 1),
+/// No Local (bit 2), Retain As Published (bit 3) and Retain Handling (bits 4 and 5).
 pub(crate) fn subscribe(
     version: Version,
     packet_id: u16,
@@ -175,10 +207,13 @@ pub(crate) fn string_property(id: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 // First bytes of the acknowledgement packets, followed by two complete packets.
+pub(crate) const CONNACK: u8 = 0x20;
 pub(crate) const PUBACK: u8 = 0x40;
 pub(crate) const PUBREC: u8 = 0x50;
 pub(crate) const PUBREL: u8 = 0x62;
 pub(crate) const PUBCOMP: u8 = 0x70;
+pub(crate) const SUBACK: u8 = 0x90;
+pub(crate) const UNSUBACK: u8 = 0xb0;
 pub(crate) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(crate) const PINGRESP: [u8; 2] = [0xd0, 0];
 

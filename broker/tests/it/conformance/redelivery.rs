@@ -1,12 +1,5 @@
 //! Conformance tests for redelivery: unacknowledged PUBLISH and PUBREL packets are resent when a
 //! session resumes, and at no other time.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! The last argument of `persistent_connect` is Clean Start. `expect_message` receives a message
-//! without acknowledging it, and `expect_nothing_pending` checks with a ping that the broker has
-//! sent no further packet.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -15,9 +8,8 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PUBACK, PUBREC, PUBREL, ack_with_reason, acknowledgement};
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use super::raw_packets::{PUBACK, PUBCOMP, PUBREC, PUBREL, ack_with_reason, acknowledgement};
+use crate::support::{Client, TestBroker, VERSIONS, message, persistent_connect, retained_message};
 
 conformance! {
     resent_publish_keeps_packet_id_and_sets_dup:
@@ -40,7 +32,7 @@ fn publish_and_receive(
         publisher.publish(&message("t", *qos, payload));
         let received = client.expect_message("t", payload);
         assert_eq!(received.as_publish().qos, *qos);
-        received.as_publish().packet_id.unwrap().get()
+        received.publish_id()
     });
     ids.collect()
 }
@@ -54,39 +46,23 @@ fn resent_publish_keeps_packet_id_and_sets_dup() {
     ];
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
         let ids = publish_and_receive(&broker, &mut client, &messages);
-        client.send_bytes(&acknowledgement(PUBREC, ids[1]));
-        assert_eq!(client.receive().first_byte, PUBREL);
+        client.expect_reply_type(&acknowledgement(PUBREC, ids[1]), PUBREL);
         // Whether the connection ends with a network close (here), a DISCONNECT or a dropped socket
         // (below), the next one gets the same packets.
         client.close_without_disconnect();
         for round in 0..3 {
             let mut client = broker.connect(&connect);
-            // 0x3a and 0x3c are PUBLISH with the DUP flag, at QoS 1 and QoS 2. The packet ID
-            // follows the three bytes that encode the topic.
+            // 0x3a and 0x3c are PUBLISH with the DUP flag, at QoS 1 and QoS 2.
             let resent = client.receive();
-            assert_eq!(
-                (resent.first_byte, &resent.body[3..5]),
-                (0x3a, &ids[0].to_be_bytes()[..])
-            );
-            let resent = client.receive();
-            assert_eq!(
-                (resent.first_byte, &resent.body[..]),
-                (PUBREL, &ids[1].to_be_bytes()[..])
-            );
-            let resent = client.receive();
-            assert_eq!(
-                (resent.first_byte, &resent.body[3..5]),
-                (0x3c, &ids[2].to_be_bytes()[..])
-            );
-            let resent = client.receive();
-            assert_eq!(
-                (resent.first_byte, &resent.body[3..5]),
-                (0x3a, &ids[3].to_be_bytes()[..])
-            );
+            assert_eq!((resent.first_byte, resent.publish_id()), (0x3a, ids[0]));
+            client.expect_packet(PUBREL, &ids[1].to_be_bytes());
+            for expected in [(0x3c, ids[2]), (0x3a, ids[3])] {
+                let resent = client.receive();
+                assert_eq!((resent.first_byte, resent.publish_id()), expected);
+            }
             client.expect_nothing_pending();
             match round {
                 0 => client.disconnect(),
@@ -100,7 +76,7 @@ fn resent_publish_keeps_packet_id_and_sets_dup() {
 fn nothing_is_resent_on_same_connection() {
     let broker = TestBroker::start();
     let mut clients = VERSIONS.map(|version| {
-        let mut client = broker.connect(&persistent_connect(version, &version.to_string(), false));
+        let mut client = broker.connect(&persistent_connect(version, &version.to_string()));
         client.subscribe_to("t", QoS::ExactlyOnce);
         client
     });
@@ -130,15 +106,12 @@ fn acked_messages_are_not_resent() {
     ];
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
         let ids = publish_and_receive(&broker, &mut client, &messages);
         client.send_bytes(&acknowledgement(PUBACK, ids[2]));
-        client.send_bytes(&acknowledgement(PUBREC, ids[1]));
-        assert_eq!(client.receive().first_byte, PUBREL);
-        // 0x70 is PUBCOMP.
-        client.send_bytes(&acknowledgement(0x70, ids[1]));
+        client.expect_reply_type(&acknowledgement(PUBREC, ids[1]), PUBREL);
+        client.send_bytes(&acknowledgement(PUBCOMP, ids[1]));
         client.close_without_disconnect();
         let mut client = broker.connect(&connect);
         client.expect_and_ack("t", b"1");
@@ -151,22 +124,18 @@ fn acked_messages_are_not_resent() {
 
 fn rejected_messages_are_not_resent() {
     let broker = TestBroker::start();
-    let connect = persistent_connect(Version::V5, "client", false);
-    let mut client = broker.connect(&connect);
-    client.subscribe_to("t", QoS::ExactlyOnce);
+    let connect = persistent_connect(Version::V5, "client");
+    let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
     for (qos, first_byte) in [(QoS::AtLeastOnce, PUBACK), (QoS::ExactlyOnce, PUBREC)] {
         // Every failure reason code that PUBACK and PUBREC may carry.
         for reason in [0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99] {
-            let ids = publish_and_receive(
-                &broker,
-                &mut client,
-                &[(qos, b"refused"), (qos, b"unacked")],
-            );
+            let messages = [(qos, &b"refused"[..]), (qos, &b"unacked"[..])];
+            let ids = publish_and_receive(&broker, &mut client, &messages);
             client.send_bytes(&ack_with_reason(first_byte, ids[0], reason));
             client.close_without_disconnect();
             client = broker.connect(&connect);
             let resent = client.expect_and_ack("t", b"unacked");
-            assert_eq!(resent.as_publish().packet_id.unwrap().get(), ids[1]);
+            assert_eq!(resent.publish_id(), ids[1]);
             client.expect_nothing_pending();
         }
     }
@@ -177,11 +146,10 @@ fn rejected_messages_are_not_resent() {
 fn resent_publish_is_unchanged() {
     for version in VERSIONS {
         let broker = TestBroker::start();
-        let connect = persistent_connect(version, "client", false);
+        let connect = persistent_connect(version, "client");
         let mut client = broker.connect(&connect);
         let mut publisher = broker.client(version, "publisher");
-        let mut retained = message("t", QoS::ExactlyOnce, b"unacked");
-        retained.retain = true;
+        let mut retained = retained_message("t", QoS::ExactlyOnce, b"unacked");
         publisher.publish(&retained);
         client.subscribe_to("t", QoS::ExactlyOnce);
         let original = client.expect_message("t", b"unacked");

@@ -1,14 +1,11 @@
 //! Conformance tests for retained messages: storing, replacing and deleting them, and the RETAIN
 //! flag on deliveries.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use crate::support::{Client, EVERY_QOS, TestBroker, VERSIONS, message, retained_message};
 
 conformance! {
     retained_message_replaces_previous: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
@@ -26,14 +23,6 @@ conformance! {
     retained_message_outlives_publisher_session: v5 ["3.3.1-5"], v3 ["3.3.1-5"];
 }
 
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
-fn retained_message<'a>(topic: &'a str, qos: QoS, payload: &'a [u8]) -> Publish<'a> {
-    let mut publish = message(topic, qos, payload);
-    publish.retain = true;
-    publish
-}
-
 /// Publishes and waits until the cluster has committed any resulting change to retained messages.
 fn publish_and_wait(publisher: &mut Client, publish: &Publish<'_>) {
     publisher.publish(publish);
@@ -46,8 +35,7 @@ fn publish_and_wait(publisher: &mut Client, publish: &Publish<'_>) {
 /// Asserts the retained payload and QoS that a new subscriber receives, in every MQTT version.
 fn expect_retained(broker: &TestBroker, topic: &str, expected: Option<(&[u8], QoS)>) {
     for version in VERSIONS {
-        let mut subscriber = broker.client(version, "late");
-        subscriber.subscribe_to(topic, QoS::ExactlyOnce);
+        let mut subscriber = broker.subscriber(version, "late", topic, QoS::ExactlyOnce);
         if let Some((payload, qos)) = expected {
             let received = subscriber.expect_and_ack(topic, payload);
             let publish = received.as_publish();
@@ -73,6 +61,19 @@ fn retained_message_replaces_previous() {
     }
 }
 
+/// Acknowledges and checks exactly `count` messages. Returns their topics, sorted.
+fn receive_topics(client: &mut Client, count: usize, check: impl Fn(&Publish<'_>)) -> Vec<String> {
+    let mut topics = Vec::new();
+    for _ in 0..count {
+        let received = client.receive_and_ack();
+        check(&received.as_publish());
+        topics.push(received.as_publish().topic.to_owned());
+    }
+    client.expect_nothing_pending();
+    topics.sort_unstable();
+    topics
+}
+
 fn new_subscription_gets_latest_retained_per_topic() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
@@ -91,20 +92,11 @@ fn new_subscription_gets_latest_retained_per_topic() {
             ("$hidden/+", &["$hidden/a"]),
             ("c/#", &[]),
         ] {
-            let mut subscriber = broker.client(version, "late");
-            subscriber.subscribe_to(filter, QoS::AtLeastOnce);
-            let mut received_topics: Vec<String> = topics
-                .iter()
-                .map(|_| {
-                    let received = subscriber.receive();
-                    subscriber.acknowledge(&received.as_publish());
-                    assert_eq!(received.as_publish().payload, b"2");
-                    received.as_publish().topic.to_owned()
-                })
-                .collect();
-            received_topics.sort_unstable();
+            let mut subscriber = broker.subscriber(version, "late", filter, QoS::AtLeastOnce);
+            let received_topics = receive_topics(&mut subscriber, topics.len(), |publish| {
+                assert_eq!(publish.payload, b"2");
+            });
             assert_eq!(received_topics, topics, "{filter}");
-            subscriber.expect_nothing_pending();
         }
     }
 }
@@ -123,28 +115,17 @@ fn many_retained_messages_are_each_sent_once() {
         for topic in &topics {
             publisher.publish(&retained_message(topic, qos, topic.as_bytes()));
         }
-        publish_and_wait(
-            &mut publisher,
-            &retained_message("other", QoS::AtLeastOnce, b"x"),
-        );
+        let other = retained_message("other", QoS::AtLeastOnce, b"x");
+        publish_and_wait(&mut publisher, &other);
         for version in VERSIONS {
             let mut subscriber = broker.client(version, "late");
             // Each SUBSCRIBE delivers the full set again.
             for _ in 0..2 {
                 subscriber.subscribe_to(&format!("{prefix}/+"), QoS::ExactlyOnce);
-                let mut received_topics: Vec<String> = topics
-                    .iter()
-                    .map(|_| {
-                        let received = subscriber.receive();
-                        let publish = received.as_publish();
-                        subscriber.acknowledge(&publish);
-                        assert_eq!((publish.qos, publish.retain), (qos, true));
-                        assert_eq!(publish.payload, publish.topic.as_bytes());
-                        publish.topic.to_owned()
-                    })
-                    .collect();
-                subscriber.expect_nothing_pending();
-                received_topics.sort_unstable();
+                let received_topics = receive_topics(&mut subscriber, topics.len(), |publish| {
+                    assert_eq!((publish.qos, publish.retain), (qos, true));
+                    assert_eq!(publish.payload, publish.topic.as_bytes());
+                });
                 assert_eq!(received_topics, topics, "{version}");
             }
         }
@@ -156,10 +137,8 @@ fn qos0_retained_message_replaces_previous() {
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&retained_message("t", QoS::ExactlyOnce, b"before"));
-        publish_and_wait(
-            &mut publisher,
-            &retained_message("t", QoS::AtMostOnce, b"after"),
-        );
+        let replacement = retained_message("t", QoS::AtMostOnce, b"after");
+        publish_and_wait(&mut publisher, &replacement);
         expect_retained(&broker, "t", Some((b"after", QoS::AtMostOnce)));
     }
 }
@@ -171,16 +150,13 @@ fn empty_payload_deletes_retained_message() {
             let mut publisher = broker.client(version, "publisher");
             publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
             publisher.publish(&retained_message("t/other", QoS::AtLeastOnce, b"retained"));
-            let mut online = broker.client(version, "online");
-            online.subscribe_to("t", QoS::ExactlyOnce);
+            let mut online = broker.subscriber(version, "online", "t", QoS::ExactlyOnce);
             online.expect_and_ack("t", b"retained");
             publish_and_wait(&mut publisher, &retained_message("t", qos, b""));
             // Existing subscribers receive the empty message as a normal delivery.
             let received = online.expect_and_ack("t", b"");
-            assert_eq!(
-                (received.as_publish().qos, received.as_publish().retain),
-                (qos, false)
-            );
+            let publish = received.as_publish();
+            assert_eq!((publish.qos, publish.retain), (qos, false));
             expect_retained(&broker, "t", None);
             expect_retained(&broker, "t/other", Some((b"retained", QoS::AtLeastOnce)));
         }
@@ -235,8 +211,7 @@ fn retain_flag_is_cleared_for_live_delivery() {
     for version in VERSIONS {
         for qos in EVERY_QOS {
             let topic = format!("{version}/{}", qos as u8);
-            let mut client = broker.client(version, "client");
-            client.subscribe_to(&topic, QoS::ExactlyOnce);
+            let mut client = broker.subscriber(version, "client", &topic, QoS::ExactlyOnce);
             let mut publisher = broker.client(version, "publisher");
             for retain in [true, false] {
                 let mut publish = message(&topic, qos, b"x");
@@ -263,10 +238,8 @@ fn retain_as_published_preserves_flag() {
             publish.retain = retain;
             publisher.publish(&publish);
             let received = client.expect_and_ack("t", b"x");
-            assert_eq!(
-                received.first_byte,
-                0x30 | (qos as u8) << 1 | u8::from(retain)
-            );
+            let flags = (qos as u8) << 1 | u8::from(retain);
+            assert_eq!(received.first_byte, 0x30 | flags);
         }
     }
     // Subscribing again resends the retained message. Without the option, live deliveries have
@@ -281,17 +254,11 @@ fn retained_message_outlives_publisher_session() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&retained_message(
-            "t",
-            QoS::AtLeastOnce,
-            version.to_string().as_bytes(),
-        ));
+        let payload = version.to_string().into_bytes();
+        publisher.publish(&retained_message("t", QoS::AtLeastOnce, &payload));
         publisher.disconnect();
         // A clean start discards the publisher's session.
-        broker
-            .client(version, "publisher")
-            .close_without_disconnect();
-        let expected = version.to_string();
-        expect_retained(&broker, "t", Some((expected.as_bytes(), QoS::AtLeastOnce)));
+        broker.connect_and_abort(&Connect::new(version, "publisher"));
+        expect_retained(&broker, "t", Some((&payload[..], QoS::AtLeastOnce)));
     }
 }

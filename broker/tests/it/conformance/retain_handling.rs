@@ -1,17 +1,13 @@
 //! Conformance tests for the MQTT 5 Retain Handling option, which controls whether a SUBSCRIBE
 //! delivers retained messages.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! The last argument of `persistent_connect` is Clean Start.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{RetainHandling, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use crate::support::{Client, TestBroker, message};
+use crate::support::{
+    Client, TestBroker, clean_start_connect, message, persistent_connect, retained_message,
+};
 
 conformance! {
     always_sends_retained_on_every_subscribe: v5 ["3.3.1-9", "3.8.4-4"];
@@ -24,9 +20,7 @@ fn broker_with_retained() -> TestBroker {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
     for topic in ["a/1", "a/2", "b/1"] {
-        let mut publish = message(topic, QoS::AtLeastOnce, topic.as_bytes());
-        publish.retain = true;
-        publisher.publish(&publish);
+        publisher.publish(&retained_message(topic, QoS::AtLeastOnce, topic.as_bytes()));
     }
     broker
 }
@@ -40,11 +34,7 @@ fn options(retain_handling: RetainHandling) -> SubscriptionOptions {
 
 /// Subscribes to `a/+` and expects both matching retained messages if `expects_retained`, and none
 /// otherwise.
-fn subscribe_and_check_retained(
-    client: &mut Client,
-    handling: RetainHandling,
-    expects_retained: bool,
-) {
+fn check_subscribe(client: &mut Client, handling: RetainHandling, expects_retained: bool) {
     client.subscribe(&[("a/+", options(handling))]);
     if expects_retained {
         for topic in ["a/1", "a/2"] {
@@ -59,20 +49,20 @@ fn always_sends_retained_on_every_subscribe() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
     for _ in 0..3 {
-        subscribe_and_check_retained(&mut client, RetainHandling::Always, true);
+        check_subscribe(&mut client, RetainHandling::Always, true);
     }
     // `Always` also applies when it replaces a subscription that used `Never`.
-    subscribe_and_check_retained(&mut client, RetainHandling::Never, false);
-    subscribe_and_check_retained(&mut client, RetainHandling::Always, true);
+    check_subscribe(&mut client, RetainHandling::Never, false);
+    check_subscribe(&mut client, RetainHandling::Always, true);
 }
 
 fn if_new_sends_retained_on_first_subscribe() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, false);
+    check_subscribe(&mut client, RetainHandling::IfNew, true);
+    check_subscribe(&mut client, RetainHandling::IfNew, false);
     client.unsubscribe(&["a/+"]);
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    check_subscribe(&mut client, RetainHandling::IfNew, true);
     // A different filter is a new subscription, even if it matches the same topics.
     client.subscribe(&[("a/1", options(RetainHandling::IfNew))]);
     client.expect_and_ack("a/1", b"a/1");
@@ -88,24 +78,23 @@ fn never_sends_no_retained_messages() {
     let broker = broker_with_retained();
     let mut client = broker.client(Version::V5, "client");
     for _ in 0..2 {
-        subscribe_and_check_retained(&mut client, RetainHandling::Never, false);
+        check_subscribe(&mut client, RetainHandling::Never, false);
     }
     // Live messages are still delivered.
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("a/1", QoS::AtLeastOnce, b"new"));
+    broker.publish(Version::V5, &message("a/1", QoS::AtLeastOnce, b"new"));
     client.expect_and_ack("a/1", b"new");
 }
 
 fn resumed_subscription_is_not_new() {
     let broker = broker_with_retained();
-    let mut client = broker.connect(&persistent_connect(Version::V5, "client", false));
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client"));
+    check_subscribe(&mut client, RetainHandling::IfNew, true);
     client.disconnect();
-    let mut client = broker.connect(&persistent_connect(Version::V5, "client", false));
+    let mut client = broker.connect(&persistent_connect(Version::V5, "client"));
     client.expect_nothing_pending();
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, false);
+    check_subscribe(&mut client, RetainHandling::IfNew, false);
     client.disconnect();
-    // With Clean Start (`true`) the old session is discarded, so the subscription is new again.
-    let mut client = broker.connect(&persistent_connect(Version::V5, "client", true));
-    subscribe_and_check_retained(&mut client, RetainHandling::IfNew, true);
+    // With Clean Start the old session is discarded, so the subscription is new again.
+    let mut client = broker.connect(&clean_start_connect(Version::V5, "client"));
+    check_subscribe(&mut client, RetainHandling::IfNew, true);
 }

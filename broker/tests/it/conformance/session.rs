@@ -1,9 +1,4 @@
 //! Conformance tests for session state and the Session Expiry Interval.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). `connect` on a socket returns the CONNACK, whose `body[0]` is the
-//! Session Present flag. The last argument of `persistent_connect` is the Clean Start flag.
-//! `expect_nothing_pending` pings the broker and expects the PINGRESP to be the next packet.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -14,8 +9,10 @@ use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS, message};
+use crate::support::{
+    Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS, last_will, message,
+    persistent_connect,
+};
 
 conformance! {
     session_with_expiry_outlives_connection: v5 ["3.1.2-23"], v3 ["4.1.0-1", "3.1.2-4"];
@@ -29,30 +26,23 @@ conformance! {
 }
 
 fn connect_with_expiry(id: &str, session_expiry_s: u32) -> Connect<'_> {
-    let mut connect = persistent_connect(Version::V5, id, false);
+    let mut connect = persistent_connect(Version::V5, id);
     connect.session_expiry_s = Some(session_expiry_s);
     connect
-}
-
-/// Connects and returns the Session Present flag of the CONNACK.
-fn is_resumed(broker: &TestBroker, connect: &Connect<'_>) -> bool {
-    broker.open_socket(connect.version).connect(connect).body[0] == 1
 }
 
 fn session_with_expiry_outlives_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "subscriber", false);
-        let mut subscriber = broker.connect(&connect);
-        subscriber.subscribe_to("t", QoS::ExactlyOnce);
-        subscriber.disconnect();
+        let connect = persistent_connect(version, "subscriber");
+        broker.subscribe_offline(&connect, "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for qos in [QoS::AtLeastOnce, QoS::ExactlyOnce] {
             publisher.publish(&message("t", qos, &[qos as u8]));
         }
         // The session survives repeated reconnects, with or without a DISCONNECT.
         for _ in 0..2 {
-            broker.connect(&connect).close_without_disconnect();
+            broker.connect_and_abort(&connect);
             broker.connect(&connect).disconnect();
         }
         let mut subscriber = broker.connect(&connect);
@@ -63,8 +53,7 @@ fn session_with_expiry_outlives_connection() {
         publisher.publish(&message("t", QoS::AtLeastOnce, b"subscribed"));
         subscriber.expect_and_ack("t", b"subscribed");
         subscriber.expect_nothing_pending();
-        // Discard the session with a clean start, so that the next version starts without one.
-        broker.client(version, "subscriber").disconnect();
+        broker.discard_session(version, "subscriber");
     }
 }
 
@@ -72,20 +61,10 @@ fn session_with_expiry_outlives_connection() {
 /// a test observe that moment.
 fn with_delayed_will(mut connect: Connect<'_>) -> Connect<'_> {
     connect.will = Some(LastWill {
-        topic: "session-ended",
-        payload: b"x",
-        qos: QoS::AtMostOnce,
-        retain: false,
         delay_s: 60,
-        properties: Default::default(),
+        ..last_will("session-ended", QoS::AtMostOnce, b"x")
     });
     connect
-}
-
-fn watch_session_ends(broker: &TestBroker) -> Client {
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("session-ended", QoS::AtMostOnce);
-    watcher
 }
 
 /// Waits for the session to end, and asserts that it lasted at least `SHORT_TIMEOUT` from `since`.
@@ -100,20 +79,16 @@ fn expect_session_expiry(watcher: &mut Client, since: Instant) {
 
 fn session_ends_after_expiry_interval() {
     let broker = TestBroker::start();
-    let mut watcher = watch_session_ends(&broker);
+    let mut watcher = broker.watcher("session-ended");
     let connect = with_delayed_will(connect_with_expiry("brief", SHORT_TIMEOUT_S));
-    let mut client = broker.connect(&connect);
-    client.subscribe_to("t", QoS::AtLeastOnce);
+    let client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
     client.close_without_disconnect();
-    let mut client = broker.open_socket(Version::V5);
-    assert_eq!(client.connect(&connect).body[0], 1);
+    let client = broker.expect_session(&connect, true);
     let since = Instant::now();
     client.close_without_disconnect();
     expect_session_expiry(&mut watcher, since);
-    let mut client = broker.open_socket(Version::V5);
-    assert_eq!(client.connect(&connect).body[0], 0);
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
+    let mut client = broker.expect_session(&connect, false);
+    broker.publish(Version::V5, &message("t", QoS::AtLeastOnce, b"x"));
     client.expect_nothing_pending();
 }
 
@@ -122,13 +97,11 @@ fn session_without_expiry_ends_with_connection() {
     for expiry in [None, Some(0)] {
         let mut connect = connect_with_expiry("brief", 0);
         connect.session_expiry_s = expiry;
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
         client.close_without_disconnect();
         let mut publisher = broker.client(Version::V5, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"missed"));
-        let mut client = broker.open_socket(Version::V5);
-        assert_eq!(client.connect(&connect).body[0], 0);
+        let mut client = broker.expect_session(&connect, false);
         publisher.publish(&message("t", QoS::AtLeastOnce, b"no subscriber"));
         client.expect_nothing_pending();
         client.close_without_disconnect();
@@ -142,17 +115,15 @@ fn session_does_not_expire_while_connected() {
     });
     let mut clients = VERSIONS.map(|version| {
         let id = version.to_string();
-        let mut connect = persistent_connect(version, &id, false);
+        let mut connect = persistent_connect(version, &id);
         connect.session_expiry_s = version.is_v5().then_some(SHORT_TIMEOUT_S);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let client = broker.subscriber_with(&connect, "t", QoS::AtLeastOnce);
         // Reconnecting before the session expires must cancel the expiry timer.
         client.close_without_disconnect();
         broker.connect(&connect)
     });
     sleep(SHORT_TIMEOUT + Duration::from_millis(500));
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
+    broker.publish(Version::V5, &message("t", QoS::AtLeastOnce, b"x"));
     for client in &mut clients {
         client.expect_and_ack("t", b"x");
     }
@@ -160,7 +131,7 @@ fn session_does_not_expire_while_connected() {
 
 fn disconnect_can_change_expiry() {
     let broker = TestBroker::start();
-    let mut watcher = watch_session_ends(&broker);
+    let mut watcher = broker.watcher("session-ended");
     let disconnect_with_expiry = |connect: &Connect<'_>, session_expiry_s| {
         let mut client = broker.connect(connect);
         // This reason code keeps the will, which signals the session's end to the watcher.
@@ -173,32 +144,24 @@ fn disconnect_can_change_expiry() {
     };
     let connect = connect_with_expiry("client", 60);
     disconnect_with_expiry(&connect, 0);
-    assert!(!is_resumed(&broker, &connect));
+    broker.expect_session(&connect, false);
     disconnect_with_expiry(&connect, 300);
-    assert!(is_resumed(&broker, &connect));
+    broker.expect_session(&connect, true);
     let since = Instant::now();
-    disconnect_with_expiry(
-        &with_delayed_will(connect_with_expiry("client", 60)),
-        SHORT_TIMEOUT_S,
-    );
+    disconnect_with_expiry(&with_delayed_will(connect.clone()), SHORT_TIMEOUT_S);
     expect_session_expiry(&mut watcher, since);
-    assert!(!is_resumed(&broker, &connect));
+    broker.expect_session(&connect, false);
 }
 
 fn reconnect_can_change_expiry() {
     let broker = TestBroker::start();
-    broker
-        .connect(&connect_with_expiry("client", 60))
-        .close_without_disconnect();
-    let mut client = broker.open_socket(Version::V5);
-    assert_eq!(client.connect(&connect_with_expiry("client", 0)).body[0], 1);
+    broker.connect_and_abort(&connect_with_expiry("client", 60));
+    let client = broker.expect_session(&connect_with_expiry("client", 0), true);
     client.close_without_disconnect();
-    assert!(!is_resumed(&broker, &connect_with_expiry("client", 60)));
+    broker.expect_session(&connect_with_expiry("client", 60), false);
     // `u32::MAX` means that the session never expires.
-    broker
-        .connect(&connect_with_expiry("client", u32::MAX))
-        .close_without_disconnect();
-    assert!(is_resumed(&broker, &connect_with_expiry("client", 60)));
+    broker.connect_and_abort(&connect_with_expiry("client", u32::MAX));
+    broker.expect_session(&connect_with_expiry("client", 60), true);
 }
 
 fn disconnect_cannot_raise_zero_expiry() {
@@ -210,15 +173,14 @@ fn disconnect_cannot_raise_zero_expiry() {
         ..Disconnect::new(ReasonCode::Success)
     }));
     client.expect_disconnect(ReasonCode::ProtocolError);
-    assert!(!is_resumed(&broker, &connect));
+    broker.expect_session(&connect, false);
 }
 
 /// Even a non-persistent session keeps its state while the client is connected.
 fn session_state_is_kept_while_connected() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         for number in 0..100 {
             publisher.publish(&message("t", QoS::ExactlyOnce, &[number]));

@@ -1,21 +1,12 @@
 //! Conformance tests for SUBACK and UNSUBACK reason codes: one valid code per topic filter, in
 //! request order.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker must register each new filter with the cluster before
-//! granting it. Here `control_plane` stands in for the cluster, so that tests can make it
-//! unreachable.
-//!
-//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
-//! filter and its requested QoS. `unsubscribe` takes the version, packet ID and filters. A SUBACK
-//! code is the granted QoS, or 0x80 for a failure.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{subscribe, unsubscribe};
+use super::raw_packets::{UNSUBACK, subscribe, unsubscribe};
 use crate::support::{TestBroker, VERSIONS};
 
 conformance! {
@@ -28,15 +19,9 @@ conformance! {
 
 /// Returns `count` distinct filters, each with a requested QoS, in an irregular QoS pattern.
 fn filter_requests(count: usize) -> Vec<(String, u8)> {
-    let base_qos = |index: usize| (index * index % 3) as u8;
-    (0..count)
-        .map(|index| {
-            (
-                format!("filter/{index}"),
-                (base_qos(index) + (index as u8 / 5)) % 3,
-            )
-        })
-        .collect()
+    let qos = |index: usize| ((index * index + index / 5) % 3) as u8;
+    let request = |index| (format!("filter/{index}"), qos(index));
+    (0..count).map(request).collect()
 }
 
 fn suback_codes_follow_filter_order() {
@@ -64,8 +49,7 @@ fn suback_codes_follow_filter_order() {
 fn suback_uses_only_valid_codes() {
     let broker = TestBroker::start();
     for version in [Version::V3_1_1, Version::V5] {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("old", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "old", QoS::AtMostOnce);
         broker.control_plane.set_unavailable(true);
         let filters: [(&[u8], u8); 4] = [(b"old", 2), (b"new", 1), (b"new/#", 2), (b"old", 1)];
         client.send_bytes(&subscribe(version, 1, &[], &filters));
@@ -88,22 +72,17 @@ fn unsuback_codes_follow_filter_order() {
     let filters = ["x", "a", "b", "b/#", "a", "c", "$share/g/c", "$share/h/c"];
     let filters = filters.map(str::as_bytes);
     client.send_bytes(&unsubscribe(Version::V5, 7, &filters));
-    let unsuback = client.receive();
     let (not_found, success) = (0x11, 0);
-    // Packet ID 7 and an empty property list, then one code per filter. 0xb0 is UNSUBACK.
+    // Packet ID 7 and an empty property list, then one code per filter.
     let expected = [
         0, 7, 0, not_found, success, not_found, success, not_found, not_found, success, not_found,
     ];
-    assert_eq!(
-        (unsuback.first_byte, &unsuback.body[..]),
-        (0xb0, &expected[..])
-    );
+    client.expect_packet(UNSUBACK, &expected);
 }
 
 fn unsuback_uses_only_valid_codes() {
     let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("t", QoS::AtMostOnce);
+    let mut client = broker.subscriber(Version::V5, "client", "t", QoS::AtMostOnce);
     // Unsubscribing succeeds even while the cluster is unreachable.
     broker.control_plane.set_unavailable(true);
     let codes = client.unsubscribe(&["t", "t"]);
@@ -115,14 +94,8 @@ fn unsuback_uses_only_valid_codes() {
 fn v3_unsuback_has_no_codes() {
     let broker = TestBroker::start();
     for version in [Version::V3_1, Version::V3_1_1] {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtMostOnce);
         client.send_bytes(&unsubscribe(version, 0x0708, &[b"x", b"t", b"y"]));
-        // An UNSUBACK (0xb0) that holds only the packet ID.
-        let unsuback = client.receive();
-        assert_eq!(
-            (unsuback.first_byte, &unsuback.body[..]),
-            (0xb0, &[7, 8][..])
-        );
+        client.expect_packet(UNSUBACK, &[7, 8]);
     }
 }

@@ -1,30 +1,21 @@
 //! Conformance tests for SUBSCRIBE: validation, subscription options, replacing a subscription and
 //! the granted QoS.
 //!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The broker runs against a fake control plane instead of Raft, so a
-//! test can delay or fail commits to the cluster state.
-//!
-//! `VERSIONS` is MQTT 3.1, 3.1.1 and 5.0. `expect_nothing_pending` sends a PINGREQ and expects the
-//! PINGRESP to be the next packet.
-//!
-//! `subscribe` encodes a raw SUBSCRIBE from the version, packet ID, properties, and pairs of a
-//! filter and its options byte. In that byte, bits 0 and 1 are the QoS, bit 2 is No Local, bit
-//! 3 is Retain As Published, and bits 4 and 5 are Retain Handling. A packet that starts with 0x90
-//! is a SUBACK. Its body is the packet ID, the MQTT 5 Property Length, and for each filter the
-//! granted QoS or a failure code such as 0x80. `join` concatenates byte slices.
+//! The body of a SUBACK is the packet ID, the MQTT 5 Property Length, and for each filter the
+//! granted QoS or a failure code such as 0x80.
 
 use std::thread;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{join, subscribe};
-use crate::support::{Client, TestBroker, VERSIONS, message};
+use super::raw_packets::{SUBACK, join, subscribe};
+use crate::support::{
+    Client, EVERY_QOS, TestBroker, VERSIONS, message, persistent_connect, retained_message,
+};
 
 conformance! {
     subscribe_without_filter_closes_connection:
@@ -44,22 +35,17 @@ conformance! {
     requested_qos_3_closes_connection: v5 ["4.13.1-1"], v3 ["4.8.0-1"];
 }
 
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
 fn subscribe_without_filter_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "hostile");
-        client.send_bytes(&subscribe(version, 1, &[], &[]));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let bytes = subscribe(version, 1, &[], &[]);
+        broker.expect_violation(version, &bytes, ReasonCode::ProtocolError);
         // A filter without its options byte is malformed.
-        let mut client = broker.client(version, "hostile");
         let mut bytes = subscribe(version, 1, &[], &[(b"t", 0)]);
         bytes.pop();
         // Shorten the Remaining Length to match.
         bytes[1] -= 1;
-        client.send_bytes(&bytes);
-        client.expect_disconnect(ReasonCode::MalformedPacket);
+        broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
     }
 }
 
@@ -68,10 +54,8 @@ fn reserved_option_bits_close_connection() {
     for version in VERSIONS {
         let first_reserved_bit = if version.is_v5() { 6 } else { 2 };
         for bit in first_reserved_bit..8 {
-            let mut client = broker.client(version, "hostile");
-            let filters: [(&[u8], u8); 2] = [(b"fine", 0), (b"t", 1 << bit)];
-            client.send_bytes(&subscribe(version, 1, &[], &filters));
-            client.expect_disconnect(ReasonCode::MalformedPacket);
+            let bytes = subscribe(version, 1, &[], &[(b"fine", 0), (b"t", 1 << bit)]);
+            broker.expect_violation(version, &bytes, ReasonCode::MalformedPacket);
         }
     }
     // The defined option bits can be combined, but Retain Handling 3 is a protocol error.
@@ -86,8 +70,7 @@ fn no_local_suppresses_own_messages() {
     let broker = TestBroker::start();
     let mut no_local = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
     no_local.no_local = true;
-    // The last argument is Clean Start.
-    let connect = persistent_connect(Version::V5, "client", false);
+    let connect = persistent_connect(Version::V5, "client");
     let mut client = broker.connect(&connect);
     client.subscribe(&[("t", no_local), ("both/#", no_local)]);
     let mut other = broker.client(Version::V5, "other");
@@ -115,9 +98,8 @@ fn no_local_on_shared_subscription_closes_connection() {
         &[(&b"$share/g/t"[..], 0b100)][..],
         &[(b"t", 0b100), (b"$share/g/t", 0b101)],
     ] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&subscribe(Version::V5, 1, &[], filters));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let bytes = subscribe(Version::V5, 1, &[], filters);
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::ProtocolError);
     }
 }
 
@@ -128,13 +110,9 @@ fn every_subscribe_gets_suback() {
         let property_bytes: &[u8] = if version.is_v5() { &[0] } else { &[] };
         // A new filter, the same filter again, and a filter that another client already has.
         for filter in ["a", "a", "b/#"] {
-            let bytes = subscribe(version, 9, &[], &[(filter.as_bytes(), 1)]);
-            client.send_bytes(&bytes);
-            let suback = client.receive();
-            assert_eq!(suback.first_byte, 0x90);
-            assert_eq!(suback.body, join(&[&[0, 9], property_bytes, &[1]]));
-            let mut other = broker.client(version, "other");
-            other.subscribe_to("b/#", QoS::AtLeastOnce);
+            client.send_bytes(&subscribe(version, 9, &[], &[(filter.as_bytes(), 1)]));
+            client.expect_packet(SUBACK, &join(&[&[0, 9], property_bytes, &[1]]));
+            broker.subscriber(version, "other", "b/#", QoS::AtLeastOnce);
         }
     }
 }
@@ -159,11 +137,10 @@ fn same_filter_replaces_subscription() {
     // The other options and the Subscription Identifier (property 0x0b) are replaced too.
     let mut client = broker.client(Version::V5, "client");
     client.send_bytes(&subscribe(Version::V5, 1, &[0x0b, 7], &[(b"t", 0b0100)]));
-    assert_eq!(client.receive().first_byte, 0x90);
+    assert_eq!(client.receive().first_byte, SUBACK);
     client.publish(&message("t", QoS::AtMostOnce, b"own"));
     client.expect_nothing_pending();
-    client.send_bytes(&subscribe(Version::V5, 1, &[], &[(b"t", 0)]));
-    assert_eq!(client.receive().first_byte, 0x90);
+    client.expect_reply_type(&subscribe(Version::V5, 1, &[], &[(b"t", 0)]), SUBACK);
     client.publish(&message("t", QoS::AtMostOnce, b"own"));
     let received = client.expect_message("t", b"own");
     assert!(received.as_publish().subscription_ids.is_empty());
@@ -182,8 +159,7 @@ fn expect_no_loss_while_resubscribing(version: Version, qos: QoS) {
     const MESSAGE_COUNT: u16 = 500;
     const SUBSCRIBE_COUNT: u16 = 100;
     let broker = TestBroker::start();
-    let mut client = broker.client(version, "client");
-    client.subscribe_to("t", qos);
+    let mut client = broker.subscriber(version, "client", "t", qos);
     let mut publisher = broker.client(version, "publisher");
     let publisher_thread = thread::spawn(move || {
         for number in 0..MESSAGE_COUNT {
@@ -199,7 +175,7 @@ fn expect_no_loss_while_resubscribing(version: Version, qos: QoS) {
             subscribes_sent += 1;
         }
         let packet = client.receive();
-        if packet.first_byte == 0x90 {
+        if packet.first_byte == SUBACK {
             subacks_received += 1;
             continue;
         }
@@ -216,9 +192,7 @@ fn expect_no_loss_while_resubscribing(version: Version, qos: QoS) {
 fn multiple_filters_act_as_separate_subscribes() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    let mut retained = message("c/1", QoS::AtLeastOnce, b"retained");
-    retained.retain = true;
-    publisher.publish(&retained);
+    publisher.publish(&retained_message("c/1", QoS::AtLeastOnce, b"retained"));
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
         // For a repeated filter, the last occurrence wins.
@@ -320,8 +294,7 @@ fn granted_subscription_survives_earlier_failure() {
         broker.control_plane.commit_next();
         assert_eq!(client.receive().body.last(), Some(&1));
         // Commits are still paused, and a CONNECT needs one to register its client ID.
-        let mut publisher = broker.open_socket(version);
-        publisher.send(&Packet::Connect(Connect::new(version, "publisher")));
+        let mut publisher = broker.send_connect(&Connect::new(version, "publisher"));
         broker.control_plane.wait_for_pending_proposals(1);
         broker.control_plane.commit_next();
         publisher.receive();
@@ -330,14 +303,10 @@ fn granted_subscription_survives_earlier_failure() {
     }
 }
 
-fn subscribe_to_each_filter_kind(client: &mut Client) -> Vec<ReasonCode> {
-    let filters = ["a", "a/+", "#", "$share/g/a", "$share/g/#"];
-    client
-        .subscribe(&filters.map(|filter| (filter, SubscriptionOptions::from_qos(QoS::AtMostOnce))))
-}
-
 fn unsupported_filters_are_refused() {
     let granted = ReasonCode::Success;
+    let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
+    let filters = ["a", "a/+", "#", "$share/g/a", "$share/g/#"].map(|filter| (filter, options));
     for (allow_wildcards, allow_shared) in [(false, true), (true, false), (false, false)] {
         let broker = TestBroker::with_limits(Limits {
             wildcard_subscriptions: allow_wildcards,
@@ -350,29 +319,19 @@ fn unsupported_filters_are_refused() {
                 true => code,
                 false => ReasonCode::UnspecifiedError,
             };
-            let wildcard_code = match allow_wildcards {
+            let wildcard = match allow_wildcards {
                 true => granted,
                 false => failure_code(ReasonCode::WildcardSubscriptionsNotSupported),
             };
             let shared_failure = failure_code(ReasonCode::SharedSubscriptionsNotSupported);
-            let (shared_code, shared_wildcard_code) = if allow_shared {
-                (granted, wildcard_code)
+            let (shared, shared_wildcard) = if allow_shared {
+                (granted, wildcard)
             } else {
                 (shared_failure, shared_failure)
             };
-            let codes = subscribe_to_each_filter_kind(&mut client);
-            assert_eq!(
-                codes,
-                [
-                    granted,
-                    wildcard_code,
-                    wildcard_code,
-                    shared_code,
-                    shared_wildcard_code
-                ]
-            );
-            let mut publisher = broker.client(version, "publisher");
-            publisher.publish(&message("b", QoS::AtLeastOnce, b"x"));
+            let expected = [granted, wildcard, wildcard, shared, shared_wildcard];
+            assert_eq!(client.subscribe(&filters), expected);
+            broker.publish(version, &message("b", QoS::AtLeastOnce, b"x"));
             if allow_wildcards {
                 client.expect_message("b", b"x");
             }
@@ -384,8 +343,7 @@ fn unsupported_filters_are_refused() {
 fn requested_qos_3_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "hostile");
-        client.send_bytes(&subscribe(version, 1, &[], &[(b"fine", 0), (b"t", 3)]));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let bytes = subscribe(version, 1, &[], &[(b"fine", 0), (b"t", 3)]);
+        broker.expect_violation(version, &bytes, ReasonCode::ProtocolError);
     }
 }

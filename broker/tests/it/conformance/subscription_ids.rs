@@ -1,16 +1,14 @@
 //! Conformance tests for MQTT 5 Subscription Identifiers, which tell a client which of its
 //! subscriptions a message matched.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
 use super::raw_packets::{join, publish, subscribe, variable_integer};
-use crate::support::{Client, ReceivedPacket, TestBroker, message};
+use crate::support::{
+    Client, ReceivedPacket, TestBroker, message, persistent_connect, retained_message,
+};
 
 conformance! {
     message_carries_all_matching_subscription_ids: v5 ["3.3.4-3", "3.3.4-4"];
@@ -28,17 +26,10 @@ fn subscription_id_property(subscription_id: u32) -> Vec<u8> {
 
 /// Subscribes at QoS 1 and expects a SUBACK that grants it.
 fn subscribe_with_id(client: &mut Client, filter: &str, subscription_id: Option<u32>) {
-    let property_bytes = subscription_id
-        .map(subscription_id_property)
-        .unwrap_or_default();
-    client.send_bytes(&subscribe(
-        Version::V5,
-        1,
-        &property_bytes,
-        &[(filter.as_bytes(), 1)],
-    ));
+    let property_bytes = subscription_id.map_or(Vec::new(), subscription_id_property);
+    let bytes = subscribe(Version::V5, 1, &property_bytes, &[(filter.as_bytes(), 1)]);
     // Packet ID 1, no properties, and QoS 1 granted.
-    assert_eq!(client.receive().body, [0, 1, 0, 1]);
+    client.expect_reply_body(&bytes, &[0, 1, 0, 1]);
 }
 
 /// Returns the message's Subscription Identifiers, sorted because their order is not significant.
@@ -55,10 +46,8 @@ fn message_carries_all_matching_subscription_ids() {
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut expect_ids = |client: &mut Client, topic, expected: &[u32]| {
         publisher.publish(&message(topic, QoS::AtLeastOnce, b"x"));
-        assert_eq!(
-            sorted_subscription_ids(&client.expect_and_ack(topic, b"x")),
-            expected
-        );
+        let received = client.expect_and_ack(topic, b"x");
+        assert_eq!(sorted_subscription_ids(&received), expected);
         client.expect_nothing_pending();
     };
     subscribe_with_id(&mut client, "a/b", Some(1));
@@ -87,8 +76,7 @@ fn each_copy_carries_its_own_subscription_id() {
     subscribe_with_id(&mut client, "$share/h/+", Some(2));
     subscribe_with_id(&mut client, "$share/i/#", None);
     subscribe_with_id(&mut client, "t", Some(4));
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
+    broker.publish(Version::V5, &message("t", QoS::AtLeastOnce, b"x"));
     // One copy per shared group, plus one for the non-shared subscription.
     let mut ids_per_copy: Vec<_> = (0..4)
         .map(|_| sorted_subscription_ids(&client.expect_and_ack("t", b"x")))
@@ -102,16 +90,9 @@ fn subscription_id_in_client_publish_closes_connection() {
     let broker = TestBroker::start();
     // The PUBLISH flags for QoS 0, 1 and 2.
     for (flags, packet_id) in [(0, None), (0b0010, Some(1)), (0b0100, Some(1))] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&publish(
-            Version::V5,
-            flags,
-            "t",
-            packet_id,
-            &subscription_id_property(1),
-            b"x",
-        ));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let property = subscription_id_property(1);
+        let bytes = publish(Version::V5, flags, "t", packet_id, &property, b"x");
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::ProtocolError);
     }
 }
 
@@ -119,17 +100,15 @@ fn zero_or_repeated_subscription_id_closes_connection() {
     let broker = TestBroker::start();
     let repeated = join(&[&subscription_id_property(1), &subscription_id_property(2)]);
     for property_bytes in [subscription_id_property(0), repeated] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&subscribe(Version::V5, 1, &property_bytes, &[(b"t", 0)]));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let bytes = subscribe(Version::V5, 1, &property_bytes, &[(b"t", 0)]);
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::ProtocolError);
     }
 }
 
 /// A queued message carries the identifiers of the subscriptions that matched at publish time.
 fn queued_messages_keep_subscription_ids() {
     let broker = TestBroker::start();
-    // `false` clears Clean Start, so each connection resumes the session.
-    let connect = persistent_connect(Version::V5, "client", false);
+    let connect = persistent_connect(Version::V5, "client");
     let mut client = broker.connect(&connect);
     for (filter, subscription_id) in [("t", 1), ("+", 2), ("#", 3)] {
         subscribe_with_id(&mut client, filter, Some(subscription_id));
@@ -138,38 +117,28 @@ fn queued_messages_keep_subscription_ids() {
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     let mut client = broker.connect(&connect);
-    assert_eq!(
-        sorted_subscription_ids(&client.expect_message("t", b"x")),
-        [1, 2, 3]
-    );
+    let received = client.expect_message("t", b"x");
+    assert_eq!(sorted_subscription_ids(&received), [1, 2, 3]);
     client.close_without_disconnect();
     // A resent message carries them too.
     let mut client = broker.connect(&connect);
-    assert_eq!(
-        sorted_subscription_ids(&client.expect_and_ack("t", b"x")),
-        [1, 2, 3]
-    );
+    let received = client.expect_and_ack("t", b"x");
+    assert_eq!(sorted_subscription_ids(&received), [1, 2, 3]);
     publisher.publish(&message("u", QoS::AtLeastOnce, b"y"));
-    assert_eq!(
-        sorted_subscription_ids(&client.expect_and_ack("u", b"y")),
-        [2, 3]
-    );
+    let received = client.expect_and_ack("u", b"y");
+    assert_eq!(sorted_subscription_ids(&received), [2, 3]);
 }
 
 fn retained_messages_carry_subscription_id() {
     let broker = TestBroker::start();
     let mut publisher = broker.client(Version::V5, "publisher");
-    let mut retained = message("t", QoS::AtLeastOnce, b"retained");
-    retained.retain = true;
-    publisher.publish(&retained);
+    publisher.publish(&retained_message("t", QoS::AtLeastOnce, b"retained"));
     let mut client = broker.client(Version::V5, "client");
     for (filter, subscription_id) in [("t", Some(5)), ("+", Some(6)), ("#", None)] {
         subscribe_with_id(&mut client, filter, subscription_id);
         let expected: Vec<u32> = subscription_id.into_iter().collect();
-        assert_eq!(
-            sorted_subscription_ids(&client.expect_and_ack("t", b"retained")),
-            expected
-        );
+        let received = client.expect_and_ack("t", b"retained");
+        assert_eq!(sorted_subscription_ids(&received), expected);
     }
     client.expect_nothing_pending();
 }

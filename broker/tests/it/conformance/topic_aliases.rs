@@ -1,19 +1,14 @@
 //! Conformance tests for MQTT 5 topic aliases, from client to broker and from broker to client.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
 
 use std::collections::BTreeMap;
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{RawConnect, publish};
-use crate::support::{Client, TestBroker, message};
+use super::raw_packets::{PUBACK, RawConnect, publish};
+use crate::support::{Client, TestBroker, message, persistent_connect};
 
 conformance! {
     aliases_up_to_maximum_are_accepted: v5 ["3.3.2-12"];
@@ -28,41 +23,24 @@ conformance! {
     client_without_alias_support_gets_no_aliases: v5 ["3.1.2-27"];
 }
 
-/// Encodes a Topic Alias property.
-fn alias_property(alias: u16) -> Vec<u8> {
-    let [high, low] = alias.to_be_bytes();
-    vec![0x23, high, low]
-}
-
-/// Encodes a PUBLISH with a topic alias. `flags` is 0 for QoS 0 or `0b0010` for QoS 1, in which
-/// case the alias doubles as the packet ID and the broker answers with a PUBACK (0x40).
+/// Encodes a PUBLISH with a Topic Alias (0x23), which at QoS 1 doubles as the packet ID.
 fn publish_with_alias(flags: u8, topic: &str, alias: u16, payload: &[u8]) -> Vec<u8> {
     let id = (flags > 0).then_some(alias);
-    publish(
-        Version::V5,
-        flags,
-        topic,
-        id,
-        &alias_property(alias),
-        payload,
-    )
+    let [high, low] = alias.to_be_bytes();
+    publish(Version::V5, flags, topic, id, &[0x23, high, low], payload)
 }
 
-fn connect_and_read_alias_maximum(client: &mut Client) -> u16 {
-    // `false` clears Clean Start, so a later connection resumes the session.
-    let connack = client.connect(&persistent_connect(Version::V5, "client", false));
-    match connack.packet() {
-        Packet::ConnAck(connack) => connack.capabilities.topic_alias_maximum,
-        other => panic!("expected a CONNACK, got {other:?}"),
-    }
+/// Connects and also returns the broker's Topic Alias Maximum.
+fn connect_for_maximum(broker: &TestBroker) -> (Client, u16) {
+    let (client, connack) = broker.connect_with_connack(&persistent_connect(Version::V5, "client"));
+    let maximum = connack.as_connack().capabilities.topic_alias_maximum;
+    (client, maximum)
 }
 
 fn aliases_up_to_maximum_are_accepted() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
-    let mut client = broker.open_socket(Version::V5);
-    let maximum = connect_and_read_alias_maximum(&mut client);
+    let mut watcher = broker.watcher("#");
+    let (mut client, maximum) = connect_for_maximum(&broker);
     assert!(maximum > 0);
     for alias in 1..=maximum {
         client.send_bytes(&publish_with_alias(0, &format!("t/{alias}"), alias, b"set"));
@@ -76,27 +54,24 @@ fn aliases_up_to_maximum_are_accepted() {
     for alias in (1..=maximum).rev() {
         watcher.expect_message(&format!("t/{alias}"), b"used");
     }
-    client.send_bytes(&publish_with_alias(0b0010, "", 1, b"qos 1"));
-    assert_eq!(client.receive().first_byte, 0x40);
+    client.expect_reply_type(&publish_with_alias(0b0010, "", 1, b"qos 1"), PUBACK);
     watcher.expect_message("t/1", b"qos 1");
 }
 
 fn alias_above_maximum_closes_connection() {
     let broker = TestBroker::start();
-    let mut client = broker.open_socket(Version::V5);
-    let maximum = connect_and_read_alias_maximum(&mut client);
+    let (_client, maximum) = connect_for_maximum(&broker);
     for alias in [maximum + 1, u16::MAX] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&publish_with_alias(0, "t", alias, b"x"));
-        client.expect_disconnect(ReasonCode::TopicAliasInvalid);
+        let bytes = publish_with_alias(0, "t", alias, b"x");
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::TopicAliasInvalid);
     }
     // With aliases disabled, the CONNACK advertises a maximum of 0 and any alias is invalid.
     let broker = TestBroker::with_limits(Limits {
         topic_alias_maximum: 0,
         ..Limits::default()
     });
-    let mut client = broker.open_socket(Version::V5);
-    assert_eq!(connect_and_read_alias_maximum(&mut client), 0);
+    let (mut client, maximum) = connect_for_maximum(&broker);
+    assert_eq!(maximum, 0);
     client.send_bytes(&publish_with_alias(0, "t", 1, b"x"));
     client.expect_disconnect(ReasonCode::TopicAliasInvalid);
 }
@@ -104,9 +79,8 @@ fn alias_above_maximum_closes_connection() {
 fn alias_zero_closes_connection() {
     let broker = TestBroker::start();
     for topic in ["t", ""] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&publish_with_alias(0, topic, 0, b"x"));
-        client.expect_disconnect(ReasonCode::TopicAliasInvalid);
+        let bytes = publish_with_alias(0, topic, 0, b"x");
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::TopicAliasInvalid);
     }
 }
 
@@ -123,16 +97,13 @@ fn unmapped_alias_closes_connection() {
         .concat(),
         publish(Version::V5, 0, "", None, &[], b"x"),
     ] {
-        let mut client = broker.client(Version::V5, "hostile");
-        client.send_bytes(&bytes);
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        broker.expect_violation(Version::V5, &bytes, ReasonCode::ProtocolError);
     }
 }
 
 fn alias_can_be_remapped() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     let mut client = broker.client(Version::V5, "client");
     for topic in ["a", "b", "a"] {
         client.send_bytes(&publish_with_alias(0, topic, 1, b"set"));
@@ -144,18 +115,16 @@ fn alias_can_be_remapped() {
 
 fn inbound_aliases_are_per_connection() {
     let broker = TestBroker::start();
-    let connect = persistent_connect(Version::V5, "client", false);
+    let connect = persistent_connect(Version::V5, "client");
     let mut client = broker.connect(&connect);
-    client.send_bytes(&publish_with_alias(0b0010, "t", 1, b"x"));
-    assert_eq!(client.receive().first_byte, 0x40);
+    client.expect_reply_type(&publish_with_alias(0b0010, "t", 1, b"x"), PUBACK);
     client.close_without_disconnect();
     let mut client = broker.connect(&connect);
     client.send_bytes(&publish_with_alias(0b0010, "", 1, b"x"));
     client.expect_disconnect(ReasonCode::ProtocolError);
     // Aliases are not shared between clients either.
     let mut first_client = broker.client(Version::V5, "one");
-    first_client.send_bytes(&publish_with_alias(0b0010, "t", 1, b"x"));
-    assert_eq!(first_client.receive().first_byte, 0x40);
+    first_client.expect_reply_type(&publish_with_alias(0b0010, "t", 1, b"x"), PUBACK);
     let mut second_client = broker.client(Version::V5, "other");
     second_client.send_bytes(&publish_with_alias(0, "", 1, b"x"));
     second_client.expect_disconnect(ReasonCode::ProtocolError);
@@ -170,7 +139,7 @@ struct AliasResolver {
 
 impl AliasResolver {
     fn connect(broker: &TestBroker, alias_maximum: u16) -> Self {
-        let mut connect = persistent_connect(Version::V5, "resolving", false);
+        let mut connect = persistent_connect(Version::V5, "resolving");
         connect.topic_alias_maximum = alias_maximum;
         Self {
             client: broker.connect(&connect),
@@ -191,10 +160,7 @@ impl AliasResolver {
         if !publish.topic.is_empty() {
             self.topics.insert(alias.get(), publish.topic.to_owned());
         }
-        assert_eq!(
-            self.topics.get(&alias.get()).map(String::as_str),
-            Some(topic)
-        );
+        assert_eq!(self.topics[&alias.get()], topic);
         true
     }
 }
@@ -216,10 +182,7 @@ fn outbound_aliases_respect_client_maximum() {
         resolver.client.subscribe_to("t/+", QoS::AtMostOnce);
         let topics = publish_to_topics_twice(&broker);
         let aliased = topics.iter().filter(|topic| resolver.expect_topic(topic));
-        assert!(
-            aliased.count() > 0,
-            "no alias was used with a maximum of {maximum}"
-        );
+        assert!(aliased.count() > 0, "no alias of {maximum} was used");
     }
 }
 
@@ -229,8 +192,7 @@ fn outbound_aliases_are_per_connection() {
     let broker = TestBroker::start();
     let mut resolver = AliasResolver::connect(&broker, 16);
     resolver.client.subscribe_to("unacked", QoS::AtLeastOnce);
-    let mut publisher = broker.client(Version::V5, "publisher");
-    publisher.publish(&message("unacked", QoS::AtLeastOnce, b"x"));
+    broker.publish(Version::V5, &message("unacked", QoS::AtLeastOnce, b"x"));
     assert!(resolver.expect_topic("unacked"), "no alias was used");
     resolver.client.close_without_disconnect();
     for maximum in [16, 16, 2, 16] {
@@ -248,11 +210,8 @@ fn client_without_alias_support_gets_no_aliases() {
     let broker = TestBroker::start();
     // Topic Alias Maximum (0x22) is either absent or 0.
     for property in [&[][..], &[0x22, 0, 0]] {
-        let mut client = broker.open_socket(Version::V5);
         let connect = RawConnect::new(Version::V5, "client").property(property);
-        client.send_bytes(&connect.encode());
-        // 0x20 is CONNACK.
-        assert_eq!(client.receive().first_byte, 0x20);
+        let mut client = broker.expect_accepted(Version::V5, &connect.encode());
         client.subscribe_to("t/+", QoS::AtMostOnce);
         for topic in publish_to_topics_twice(&broker) {
             let received = client.expect_message(&topic, b"x");

@@ -1,20 +1,13 @@
 //! Conformance tests for topic names and filters: wildcards, length limits, matching and the syntax
 //! of shared subscriptions.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! The raw `publish` encoder takes the version, flags (`0b0010` is QoS 1), topic, packet ID,
-//! encoded properties and payload. `subscribe` and `unsubscribe` take the packet ID after the
-//! version, and `subscribe` pairs each filter with its options byte.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{RawConnect, join, length_prefixed, publish, subscribe, unsubscribe};
-use crate::support::{TestBroker, VERSIONS, message};
+use super::raw_packets::{RawConnect, publish, subscribe, unsubscribe};
+use crate::support::{TestBroker, VERSIONS, message, retained_message};
 
 conformance! {
     multi_level_wildcard_must_be_last_level: v5 ["4.7.1-1"], v3 ["4.7.1-2"];
@@ -35,13 +28,10 @@ fn expect_filters_refused(filters: &[&str], reason: ReasonCode, versions: &[Vers
     let broker = TestBroker::start();
     for version in versions {
         for filter in filters {
-            let filters: [(&[u8], u8); 2] = [(b"fine", 0), (filter.as_bytes(), 0)];
-            let mut client = broker.client(*version, "hostile");
-            client.send_bytes(&subscribe(*version, 1, &[], &filters));
-            client.expect_disconnect(reason);
-            let mut client = broker.client(*version, "hostile");
-            client.send_bytes(&unsubscribe(*version, 1, &[filter.as_bytes()]));
-            client.expect_disconnect(reason);
+            let bytes = subscribe(*version, 1, &[], &[(b"fine", 0), (filter.as_bytes(), 0)]);
+            broker.expect_violation(*version, &bytes, reason);
+            let bytes = unsubscribe(*version, 1, &[filter.as_bytes()]);
+            broker.expect_violation(*version, &bytes, reason);
         }
     }
 }
@@ -50,8 +40,7 @@ fn expect_filters_accepted(filters: &[&str]) {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for filter in filters {
-            let mut client = broker.client(version, "client");
-            client.subscribe_to(filter, QoS::AtMostOnce);
+            let mut client = broker.subscriber(version, "client", filter, QoS::AtMostOnce);
             client.unsubscribe(&[filter]);
         }
     }
@@ -76,17 +65,10 @@ fn wildcards_are_rejected_in_topic_names() {
     let broker = TestBroker::start();
     for version in VERSIONS {
         for topic in ["#", "+", "a/+", "a/#", "a+b"] {
-            // The flags are Will Flag and Clean Start.
-            let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
-            let connect = connect.will_properties(&[]);
-            let connect =
-                connect.payload_field(&join(&[&length_prefixed(topic), &length_prefixed("bye")]));
-            let mut client = broker.open_socket(version);
-            client.send_bytes(&connect.encode());
-            client.expect_refused_as_malformed();
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&publish(version, 0b0010, topic, Some(1), &[], b"x"));
-            client.expect_disconnect(ReasonCode::TopicNameInvalid);
+            let connect = RawConnect::new(version, "hostile").will(topic, &[]);
+            broker.expect_malformed_connect(version, &connect.encode());
+            let bytes = publish(version, 0b0010, topic, Some(1), &[], b"x");
+            broker.expect_violation(version, &bytes, ReasonCode::TopicNameInvalid);
         }
     }
 }
@@ -104,8 +86,7 @@ fn leading_wildcard_does_not_match_dollar_topics() {
         }
         let mut publisher = broker.client(version, "publisher");
         // Retain the message to check that later wildcard subscriptions do not receive it either.
-        let mut publish = message("$own/x", QoS::AtLeastOnce, b"x");
-        publish.retain = true;
+        let mut publish = retained_message("$own/x", QoS::AtLeastOnce, b"x");
         publisher.publish(&publish);
         explicit_subscriber.expect_message("$own/x", b"x");
         explicit_subscriber.expect_nothing_pending();
@@ -132,24 +113,15 @@ fn empty_topic_closes_connection() {
     for version in VERSIONS {
         // The PUBLISH flags and packet ID for QoS 0 and QoS 1.
         for (flags, id) in [(0, None), (0b0010, Some(1))] {
-            let mut client = broker.client(version, "hostile");
-            client.send_bytes(&publish(version, flags, "", id, &[], b"x"));
-            client.expect_disconnect(ReasonCode::ProtocolError);
+            let bytes = publish(version, flags, "", id, &[], b"x");
+            broker.expect_violation(version, &bytes, ReasonCode::ProtocolError);
         }
-        // An empty will topic. The flags are Will Flag and Clean Start.
-        let connect = RawConnect::new(version, "hostile").flags(0b0000_0110);
-        let connect = connect.will_properties(&[]);
-        let connect =
-            connect.payload_field(&join(&[&length_prefixed(""), &length_prefixed("bye")]));
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&connect.encode());
-        client.expect_refused_as_malformed();
+        let connect = RawConnect::new(version, "hostile").will("", &[]);
+        broker.expect_malformed_connect(version, &connect.encode());
     }
-    let mut client = broker.client(Version::V5, "hostile");
     // An empty Response Topic (property 0x08).
-    let response_topic = [0x08, 0, 0];
-    client.send_bytes(&publish(Version::V5, 0, "t", None, &response_topic, b"x"));
-    client.expect_disconnect(ReasonCode::TopicNameInvalid);
+    let bytes = publish(Version::V5, 0, "t", None, &[0x08, 0, 0], b"x");
+    broker.expect_violation(Version::V5, &bytes, ReasonCode::TopicNameInvalid);
 }
 
 fn maximum_length_topics_are_accepted() {
@@ -162,8 +134,7 @@ fn maximum_length_topics_are_accepted() {
             let mut client = broker.client(version, "client");
             let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
             client.subscribe(&[(topic, options)]);
-            let mut publisher = broker.client(version, "publisher");
-            publisher.publish(&message(topic, QoS::AtLeastOnce, b"x"));
+            broker.publish(version, &message(topic, QoS::AtLeastOnce, b"x"));
             client.expect_message(topic, b"x");
         }
     }
@@ -174,8 +145,7 @@ fn maximum_length_topics_are_accepted() {
 fn overflowed_topic_length_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut watcher = broker.client(version, "watcher");
-        watcher.subscribe_to("#", QoS::AtMostOnce);
+        let mut watcher = broker.subscriber(version, "watcher", "#", QoS::AtMostOnce);
         let mut hostile = broker.client(version, "hostile");
         let mut bytes = publish(version, 0, "x".repeat(65_535), None, &[], b"xx");
         // Zero the topic length, which follows the first byte and a three-byte remaining length.
@@ -214,13 +184,9 @@ fn topics_are_matched_without_normalisation() {
         "a\u{200b}",
     ];
     for version in VERSIONS {
-        let mut clients: Vec<_> = (0..topics.len())
-            .map(|index| {
-                let mut client = broker.client(version, &format!("client{index}"));
-                client.subscribe_to(topics[index], QoS::AtMostOnce);
-                client
-            })
-            .collect();
+        // Each topic doubles as the client ID of its subscriber.
+        let mut clients =
+            topics.map(|topic| broker.subscriber(version, topic, topic, QoS::AtMostOnce));
         let mut publisher = broker.client(version, "publisher");
         for topic in topics {
             publisher.publish(&message(topic, QoS::AtLeastOnce, topic.as_bytes()));
@@ -237,8 +203,7 @@ fn share_name_must_not_be_empty() {
     let invalid = ["$share//t", "$share//#", "$share/", "$share"];
     expect_filters_refused(&invalid, ReasonCode::TopicFilterInvalid, &[Version::V5]);
     let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("$share/g/t", QoS::AtMostOnce);
+    let mut client = broker.subscriber(Version::V5, "client", "$share/g/t", QoS::AtMostOnce);
     // Only the exact prefix `$share/` makes a subscription shared.
     client.subscribe_to("$shared/g/t", QoS::AtMostOnce);
     client.subscribe_to("$SHARE/g/t", QoS::AtMostOnce);
@@ -265,8 +230,7 @@ fn share_name_forbids_wildcards_and_requires_filter() {
     expect_filters_refused(&invalid, ReasonCode::TopicFilterInvalid, &[Version::V5]);
     // The filter starts after the `/` that ends the share name and may itself start with `/`.
     let broker = TestBroker::start();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("$share/g//t", QoS::AtMostOnce);
+    let mut client = broker.subscriber(Version::V5, "client", "$share/g//t", QoS::AtMostOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
     client.expect_nothing_pending();

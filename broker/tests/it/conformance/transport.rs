@@ -1,13 +1,5 @@
 //! Conformance tests for the network connection: an ordered, lossless byte stream in both
 //! directions, however packets are split across reads and writes.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
-//! payload. The flags `0b0010` mean QoS 1. `subscribe` encodes a raw SUBSCRIBE from the version,
-//! packet ID, properties, and pairs of a filter and its options byte, whose lowest two bits are the
-//! QoS.
 
 use std::thread::{sleep, spawn};
 use std::time::Duration;
@@ -16,7 +8,7 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::limits::Limits;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{PINGREQ, PUBACK, RawConnect, acknowledgement, join, publish, subscribe};
+use super::raw_packets::{CONNACK, PINGREQ, PUBACK, RawConnect, join, publish, subscribe};
 use crate::support::{TestBroker, VERSIONS, message};
 
 conformance! {
@@ -47,8 +39,7 @@ fn packets_may_be_split_anywhere() {
                 // Give the broker a chance to read this part on its own.
                 std::thread::yield_now();
             }
-            // CONNACK.
-            assert_eq!(client.receive().first_byte, 0x20);
+            assert_eq!(client.receive().first_byte, CONNACK);
             let mut first_bytes = [(); 4].map(|()| client.receive().first_byte);
             first_bytes.sort_unstable();
             // PUBLISH (QoS 1), PUBACK, SUBACK and PINGRESP.
@@ -60,18 +51,10 @@ fn packets_may_be_split_anywhere() {
 fn packets_may_be_pipelined() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtMostOnce);
         let messages = (0..5_000_u16).map(|sequence| {
-            let id = sequence + 1;
-            publish(
-                version,
-                0b0010,
-                "nobody",
-                Some(id),
-                &[],
-                &sequence.to_be_bytes(),
-            )
+            let payload = sequence.to_be_bytes();
+            publish(version, 0b0010, "nobody", Some(sequence + 1), &[], &payload)
         });
         // In MQTT 5, send fewer messages to stay within the broker's Receive Maximum. MQTT 3 has no
         // such limit.
@@ -81,11 +64,7 @@ fn packets_may_be_pipelined() {
         let mut stream = client.socket.as_ref().unwrap().try_clone().unwrap();
         let writer = spawn(move || std::io::Write::write_all(&mut stream, &packets).unwrap());
         for id in 1..=count as u16 {
-            let puback = client.receive();
-            assert_eq!(
-                (puback.first_byte, &puback.body[..2]),
-                (PUBACK, &id.to_be_bytes()[..])
-            );
+            client.expect_response(PUBACK, id);
         }
         writer.join().unwrap();
         client.expect_nothing_pending();
@@ -114,8 +93,7 @@ fn stream_arrives_complete_and_in_order() {
     const MESSAGE_COUNT: u32 = 400;
     let broker = start_broker_with_large_queues();
     for version in [Version::V3_1_1, Version::V5] {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtLeastOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtLeastOnce);
         let mut publisher = broker.client(version, "publisher");
         let writer = spawn(move || {
             for sequence in 0..MESSAGE_COUNT {
@@ -133,8 +111,7 @@ fn stream_arrives_complete_and_in_order() {
 /// The broker buffers what does not fit in the socket buffers.
 fn slow_reader_loses_nothing() {
     let broker = start_broker_with_large_queues();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("t", QoS::AtLeastOnce);
+    let mut client = broker.subscriber(Version::V5, "client", "t", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let large = vec![7; 30_000];
     for sequence in 0..30 {
@@ -143,9 +120,7 @@ fn slow_reader_loses_nothing() {
     }
     for sequence in 0..30 {
         client.expect_and_ack("t", &large);
-        let small = client.expect_message("t", &[sequence]);
-        let id = small.as_publish().packet_id.unwrap().get();
-        client.send_bytes(&acknowledgement(PUBACK, id));
+        client.expect_and_ack("t", &[sequence]);
         sleep(Duration::from_millis(1));
     }
     client.expect_nothing_pending();
@@ -153,31 +128,23 @@ fn slow_reader_loses_nothing() {
 
 fn concurrent_publishers_do_not_corrupt_messages() {
     let broker = start_broker_with_large_queues();
-    let mut client = broker.client(Version::V5, "client");
-    client.subscribe_to("#", QoS::AtLeastOnce);
-    let publishers: Vec<_> = ["a", "b", "c"]
-        .into_iter()
-        .map(|topic| {
-            let mut publisher = broker.client(Version::V3_1_1, topic);
-            spawn(move || {
-                for sequence in 0..40 {
-                    publisher.publish(&message(topic, QoS::AtLeastOnce, &payload(sequence)));
-                }
-            })
+    let mut client = broker.subscriber(Version::V5, "client", "#", QoS::AtLeastOnce);
+    let publishers = ["a", "b", "c"].map(|topic| {
+        let mut publisher = broker.client(Version::V3_1_1, topic);
+        spawn(move || {
+            for sequence in 0..40 {
+                publisher.publish(&message(topic, QoS::AtLeastOnce, &payload(sequence)));
+            }
         })
-        .collect();
+    });
     let mut next_sequence = [0, 0, 0];
     for _ in 0..120 {
         let received = client.receive();
         let publish = received.as_publish();
-        let publisher_index = usize::from(publish.topic.as_bytes()[0] - b'a');
-        assert!(
-            publish.payload == payload(next_sequence[publisher_index]),
-            "wrong payload on topic {} at sequence {}",
-            publish.topic,
-            next_sequence[publisher_index]
-        );
-        next_sequence[publisher_index] += 1;
+        let sequence = &mut next_sequence[usize::from(publish.topic.as_bytes()[0] - b'a')];
+        let is_intact = publish.payload == payload(*sequence);
+        assert!(is_intact, "wrong payload {sequence} on {}", publish.topic);
+        *sequence += 1;
         client.acknowledge(&publish);
     }
     for publisher in publishers {

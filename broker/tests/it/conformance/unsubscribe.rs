@@ -1,21 +1,13 @@
 //! Conformance tests for UNSUBSCRIBE: new deliveries stop, while deliveries already in flight
 //! complete.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! The last argument of `persistent_connect` is Clean Start. The raw `subscribe` and `unsubscribe`
-//! encoders take the packet ID after the version. `subscribe` then takes the properties, and pairs
-//! of a filter and its options byte.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{PUBACK, acknowledgement, join, subscribe, unsubscribe};
-use crate::support::{TestBroker, VERSIONS, message};
+use super::raw_packets::{UNSUBACK, join, subscribe, unsubscribe};
+use crate::support::{TestBroker, VERSIONS, message, persistent_connect, retained_message};
 
 conformance! {
     unsubscribe_without_filter_closes_connection:
@@ -33,25 +25,20 @@ conformance! {
 fn unsubscribe_without_filter_closes_connection() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "hostile");
-        client.send_bytes(&unsubscribe(version, 1, &[]));
-        client.expect_disconnect(ReasonCode::ProtocolError);
+        let bytes = unsubscribe(version, 1, &[]);
+        broker.expect_violation(version, &bytes, ReasonCode::ProtocolError);
     }
 }
 
 fn unsubscribe_requires_exact_filter() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("a/+", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "a/+", QoS::AtMostOnce);
         let mut publisher = broker.client(version, "publisher");
         for other_filter in ["a/b", "a/#", "#", "A/+", "a/+/", "/a/+", "+/+", "a/+/#"] {
             let codes = client.unsubscribe(&[other_filter]);
-            assert!(
-                codes
-                    .iter()
-                    .all(|code| *code == ReasonCode::NoSubscriptionExisted)
-            );
+            let is_unknown = |code: ReasonCode| code == ReasonCode::NoSubscriptionExisted;
+            assert!(codes.into_iter().all(is_unknown));
             publisher.publish(&message("a/b", QoS::AtLeastOnce, b"x"));
             client.expect_message("a/b", b"x");
         }
@@ -69,7 +56,7 @@ fn unsubscribe_requires_exact_filter() {
 fn no_new_messages_after_unsubscribe() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "client", false);
+        let connect = persistent_connect(version, "client");
         let mut client = broker.connect(&connect);
         for filter in ["t", "t/#", "+"] {
             client.subscribe_to(filter, QoS::AtLeastOnce);
@@ -86,8 +73,7 @@ fn no_new_messages_after_unsubscribe() {
         client.disconnect();
         publisher.publish(&message("t", QoS::AtLeastOnce, b"no match"));
         broker.connect(&connect).expect_nothing_pending();
-        // Discard the session with a clean start, so that the next version starts without one.
-        broker.client(version, "client").disconnect();
+        broker.discard_session(version, "client");
     }
 }
 
@@ -98,9 +84,7 @@ fn unsubscribe_stops_pending_retained_messages() {
     let mut publisher = broker.client(Version::V5, "publisher");
     for number in 0..RETAINED_COUNT {
         let topic = format!("r/{number}");
-        let mut publish = message(&topic, QoS::AtLeastOnce, b"x");
-        publish.retain = true;
-        publisher.publish(&publish);
+        publisher.publish(&retained_message(&topic, QoS::AtLeastOnce, b"x"));
     }
     for version in VERSIONS {
         let mut client = broker.client(version, "client");
@@ -151,9 +135,8 @@ fn unsubscribe_stops_pending_retained_messages() {
 fn in_flight_messages_complete_after_unsubscribe() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let connect = persistent_connect(version, "client", false);
-        let mut client = broker.connect(&connect);
-        client.subscribe_to("t", QoS::ExactlyOnce);
+        let connect = persistent_connect(version, "client");
+        let mut client = broker.subscriber_with(&connect, "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(version, "publisher");
         publisher.publish(&message("t", QoS::AtLeastOnce, b"one"));
         publisher.publish(&message("t", QoS::ExactlyOnce, b"two"));
@@ -166,33 +149,23 @@ fn in_flight_messages_complete_after_unsubscribe() {
         client.close_without_disconnect();
         let mut client = broker.connect(&connect);
         let resent = client.expect_message("t", b"one");
-        assert_eq!(
-            resent.as_publish().packet_id,
-            qos1_message.as_publish().packet_id
-        );
-        let id = resent.as_publish().packet_id.unwrap().get();
-        client.send_bytes(&acknowledgement(PUBACK, id));
+        assert_eq!(resent.publish_id(), qos1_message.publish_id());
+        client.acknowledge(&resent.as_publish());
         client.expect_nothing_pending();
         client.close_without_disconnect();
         broker.connect(&connect).expect_nothing_pending();
-        broker.client(version, "client").disconnect();
+        broker.discard_session(version, "client");
     }
 }
 
 fn every_unsubscribe_gets_unsuback() {
     let broker = TestBroker::start();
     for version in VERSIONS {
-        let mut client = broker.client(version, "client");
-        client.subscribe_to("t", QoS::AtMostOnce);
+        let mut client = broker.subscriber(version, "client", "t", QoS::AtMostOnce);
         // An existing subscription, one already removed, and one that never existed.
         for (filter, id) in [(&b"t"[..], 5_u16), (b"t", 6), (b"never/#", 0xffff)] {
             client.send_bytes(&unsubscribe(version, id, &[filter]));
-            // Expect an UNSUBACK (0xb0) with the same packet ID.
-            let unsuback = client.receive();
-            assert_eq!(
-                (unsuback.first_byte, &unsuback.body[..2]),
-                (0xb0, &id.to_be_bytes()[..])
-            );
+            client.expect_response(UNSUBACK, id);
             client.expect_nothing_pending();
         }
     }
@@ -232,8 +205,7 @@ fn unsubscribe_does_not_affect_other_clients() {
         group_member.subscribe_to("$share/g/t", QoS::AtMostOnce);
         unsubscriber.unsubscribe(&["t"]);
         unsubscriber.unsubscribe(&["$share/g/t"]);
-        let mut publisher = broker.client(version, "publisher");
-        publisher.publish(&message("t", QoS::AtLeastOnce, b"x"));
+        broker.publish(version, &message("t", QoS::AtLeastOnce, b"x"));
         remaining.expect_message("t", b"x");
         group_member.expect_message("t", b"x");
         unsubscriber.expect_nothing_pending();

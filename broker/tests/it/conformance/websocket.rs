@@ -1,23 +1,13 @@
 //! Conformance tests for MQTT over WebSocket. Frames are encoded by hand so that the tests control
-//! their types and boundaries. MQTT packets are recognised by their first byte: 0x20 is CONNACK,
-//! 0x90 SUBACK, 0xd0 PINGRESP and 0xe0 DISCONNECT.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1).
-//!
-//! `publish` encodes a raw PUBLISH from the version, flags, topic, packet ID, properties and
-//! payload. The flags `0b0010` mean QoS 1. `subscribe` encodes a raw SUBSCRIBE from the version,
-//! packet ID, properties, and pairs of a filter and its options byte, whose lowest two bits are the
-//! QoS.
+//! their types and boundaries.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use quorate_broker::ListenerTransport;
 use quorate_mqtt::version::Version;
 
-use super::raw_packets::{PINGREQ, RawConnect, join, publish, subscribe};
-use crate::support::{TestBroker, VERSIONS, WEBSOCKET_PATH, connect, listener, websocket_config};
+use super::raw_packets::{CONNACK, PINGREQ, RawConnect, SUBACK, join, publish, subscribe};
+use crate::support::{TestBroker, VERSIONS, WEBSOCKET_PATH, connect, websocket_broker};
 
 conformance! {
     packets_use_binary_frames: v5 ["6.0.0-1"], v3 ["6.0.0-1"];
@@ -33,14 +23,6 @@ const TEXT: u8 = 1;
 const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 
-fn start_websocket_broker() -> TestBroker {
-    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
-        proxy_protocol: false,
-        tls: None,
-        websocket: Some(websocket_config()),
-    })])
-}
-
 /// Sends an upgrade request that offers `protocols` and returns the response head in lower case.
 fn handshake(stream: &mut TcpStream, protocols: Option<&str>) -> String {
     let protocol_header =
@@ -51,25 +33,23 @@ fn handshake(stream: &mut TcpStream, protocols: Option<&str>) -> String {
         protocol_header.unwrap_or_default()
     );
     stream.write_all(request.as_bytes()).unwrap();
-    let mut response_head = Vec::new();
+    let mut head = Vec::new();
     let mut byte = [0];
-    while !response_head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).unwrap() > 0 {
-        response_head.push(byte[0]);
+    while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).unwrap() > 0 {
+        head.push(byte[0]);
     }
-    String::from_utf8(response_head)
-        .unwrap()
-        .to_ascii_lowercase()
+    String::from_utf8(head).unwrap().to_ascii_lowercase()
 }
 
 fn open_websocket(broker: &TestBroker) -> TcpStream {
     let mut stream = connect(broker.address);
-    let response_head = handshake(&mut stream, Some("mqtt"));
-    assert!(response_head.starts_with("http/1.1 101"), "{response_head}");
+    let head = handshake(&mut stream, Some("mqtt"));
+    assert!(head.starts_with("http/1.1 101"), "{head}");
     stream
 }
 
-/// Encodes a client-to-server frame with a masked payload.
-fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
+/// Sends a frame with a masked payload.
+fn send_frame(stream: &mut TcpStream, first_byte: u8, payload: &[u8]) {
     let masking_key = [0x51, 0x0c, 0xa7, 0x99];
     // 0x80 is the mask bit, and a length of 126 means that the real one follows in two bytes.
     let length = match payload.len() {
@@ -84,7 +64,8 @@ fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
         .zip(masking_key.iter().cycle())
         .map(|(byte, mask)| byte ^ mask)
         .collect();
-    join(&[&[first_byte], &length, &masking_key, &masked])
+    let frame = join(&[&[first_byte], &length, &masking_key, &masked]);
+    stream.write_all(&frame).unwrap();
 }
 
 /// Reads the next frame as its first byte and payload. Returns `None` if the connection is closed.
@@ -95,10 +76,7 @@ fn receive_frame(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
             error.kind(),
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
         );
-        assert!(
-            is_closed,
-            "expected a frame or a closed connection: {error}"
-        );
+        assert!(is_closed, "failed to read a frame: {error}");
         return None;
     }
     let length = match header[1] {
@@ -135,24 +113,18 @@ fn connect_bytes(version: Version) -> Vec<u8> {
 }
 
 fn packets_use_binary_frames() {
-    let broker = start_websocket_broker();
+    let broker = websocket_broker();
     for version in VERSIONS {
         let mut stream = open_websocket(&broker);
-        let (first_byte, connack) = {
-            stream
-                .write_all(&client_frame(FINAL | BINARY, &connect_bytes(version)))
-                .unwrap();
-            receive_frame(&mut stream).unwrap()
-        };
-        assert_eq!((first_byte, connack[0]), (FINAL | BINARY, 0x20));
+        send_frame(&mut stream, FINAL | BINARY, &connect_bytes(version));
+        let (first_byte, connack) = receive_frame(&mut stream).unwrap();
+        assert_eq!((first_byte, connack[0]), (FINAL | BINARY, CONNACK));
         let packets = join(&[
             &subscribe(version, 1, &[], &[(b"t", 0)]),
             &publish(version, 0b0010, "t", Some(1), &[], &[7; 1_000]),
             &PINGREQ,
         ]);
-        stream
-            .write_all(&client_frame(FINAL | BINARY, &packets))
-            .unwrap();
+        send_frame(&mut stream, FINAL | BINARY, &packets);
         // The client receives its own message; `receive_bytes` asserts that the frames are binary.
         receive_bytes(&mut stream, 1_000);
     }
@@ -160,24 +132,21 @@ fn packets_use_binary_frames() {
 
 /// Sends a text frame both as the first frame and after a successful CONNECT.
 fn text_frame_closes_connection() {
-    let broker = start_websocket_broker();
+    let broker = websocket_broker();
     for version in VERSIONS {
         for is_connected in [false, true] {
             // A complete text frame, then the first fragment of one.
             for text_frame_first_byte in [FINAL | TEXT, TEXT] {
                 let mut stream = open_websocket(&broker);
                 if is_connected {
-                    let frame = client_frame(FINAL | BINARY, &connect_bytes(version));
-                    stream.write_all(&frame).unwrap();
-                    assert_eq!(receive_bytes(&mut stream, 4)[0], 0x20);
+                    send_frame(&mut stream, FINAL | BINARY, &connect_bytes(version));
+                    assert_eq!(receive_bytes(&mut stream, 4)[0], CONNACK);
                 }
                 let packet = match is_connected {
                     true => PINGREQ.to_vec(),
                     false => connect_bytes(version),
                 };
-                stream
-                    .write_all(&client_frame(text_frame_first_byte, &packet))
-                    .unwrap();
+                send_frame(&mut stream, text_frame_first_byte, &packet);
                 // The packet gets no response: only a close frame or an MQTT 5 DISCONNECT may
                 // follow.
                 while let Some((first_byte, payload)) = receive_frame(&mut stream) {
@@ -195,7 +164,7 @@ fn text_frame_closes_connection() {
 }
 
 fn packets_need_not_align_with_frames() {
-    let broker = start_websocket_broker();
+    let broker = websocket_broker();
     for version in VERSIONS {
         let packets = join(&[
             &connect_bytes(version),
@@ -213,7 +182,7 @@ fn packets_need_not_align_with_frames() {
                     // message.
                     let is_final = !is_fragmented || parts.peek().is_none();
                     let first_byte = opcode | if is_final { FINAL } else { 0 };
-                    stream.write_all(&client_frame(first_byte, part)).unwrap();
+                    send_frame(&mut stream, first_byte, part);
                     if is_fragmented {
                         opcode = CONTINUATION;
                     }
@@ -228,21 +197,21 @@ fn packets_need_not_align_with_frames() {
                     bytes.extend(receive_bytes(&mut stream, 1));
                     assert!(bytes.len() < 200);
                 }
-                assert_eq!(bytes[0], 0x20);
+                assert_eq!(bytes[0], CONNACK);
                 // A SUBACK for packet ID 1.
-                assert!(contains(&bytes, &[0x90, suback_len, 0, 1]), "{bytes:?}");
+                assert!(contains(&bytes, &[SUBACK, suback_len, 0, 1]), "{bytes:?}");
             }
         }
     }
 }
 
 fn mqtt_subprotocol_is_negotiated() {
-    let broker = start_websocket_broker();
+    let broker = websocket_broker();
     for protocols in ["mqtt", "mqttv3.1, mqtt", "mqtt, chat", "chat,mqtt"] {
         let mut stream = connect(broker.address);
-        let response_head = handshake(&mut stream, Some(protocols));
-        assert!(response_head.starts_with("http/1.1 101"), "{response_head}");
-        let selected_protocols: Vec<_> = response_head
+        let head = handshake(&mut stream, Some(protocols));
+        assert!(head.starts_with("http/1.1 101"), "{head}");
+        let selected_protocols: Vec<_> = head
             .lines()
             .filter_map(|line| line.strip_prefix("sec-websocket-protocol:"))
             .map(str::trim)
@@ -251,14 +220,8 @@ fn mqtt_subprotocol_is_negotiated() {
     }
     for protocols in [None, Some("chat"), Some("mqttv9")] {
         let mut stream = connect(broker.address);
-        let response_head = handshake(&mut stream, protocols);
-        assert!(
-            !response_head.contains("sec-websocket-protocol: mqttv9"),
-            "{response_head}"
-        );
-        assert!(
-            !response_head.starts_with("http/1.1 101"),
-            "{response_head}"
-        );
+        let head = handshake(&mut stream, protocols);
+        assert!(!head.contains("sec-websocket-protocol: mqttv9"), "{head}");
+        assert!(!head.starts_with("http/1.1 101"), "{head}");
     }
 }

@@ -1,20 +1,19 @@
 //! Conformance tests for will messages: when they are published, delayed or discarded.
-//!
-//! `conformance!` registers each test with the normative statements that it checks (`v5` is MQTT
-//! 5.0, `v3` is MQTT 3.1.1). The last argument of `persistent_connect` is Clean Start, and
-//! `broker.client` always connects with a clean start.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Disconnect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::connect::persistent_connect;
-use super::raw_packets::{RawConnect, join, length_prefixed, user_property};
-use crate::support::{Client, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS};
+use super::publish_properties::published_will;
+use super::raw_packets::{RawConnect, join, string_property, user_property};
+use crate::support::{
+    Client, EVERY_QOS, SHORT_TIMEOUT, SHORT_TIMEOUT_S, TestBroker, VERSIONS, last_will,
+    persistent_connect, retained_message,
+};
 
 conformance! {
     will_is_published_on_network_failure:
@@ -35,34 +34,24 @@ conformance! {
     will_user_properties_keep_their_order: v5 ["3.1.3-10"];
 }
 
-fn default_will() -> LastWill<'static> {
-    LastWill {
-        topic: "will",
-        payload: b"bye",
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        delay_s: 0,
-        properties: Default::default(),
-    }
-}
-
-fn connect_with_will(version: Version, id: &str) -> Connect<'_> {
-    let mut connect = Connect::new(version, id);
-    connect.will = Some(default_will());
+fn with_will(mut connect: Connect<'_>) -> Connect<'_> {
+    connect.will = Some(last_will("will", QoS::AtLeastOnce, b"bye"));
     connect
 }
 
+fn connect_with_will(version: Version, id: &str) -> Connect<'_> {
+    with_will(Connect::new(version, id))
+}
+
 fn watch_wills(broker: &TestBroker) -> Client {
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("will", QoS::ExactlyOnce);
-    watcher
+    broker.subscriber(Version::V5, "watcher", "will", QoS::ExactlyOnce)
 }
 
 fn will_is_published_on_network_failure() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for qos in EVERY_QOS {
             let mut connect = connect_with_will(version, "with-will");
             connect.will.as_mut().unwrap().qos = qos;
             let mut client = broker.connect(&connect);
@@ -104,10 +93,11 @@ fn will_is_published_on_takeover() {
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
         for clean_start in [true, false] {
-            let mut connect = persistent_connect(version, "with-will", false);
-            connect.will = Some(default_will());
+            let connect = with_will(persistent_connect(version, "with-will"));
             let mut first = broker.connect(&connect);
-            let mut second = broker.connect(&persistent_connect(version, "with-will", clean_start));
+            let mut takeover = persistent_connect(version, "with-will");
+            takeover.clean_start = clean_start;
+            let mut second = broker.connect(&takeover);
             first.expect_disconnect(ReasonCode::SessionTakenOver);
             watcher.expect_and_ack("will", b"bye");
             second.expect_nothing_pending();
@@ -120,20 +110,14 @@ fn normal_disconnect_discards_will() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        broker
-            .connect(&connect_with_will(version, "with-will"))
-            .disconnect();
-        let mut connect = persistent_connect(version, "with-will", false);
-        connect.will = Some(default_will());
+        let connect = connect_with_will(version, "with-will");
+        broker.connect(&connect).disconnect();
+        let connect = with_will(persistent_connect(version, "with-will"));
         broker.connect(&connect).disconnect();
         // The will has also been removed from the persistent session, so neither a later network
         // failure nor a clean start publishes it.
-        broker
-            .connect(&persistent_connect(version, "with-will", false))
-            .close_without_disconnect();
-        broker
-            .client(version, "with-will")
-            .close_without_disconnect();
+        broker.connect_and_abort(&persistent_connect(version, "with-will"));
+        broker.connect_and_abort(&Connect::new(version, "with-will"));
         if version.is_v5() {
             // The longer encodings of a normal DISCONNECT: with a reason code, and with empty
             // properties.
@@ -158,20 +142,15 @@ fn reconnect_racing_disconnect_discards_will() {
         let mut new_connection = broker.open_socket(version);
         // Once `other` is connected, the broker has also accepted the socket of `new_connection`.
         let mut other = broker.client(version, "other");
-        // The control plane is the test's stand-in for Raft. Holding its lock blocks the broker
-        // when it proposes the subscription below.
+        // Holding the lock blocks the broker when it proposes the subscription below.
         let (proposals, stall_guard) = (control_plane.proposal_count(), control_plane.lock_state());
-        // 1 is the packet ID.
         other.send_subscribe(1, &[("t", SubscriptionOptions::from_qos(QoS::AtMostOnce))]);
         // The broker's only thread now blocks on the stalled control plane and reads no sockets.
         control_plane.wait_for_proposals(proposals + 1);
         new_connection.send(&Packet::Connect(Connect::new(version, "with-will")));
-        old_connection.send(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
+        old_connection.send_disconnect();
         drop(stall_guard);
-        assert!(matches!(
-            new_connection.receive().packet(),
-            Packet::ConnAck(_)
-        ));
+        new_connection.expect_accepted();
         watcher.expect_nothing_pending();
         new_connection.disconnect();
     }
@@ -198,32 +177,23 @@ fn will_is_published_once() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {
-        let mut connect = persistent_connect(version, "with-will", false);
-        connect.will = Some(default_will());
-        broker.connect(&connect).close_without_disconnect();
+        let connect = with_will(persistent_connect(version, "with-will"));
+        broker.connect_and_abort(&connect);
         watcher.expect_and_ack("will", b"bye");
         // The session still exists but no longer has a will.
-        broker
-            .connect(&persistent_connect(version, "with-will", false))
-            .close_without_disconnect();
-        broker
-            .client(version, "with-will")
-            .close_without_disconnect();
+        broker.connect_and_abort(&persistent_connect(version, "with-will"));
+        broker.connect_and_abort(&Connect::new(version, "with-will"));
         watcher.expect_nothing_pending();
     }
 }
 
 fn no_will_is_published_without_will_flag() {
     let broker = TestBroker::start();
-    let mut watcher = broker.client(Version::V5, "watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = broker.watcher("#");
     for version in [Version::V3_1, Version::V3_1_1] {
-        broker.client(version, "no-will").close_without_disconnect();
+        broker.connect_and_abort(&Connect::new(version, "no-will"));
         let connect = RawConnect::new(version, "no-will");
-        let mut client = broker.open_socket(version);
-        client.send_bytes(&connect.encode());
-        // 0x20 is CONNACK.
-        assert_eq!(client.receive().first_byte, 0x20);
+        let mut client = broker.expect_accepted(version, &connect.encode());
         // A PINGREQ with a reserved flag set makes the broker close the connection.
         client.send_bytes(&[0xc1, 0]);
         client.expect_closed();
@@ -238,14 +208,10 @@ fn will_is_retained_only_if_requested() {
         for retain in [false, true] {
             let mut connect = connect_with_will(version, "with-will");
             connect.will.as_mut().unwrap().retain = retain;
-            broker.connect(&connect).close_without_disconnect();
+            broker.connect_and_abort(&connect);
             let received = watcher.expect_and_ack("will", b"bye");
-            assert!(
-                !received.as_publish().retain,
-                "RETAIN must be clear on a live delivery"
-            );
-            let mut late_subscriber = broker.client(version, "late");
-            late_subscriber.subscribe_to("will", QoS::ExactlyOnce);
+            assert!(!received.as_publish().retain, "RETAIN on a live delivery");
+            let mut late_subscriber = broker.subscriber(version, "late", "will", QoS::ExactlyOnce);
             if retain {
                 let received = late_subscriber.expect_and_ack("will", b"bye");
                 assert!(received.as_publish().retain);
@@ -253,15 +219,11 @@ fn will_is_retained_only_if_requested() {
             late_subscriber.expect_nothing_pending();
         }
         // Delete the retained will before testing the next version.
-        let mut clear_retained = crate::support::message("will", QoS::AtMostOnce, b"");
-        clear_retained.retain = true;
-        watcher.send(&Packet::Publish(clear_retained));
+        watcher.publish(&retained_message("will", QoS::AtMostOnce, b""));
         watcher.expect_message("will", b"");
     }
 }
 
-/// A CONNECT without Clean Start. The two numbers are the Will Delay Interval and the Session
-/// Expiry Interval.
 fn connect_with_delayed_will(id: &str, delay_s: u32, session_expiry_s: u32) -> Connect<'_> {
     let mut connect = connect_with_will(Version::V5, id);
     connect.clean_start = false;
@@ -284,14 +246,10 @@ fn will_waits_for_delay_interval() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
     let since = Instant::now();
-    broker
-        .connect(&connect_with_delayed_will("with-will", 1, 60))
-        .close_without_disconnect();
+    broker.connect_and_abort(&connect_with_delayed_will("with-will", 1, 60));
     expect_will_after_one_second(&mut watcher, since);
-    // The session outlives the will delay, so the CONNACK has Session Present set.
-    let mut client = broker.open_socket(Version::V5);
-    let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
-    assert_eq!(connack.body[0], 1);
+    // The session outlives the will delay.
+    broker.expect_session(&persistent_connect(Version::V5, "with-will"), true);
 }
 
 fn delayed_will_is_published_when_session_ends() {
@@ -299,26 +257,17 @@ fn delayed_will_is_published_when_session_ends() {
     let mut watcher = watch_wills(&broker);
     // The first session ends with its connection (expiry 0). The second ends when its client
     // reconnects with a clean start.
-    broker
-        .connect(&connect_with_delayed_will("with-will", 60, 0))
-        .close_without_disconnect();
+    broker.connect_and_abort(&connect_with_delayed_will("with-will", 60, 0));
     watcher.expect_and_ack("will", b"bye");
-    broker
-        .connect(&connect_with_delayed_will("with-will", 60, 60))
-        .close_without_disconnect();
+    broker.connect_and_abort(&connect_with_delayed_will("with-will", 60, 60));
     watcher.expect_nothing_pending();
     drop(broker.client(Version::V5, "with-will"));
     watcher.expect_and_ack("will", b"bye");
     // The third session ends by expiring.
     let since = Instant::now();
-    broker
-        .connect(&connect_with_delayed_will("with-will", 60, 1))
-        .close_without_disconnect();
+    broker.connect_and_abort(&connect_with_delayed_will("with-will", 60, 1));
     expect_will_after_one_second(&mut watcher, since);
-    let mut client = broker.open_socket(Version::V5);
-    let connack = client.connect(&persistent_connect(Version::V5, "with-will", false));
-    // Session Present is clear.
-    assert_eq!(connack.body[0], 0);
+    broker.expect_session(&persistent_connect(Version::V5, "with-will"), false);
 }
 
 /// The will delay is `SHORT_TIMEOUT` (`SHORT_TIMEOUT_S` in seconds): long enough to reconnect
@@ -326,13 +275,11 @@ fn delayed_will_is_published_when_session_ends() {
 fn reconnect_within_delay_cancels_will() {
     let broker = TestBroker::start();
     let mut watcher = watch_wills(&broker);
-    broker
-        .connect(&connect_with_delayed_will("with-will", SHORT_TIMEOUT_S, 60))
-        .close_without_disconnect();
-    let mut new_connection = broker.connect(&persistent_connect(Version::V5, "with-will", false));
+    broker.connect_and_abort(&connect_with_delayed_will("with-will", SHORT_TIMEOUT_S, 60));
+    let mut new_connection = broker.connect(&persistent_connect(Version::V5, "with-will"));
     // A takeover that resumes the session also cancels the delayed will.
     let mut first = broker.connect(&connect_with_delayed_will("other", SHORT_TIMEOUT_S, 60));
-    let mut second = broker.connect(&persistent_connect(Version::V5, "other", false));
+    let mut second = broker.connect(&persistent_connect(Version::V5, "other"));
     first.expect_disconnect(ReasonCode::SessionTakenOver);
     sleep(SHORT_TIMEOUT + Duration::from_millis(500));
     new_connection.expect_nothing_pending();
@@ -343,33 +290,21 @@ fn reconnect_within_delay_cancels_will() {
     second.close_without_disconnect();
     for id in ["with-will", "other"] {
         // Ending the session would publish any will that is still pending.
-        broker.client(Version::V5, id).disconnect();
+        broker.discard_session(Version::V5, id);
     }
     watcher.expect_nothing_pending();
 }
 
 fn will_user_properties_keep_their_order() {
-    let broker = TestBroker::start();
-    let mut watcher = watch_wills(&broker);
     let pairs = [("b", "1"), ("a", "2"), ("b", "3"), ("", ""), ("b", "1")];
     let property_bytes = pairs.map(|(key, value)| user_property(key, value)).concat();
     // Put another property (Content Type) between the user properties.
     let mixed_properties = join(&[
         &property_bytes,
-        &[0x03],
-        &length_prefixed("type"),
+        &string_property(0x03, "type"),
         &user_property("z", "last"),
     ]);
-    // Will Flag and Clean Start.
-    let connect = RawConnect::new(Version::V5, "with-will").flags(0b0000_0110);
-    let connect = connect.will_properties(&mixed_properties);
-    let connect =
-        connect.payload_field(&join(&[&length_prefixed("will"), &length_prefixed("bye")]));
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&connect.encode());
-    assert_eq!(client.receive().first_byte, 0x20);
-    client.close_without_disconnect();
-    let received = watcher.expect_message("will", b"bye");
+    let received = published_will(&mixed_properties);
     let properties = received.as_publish().properties;
     let actual: Vec<_> = properties.user_properties.iter().collect();
     assert_eq!(actual[..5], pairs);

@@ -1,34 +1,24 @@
 //! Tests of closing the connections and streams of MQTT over QUIC.
 //!
-//! Closing the control stream (the one that carried CONNECT) ends the MQTT connection. Closing any
-//! other stream, a data stream, normally does not. A client closes a stream with `finish` (FIN),
-//! `reset` (RESET_STREAM) or `stop` (STOP_SENDING).
-//!
-//! `QuicFixture` runs a broker with a QUIC listener and a TCP listener. Its `open` method only
-//! completes the QUIC handshake, whereas `client` also connects an MQTT client and returns the
-//! connection and its control stream.
+//! Closing the control stream ends the MQTT connection. Closing a data stream normally does not. A
+//! client closes a stream with `finish` (FIN), `reset` (RESET_STREAM) or `stop` (STOP_SENDING).
 
 use std::io::Read;
 
 use quinn::{TransportConfig, VarInt};
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, LastWill, Packet};
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::QuicFixture;
-use crate::support::{Client, QuicClient, QuicStream, SHORT_TIMEOUT, message, wait_until};
+use super::{QuicFixture, open_stream};
+use crate::support::{
+    Client, QuicClient, QuicStream, SHORT_TIMEOUT, last_will, message, persistent_connect,
+    wait_until,
+};
 
-pub(crate) fn will() -> LastWill<'static> {
-    LastWill {
-        topic: "will",
-        payload: b"gone",
-        qos: QoS::AtMostOnce,
-        retain: false,
-        delay_s: 0,
-        properties: Default::default(),
-    }
-}
+const CLOSE_METHODS: [fn(&QuicStream); 3] =
+    [QuicStream::finish, QuicStream::reset, QuicStream::stop];
 
 /// Connects a client with a will. Returns the connection, the raw control stream and the MQTT
 /// client on that stream.
@@ -36,32 +26,23 @@ fn connect_with_will(
     fixture: &QuicFixture,
     transport: TransportConfig,
 ) -> (QuicClient, QuicStream, Client) {
-    // "mqtt" is the ALPN protocol to offer.
     let connection = fixture.try_open(&["mqtt"], transport).unwrap();
-    let stream = connection.open_stream();
-    let mut control = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    let (stream, mut control) = open_stream(&connection);
     let mut connect = Connect::new(Version::V5, "with-will");
-    connect.will = Some(will());
+    connect.will = Some(last_will("will", QoS::AtMostOnce, b"gone"));
     control.connect(&connect);
     (connection, stream, control)
 }
 
-/// Connects a TCP client that receives every message, including wills.
-fn connect_watcher(fixture: &QuicFixture) -> Client {
-    let mut watcher = fixture.tcp_client("watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
-    watcher
-}
-
 fn wait_for_quic_client_removal(fixture: &QuicFixture) {
     // The watcher's TCP connection remains.
-    wait_until(|| fixture.connection_count() <= 1);
+    wait_until(|| fixture.broker.connection_count() <= 1);
 }
 
 #[test]
 fn lost_connection_publishes_will() {
     let fixture = QuicFixture::start();
-    let mut watcher = connect_watcher(&fixture);
+    let mut watcher = fixture.watcher();
     let (connection, _stream, _control) = connect_with_will(&fixture, TransportConfig::default());
     drop(connection);
     watcher.expect_message("will", b"gone");
@@ -79,10 +60,8 @@ fn lost_connection_publishes_will() {
 #[test]
 fn closing_control_stream_closes_connection() {
     let fixture = QuicFixture::start();
-    let mut watcher = connect_watcher(&fixture);
-    let close_methods: [fn(&QuicStream); 3] =
-        [QuicStream::finish, QuicStream::reset, QuicStream::stop];
-    for close in close_methods {
+    let mut watcher = fixture.watcher();
+    for close in CLOSE_METHODS {
         let (connection, stream, mut control) =
             connect_with_will(&fixture, TransportConfig::default());
         let mut data = connection.client_on_new_stream(Version::V5);
@@ -92,7 +71,7 @@ fn closing_control_stream_closes_connection() {
         close(&stream);
         // Give the broker something to write to the closed stream. The watcher receives this
         // message too, before or after the will.
-        watcher.send(&Packet::Publish(message("b", QoS::AtMostOnce, b"y")));
+        watcher.send_publish(&message("b", QoS::AtMostOnce, b"y"));
         let mut topics = [watcher.receive(), watcher.receive()].map(|received| {
             let publish = received.as_publish();
             publish.topic.to_owned()
@@ -107,16 +86,15 @@ fn closing_control_stream_closes_connection() {
 #[test]
 fn disconnect_discards_will() {
     let fixture = QuicFixture::start();
-    let mut watcher = connect_watcher(&fixture);
+    let mut watcher = fixture.watcher();
     let (connection, _stream, control) = connect_with_will(&fixture, TransportConfig::default());
     control.disconnect();
     connection.wait_closed();
     watcher.expect_nothing_pending();
     // A PUBLISH and a DISCONNECT sent just before the end of the stream are both processed.
     let (connection, stream, mut control) = connect_with_will(&fixture, TransportConfig::default());
-    control.send(&Packet::Publish(message("a", QoS::AtMostOnce, b"last")));
-    // A DISCONNECT.
-    control.send_bytes(&[0xe0, 0]);
+    control.send_publish(&message("a", QoS::AtMostOnce, b"last"));
+    control.send_disconnect();
     stream.finish();
     connection.wait_closed();
     watcher.expect_message("a", b"last");
@@ -179,12 +157,9 @@ fn takeover_closes_connection_that_does_not_read() {
 fn subscription_moves_to_control_stream_when_its_stream_closes() {
     let fixture = QuicFixture::start();
     let mut publisher = fixture.tcp_client("publisher");
-    let close_methods: [fn(&QuicStream); 3] =
-        [QuicStream::finish, QuicStream::reset, QuicStream::stop];
-    for close in close_methods {
+    for close in CLOSE_METHODS {
         let (connection, mut control) = fixture.client(Version::V5, "subscriber");
-        let stream = connection.open_stream();
-        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+        let (stream, mut data) = open_stream(&connection);
         data.subscribe_to("a", QoS::AtLeastOnce);
         publisher.publish(&message("a", QoS::AtLeastOnce, b"on data"));
         data.expect_and_ack("a", b"on data");
@@ -212,9 +187,8 @@ fn puback_is_sent_on_a_stream_the_client_has_finished() {
     let fixture = QuicFixture::start();
     let (connection, mut control) = fixture.client(Version::V5, "brief");
     for _ in 0..100 {
-        let stream = connection.open_stream();
-        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
-        data.send(&Packet::Publish(message("a", QoS::AtLeastOnce, b"x")));
+        let (stream, mut data) = open_stream(&connection);
+        data.send_publish(&message("a", QoS::AtLeastOnce, b"x"));
         stream.finish();
         assert!(matches!(data.receive().packet(), Packet::PubAck(_)));
         data.expect_closed();
@@ -227,8 +201,7 @@ fn partial_packet_is_discarded_with_its_stream() {
     let fixture = QuicFixture::start();
     let (connection, mut control) = fixture.client(Version::V5, "brief");
     for close in [QuicStream::finish, QuicStream::reset] {
-        let stream = connection.open_stream();
-        let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+        let (stream, mut data) = open_stream(&connection);
         data.publish(&message("a", QoS::AtLeastOnce, b"x"));
         // The start of a PUBLISH.
         data.send_bytes(&[0x30, 9, 0, 1, b'a']);
@@ -242,12 +215,9 @@ fn partial_packet_is_discarded_with_its_stream() {
 fn stopping_stream_with_unacked_message_forces_reconnect() {
     let fixture = QuicFixture::start();
     let connection = fixture.open();
-    let mut connect = Connect::new(Version::V5, "stopping");
-    connect.clean_start = false;
-    connect.session_expiry_s = Some(100);
+    let connect = persistent_connect(Version::V5, "stopping");
     let mut control = connection.connect(&connect);
-    let stream = connection.open_stream();
-    let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    let (stream, mut data) = open_stream(&connection);
     data.subscribe_to("a", QoS::AtLeastOnce);
     let mut publisher = fixture.tcp_client("publisher");
     publisher.publish(&message("a", QoS::AtLeastOnce, b"once"));

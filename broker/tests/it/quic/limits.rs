@@ -1,10 +1,5 @@
 //! Tests of an MQTT-over-QUIC listener's resource limits: the timeout for CONNECT, connection and
 //! stream counts, rates and output buffering.
-//!
-//! A client's first stream is its control stream, which carries CONNECT; further streams are data
-//! streams. `fixture.open` only opens a QUIC connection, while `fixture.client` also connects over
-//! MQTT and returns the connection and its control stream. `fixture.try_open` takes the ALPN
-//! protocols to offer. `expect_nothing_pending` pings and expects PINGRESP as the next packet.
 
 use std::io::Read;
 use std::num::NonZeroU32;
@@ -38,7 +33,7 @@ fn connection_without_connect_times_out() {
         connection.wait_closed();
         assert!(start.elapsed() >= timeout);
     }
-    wait_until(|| fixture.connection_count() == 0);
+    wait_until(|| fixture.broker.connection_count() == 0);
     // The timeout does not apply after CONNECT.
     let (_connection, mut client) = fixture.client(Version::V5, "quiet");
     std::thread::sleep(timeout + Duration::from_millis(500));
@@ -53,7 +48,7 @@ fn idle_connections_do_not_block_new_clients() {
     let (_connection, mut client) = fixture.client(Version::V5, "active");
     client.expect_nothing_pending();
     // Only the connection that sent CONNECT is counted.
-    assert_eq!(fixture.connection_count(), 1);
+    assert_eq!(fixture.broker.connection_count(), 1);
     // Close the connections in parallel, because each close waits out the QUIC draining period.
     std::thread::scope(|scope| {
         for connection in silent {
@@ -111,11 +106,8 @@ fn message_rate_limit_spans_all_streams() {
         data.publish(&message("a", QoS::AtLeastOnce, b"x"));
     }
     // The first 50 of the 120 messages pass as a burst; the other 70 take 1.4 seconds.
-    assert!(
-        start.elapsed() >= Duration::from_millis(1300),
-        "{:?}",
-        start.elapsed()
-    );
+    let elapsed = start.elapsed();
+    assert!(elapsed >= Duration::from_millis(1300), "{elapsed:?}");
 }
 
 #[test]

@@ -15,21 +15,20 @@ mod multi_stream;
 mod protocol_errors;
 mod single_stream;
 
-use std::sync::atomic::Ordering;
-
 use quinn::TransportConfig;
-use quorate_broker::{ListenerConfig, ListenerTransport, TlsVersion};
+use quorate_broker::{ListenerConfig, ListenerTransport};
+use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, QuicClient, TestBroker, TestCa, listener, open_client, server_config,
+    Client, QuicClient, QuicStream, TestBroker, TestCa, connect_client, listener, quic_transport,
+    server_config,
 };
 
 /// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
 struct QuicFixture {
     ca: TestCa,
-    /// The test wrapper. `self.broker.broker()` is the production `Broker` inside it.
     broker: TestBroker,
 }
 
@@ -40,9 +39,7 @@ impl QuicFixture {
 
     fn with_listener_config(configure: impl FnOnce(&mut ListenerConfig)) -> Self {
         let ca = TestCa::generate();
-        let mut tls = server_config(&ca);
-        tls.min_version = TlsVersion::V1_3;
-        let mut quic_listener = listener(ListenerTransport::Quic { tls });
+        let mut quic_listener = listener(quic_transport(server_config(&ca)));
         configure(&mut quic_listener);
         Self {
             broker: TestBroker::with_listeners(vec![
@@ -54,7 +51,6 @@ impl QuicFixture {
     }
 
     fn try_open(&self, alpn: &[&str], transport: TransportConfig) -> Result<QuicClient, String> {
-        // `None`: the client presents no certificate.
         let tls = self
             .ca
             .client_config_with(&[&rustls::version::TLS13], None, alpn);
@@ -76,15 +72,20 @@ impl QuicFixture {
 
     /// Connects an MQTT 5 client through the TCP listener.
     fn tcp_client(&self, id: &str) -> Client {
-        // The TCP listener is the second one.
-        let address = self.broker.broker().addresses()[1];
-        let mut client = open_client(address, Version::V5);
-        client.connect(&Connect::new(Version::V5, id));
-        client
+        connect_client(self.broker.broker().addresses()[1], id)
     }
 
-    fn connection_count(&self) -> usize {
-        let metrics = self.broker.broker().metrics();
-        metrics.connections.load(Ordering::Relaxed)
+    /// Connects a TCP client that receives every message at QoS 0.
+    fn watcher(&self) -> Client {
+        let mut watcher = self.tcp_client("watcher");
+        watcher.subscribe_to("#", QoS::AtMostOnce);
+        watcher
     }
+}
+
+/// Opens a stream. Returns a handle with which to close it, and an MQTT 5 client on it.
+fn open_stream(connection: &QuicClient) -> (QuicStream, Client) {
+    let stream = connection.open_stream();
+    let client = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    (stream, client)
 }

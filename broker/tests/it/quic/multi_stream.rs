@@ -1,28 +1,21 @@
 //! Tests of QUIC clients that use data streams in addition to the control stream (the one that
 //! carried CONNECT). Responses and deliveries use the stream of the packet that caused them.
-//!
-//! `fixture.client` returns a QUIC connection and a client on its control stream, already past
-//! CONNACK. `client_on_new_stream` opens another stream of the same connection and wraps it in a
-//! `Client`. `publish` waits for the acknowledgement, whereas `send` only writes the packet.
 
 use std::io::Write;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{Acknowledgement, Connect, Packet};
-use quorate_mqtt::reason::ReasonCode;
+use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::version::Version;
 
-use super::QuicFixture;
-use crate::support::{Client, VERSIONS, message, to_packet_id};
+use super::{QuicFixture, open_stream};
+use crate::support::{
+    EVERY_QOS, VERSIONS, encode_packet, message, numbered_message, persistent_connect,
+    retained_message,
+};
 
-fn encode_all(packets: &[Packet<'_>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for packet in packets {
-        encode(Version::V5, packet, &mut bytes);
-    }
-    bytes
+fn encode_publish(publish: Publish<'_>) -> Vec<u8> {
+    encode_packet(Version::V5, &Packet::Publish(publish))
 }
 
 #[test]
@@ -32,12 +25,9 @@ fn acks_use_the_stream_of_the_publish() {
         let (connection, mut control) = fixture.client(version, "publisher");
         let mut first = connection.client_on_new_stream(version);
         let mut second = connection.client_on_new_stream(version);
-        let mut watcher = fixture.tcp_client("watcher");
-        watcher.subscribe_to("#", QoS::AtMostOnce);
-        let mut first_publish = message("a", QoS::AtLeastOnce, b"first");
-        first_publish.packet_id = Some(to_packet_id(10));
-        let mut second_publish = message("a", QoS::ExactlyOnce, b"second");
-        second_publish.packet_id = Some(to_packet_id(20));
+        let mut watcher = fixture.watcher();
+        let first_publish = numbered_message(10, "a", QoS::AtLeastOnce, b"first");
+        let second_publish = numbered_message(20, "a", QoS::ExactlyOnce, b"second");
         for _ in 0..50 {
             first.publish(&first_publish);
             watcher.expect_message("a", b"first");
@@ -48,19 +38,13 @@ fn acks_use_the_stream_of_the_publish() {
         }
         // Pipelined publishes are acknowledged in order on each stream.
         for number in 1..=20 {
-            first_publish.packet_id = Some(to_packet_id(number));
-            second_publish.packet_id = Some(to_packet_id(number + 100));
-            second_publish.qos = QoS::AtLeastOnce;
-            first.send(&Packet::Publish(first_publish.clone()));
-            second.send(&Packet::Publish(second_publish.clone()));
+            first.send_publish(&numbered_message(number, "a", QoS::AtLeastOnce, b"first"));
+            let id = number + 100;
+            second.send_publish(&numbered_message(id, "a", QoS::AtLeastOnce, b"second"));
         }
         for number in 1..=20 {
-            for (stream, number) in [(&mut first, number), (&mut second, number + 100)] {
-                match stream.receive().packet() {
-                    Packet::PubAck(ack) => assert_eq!(ack.packet_id, to_packet_id(number)),
-                    other => panic!("expected a PUBACK, got {other:?}"),
-                }
-            }
+            first.expect_puback(number);
+            second.expect_puback(number + 100);
         }
         control.expect_nothing_pending();
     }
@@ -74,7 +58,7 @@ fn messages_use_the_stream_of_the_subscription() {
         let mut first = connection.client_on_new_stream(version);
         let mut second = connection.client_on_new_stream(version);
         let mut publisher = fixture.tcp_client("publisher");
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for qos in EVERY_QOS {
             first.subscribe_to("first/#", qos);
             second.subscribe_to("second/+", qos);
             control.subscribe_to("control", qos);
@@ -108,9 +92,7 @@ fn messages_use_the_stream_of_the_subscription() {
 fn retained_messages_use_the_stream_of_the_subscription() {
     let fixture = QuicFixture::start();
     let mut publisher = fixture.tcp_client("publisher");
-    let mut retained = message("retained", QoS::AtLeastOnce, b"value");
-    retained.retain = true;
-    publisher.publish(&retained);
+    publisher.publish(&retained_message("retained", QoS::AtLeastOnce, b"value"));
     let (connection, mut control) = fixture.client(Version::V5, "subscriber");
     let mut data = connection.client_on_new_stream(Version::V5);
     data.subscribe_to("retained", QoS::AtLeastOnce);
@@ -125,8 +107,9 @@ fn data_stream_waits_for_connect() {
     let mut control = connection.client_on_new_stream(Version::V5);
     let mut data = connection.client_on_new_stream(Version::V5);
     // Data on a data stream may arrive before the CONNECT on the control stream.
-    data.send(&Packet::Publish(message("a", QoS::AtLeastOnce, b"early")));
-    let connect = encode_all(&[Packet::Connect(Connect::new(Version::V5, "early"))]);
+    data.send_publish(&message("a", QoS::AtLeastOnce, b"early"));
+    let connect = Packet::Connect(Connect::new(Version::V5, "early"));
+    let connect = encode_packet(Version::V5, &connect);
     control.send_bytes(&connect[..7]);
     control.send_bytes(&connect[7..]);
     assert!(matches!(control.receive().packet(), Packet::ConnAck(_)));
@@ -138,16 +121,14 @@ fn data_stream_waits_for_connect() {
 fn packets_may_be_split_anywhere_on_any_stream() {
     let fixture = QuicFixture::start();
     let (connection, mut control) = fixture.client(Version::V5, "splitter");
-    let mut watcher = fixture.tcp_client("watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
-    let publish = encode_all(&[Packet::Publish(message("a", QoS::AtLeastOnce, b"payload"))]);
+    let mut watcher = fixture.watcher();
+    let publish = encode_publish(message("a", QoS::AtLeastOnce, b"payload"));
     // The control stream is in the middle of a packet whenever a data stream opens.
     for split_at in 1..publish.len() {
         control.send_bytes(&publish[..split_at]);
         let mut data = connection.client_on_new_stream(Version::V5);
-        let mut other = message("b", QoS::AtLeastOnce, b"other");
-        other.packet_id = Some(to_packet_id(9));
-        let other_bytes = encode_all(&[Packet::Publish(other)]);
+        let other = numbered_message(9, "b", QoS::AtLeastOnce, b"other");
+        let other_bytes = encode_publish(other);
         data.send_bytes(&other_bytes[..split_at.min(other_bytes.len() - 1)]);
         control.send_bytes(&publish[split_at..]);
         assert!(matches!(control.receive().packet(), Packet::PubAck(_)));
@@ -157,8 +138,7 @@ fn packets_may_be_split_anywhere_on_any_stream() {
         watcher.expect_message("b", b"other");
     }
     // Send one packet byte by byte, then 100 packets in one write.
-    let mut stream = connection.open_stream();
-    let mut data = Client::from_stream(Box::new(stream.clone()), Version::V5);
+    let (mut stream, mut data) = open_stream(&connection);
     for byte in &publish {
         stream.write_all(&[*byte]).unwrap();
         std::thread::yield_now();
@@ -167,17 +147,12 @@ fn packets_may_be_split_anywhere_on_any_stream() {
     watcher.expect_message("a", b"payload");
     let mut burst = Vec::new();
     for number in 1..=100 {
-        let mut publish = message("a", QoS::AtLeastOnce, b"payload");
-        publish.packet_id = Some(to_packet_id(number));
-        burst.extend(encode_all(&[Packet::Publish(publish)]));
+        let publish = numbered_message(number, "a", QoS::AtLeastOnce, b"payload");
+        burst.extend(encode_publish(publish));
     }
     data.send_bytes(&burst);
     for number in 1..=100 {
-        let ack = Acknowledgement::new(to_packet_id(number), ReasonCode::Success);
-        match data.receive().packet() {
-            Packet::PubAck(puback) => assert_eq!(puback.packet_id, ack.packet_id),
-            other => panic!("expected a PUBACK, got {other:?}"),
-        }
+        data.expect_puback(number);
         watcher.expect_message("a", b"payload");
     }
     control.expect_nothing_pending();
@@ -186,14 +161,13 @@ fn packets_may_be_split_anywhere_on_any_stream() {
 #[test]
 fn first_data_stream_does_not_corrupt_partial_control_packet() {
     let fixture = QuicFixture::start();
-    let publish = encode_all(&[Packet::Publish(message("a", QoS::AtLeastOnce, b"x"))]);
-    let mut other = message("b", QoS::AtLeastOnce, b"y");
-    other.packet_id = Some(to_packet_id(9));
+    let publish = encode_publish(message("a", QoS::AtLeastOnce, b"x"));
+    let other = numbered_message(9, "b", QoS::AtLeastOnce, b"y");
     for _ in 0..5 {
         let (connection, mut control) = fixture.client(Version::V5, "halfway");
         control.send_bytes(&publish[..5]);
         let mut data = connection.client_on_new_stream(Version::V5);
-        data.send(&Packet::Publish(other.clone()));
+        data.send_publish(&other);
         // Usually long enough for the data stream's packet to arrive between the two halves.
         std::thread::sleep(Duration::from_millis(30));
         control.send_bytes(&publish[5..]);
@@ -209,17 +183,12 @@ fn partial_packet_does_not_block_other_streams() {
     let mut stalled = connection.client_on_new_stream(Version::V5);
     let mut busy = connection.client_on_new_stream(Version::V5);
     busy.publish(&message("a", QoS::AtLeastOnce, b"x"));
-    let publish = encode_all(&[Packet::Publish(message(
-        "a",
-        QoS::AtLeastOnce,
-        &[1; 10_000],
-    ))]);
+    let publish = encode_publish(message("a", QoS::AtLeastOnce, &[1; 10_000]));
     stalled.send_bytes(&publish[..9_000]);
     // The control stream also stalls in the middle of a PUBLISH.
     control.send_bytes(&[0x30, 20, 0, 1]);
     for number in 10..30 {
-        let mut other = message("a", QoS::ExactlyOnce, &[2; 12_000]);
-        other.packet_id = Some(to_packet_id(number));
+        let other = numbered_message(number, "a", QoS::ExactlyOnce, &[2; 12_000]);
         busy.publish(&other);
     }
     stalled.send_bytes(&publish[9_000..]);
@@ -233,13 +202,11 @@ fn concurrent_large_packets_are_all_delivered() {
     let mut streams: Vec<_> = (0..4)
         .map(|_| connection.client_on_new_stream(Version::V5))
         .collect();
-    let mut watcher = fixture.tcp_client("watcher");
-    watcher.subscribe_to("#", QoS::AtMostOnce);
+    let mut watcher = fixture.watcher();
     // All four packets fit in the flow-control windows at once, so no stream has to wait for
     // another to finish.
     for (number, stream) in (1..).zip(&mut streams) {
-        let mut publish = message("large", QoS::AtLeastOnce, &[3; 100_000]);
-        publish.packet_id = Some(to_packet_id(number));
+        let publish = numbered_message(number, "large", QoS::AtLeastOnce, &[3; 100_000]);
         stream.send(&Packet::Publish(publish));
     }
     for stream in &mut streams {
@@ -278,21 +245,16 @@ fn unread_stream_with_small_backlog_does_not_block_others() {
 #[test]
 fn resumed_subscription_uses_control_stream_until_resubscribed() {
     let fixture = QuicFixture::start();
-    let persistent_connect = {
-        let mut connect = Connect::new(Version::V5, "resuming");
-        connect.clean_start = false;
-        connect.session_expiry_s = Some(100);
-        connect
-    };
+    let connect = persistent_connect(Version::V5, "resuming");
     let first = fixture.open();
-    let control = first.connect(&persistent_connect);
+    let control = first.connect(&connect);
     let mut data = first.client_on_new_stream(Version::V5);
     data.subscribe_to("a", QoS::AtLeastOnce);
     drop((control, data, first));
     let mut publisher = fixture.tcp_client("publisher");
     publisher.publish(&message("a", QoS::AtLeastOnce, b"missed"));
     let second = fixture.open();
-    let mut control = second.connect(&persistent_connect);
+    let mut control = second.connect(&connect);
     control.expect_and_ack("a", b"missed");
     let mut data = second.client_on_new_stream(Version::V5);
     data.subscribe_to("a", QoS::AtLeastOnce);

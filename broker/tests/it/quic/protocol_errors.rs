@@ -1,19 +1,15 @@
 //! Tests of packets that are invalid on a QUIC data stream, which is any stream other than the
 //! control stream that carried CONNECT.
-//!
-//! `fixture.client` returns a QUIC connection and an MQTT client on its control stream.
-//! `client_on_new_stream` opens a data stream of the same MQTT connection.
 
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
-use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish};
+use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use super::QuicFixture;
-use crate::support::message;
+use crate::support::{encode_packet, last_will, message};
 
 /// Sends `bytes` on a data stream and expects the broker to disconnect with `reason` on the control
 /// stream.
@@ -29,19 +25,13 @@ fn assert_rejected(fixture: &QuicFixture, bytes: &[u8], reason: ReasonCode) {
     }
 }
 
-fn encode_packet(packet: &Packet<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    encode(Version::V5, packet, &mut bytes);
-    bytes
-}
-
 #[test]
 fn connection_level_packets_on_data_stream_are_protocol_errors() {
     let fixture = QuicFixture::start();
-    let connect = encode_packet(&Packet::Connect(Connect::new(Version::V5, "again")));
-    let disconnect = encode_packet(&Packet::Disconnect(Disconnect::new(ReasonCode::Success)));
-    // The raw packets are PINGREQ, AUTH and the reserved packet type 0.
-    for bytes in [&connect[..], &disconnect, &[0xc0, 0], &[0xf0, 0], &[0, 0]] {
+    let connect = Packet::Connect(Connect::new(Version::V5, "again"));
+    let connect = encode_packet(Version::V5, &connect);
+    // The raw packets are DISCONNECT, PINGREQ, AUTH and the reserved packet type 0.
+    for bytes in [&connect[..], &[0xe0, 0], &[0xc0, 0], &[0xf0, 0], &[0, 0]] {
         assert_rejected(&fixture, bytes, ReasonCode::ProtocolError);
     }
 }
@@ -49,12 +39,10 @@ fn connection_level_packets_on_data_stream_are_protocol_errors() {
 #[test]
 fn disconnect_on_data_stream_publishes_will() {
     let fixture = QuicFixture::start();
-    let mut watcher = fixture.tcp_client("watcher");
-    watcher.subscribe_to("will", QoS::AtMostOnce);
+    let mut watcher = fixture.watcher();
     let connection = fixture.open();
     let mut connect = Connect::new(Version::V5, "with-will");
-    // The will has the topic `will` and the payload `gone`.
-    connect.will = Some(super::closing::will());
+    connect.will = Some(last_will("will", QoS::AtMostOnce, b"gone"));
     let mut control = connection.connect(&connect);
     let mut data = connection.client_on_new_stream(Version::V5);
     // A normal DISCONNECT, which on the control stream would discard the will.
@@ -73,11 +61,8 @@ fn malformed_or_oversized_packet_closes_connection() {
     let too_large = [0x30, 0x80, 0x80, 0x80, 0x01];
     assert_rejected(&fixture, &too_large, ReasonCode::PacketTooLarge);
     // A complete PUBLISH with the invalid QoS 3.
-    assert_rejected(
-        &fixture,
-        &[0x36, 3, 0, 1, b'a'],
-        ReasonCode::MalformedPacket,
-    );
+    let qos_3 = [0x36, 3, 0, 1, b'a'];
+    assert_rejected(&fixture, &qos_3, ReasonCode::MalformedPacket);
 }
 
 #[test]
@@ -88,10 +73,9 @@ fn topic_aliases_are_allowed_only_on_control_stream() {
         ..message("a", QoS::AtMostOnce, b"x")
     };
     let (connection, mut control) = fixture.client(Version::V5, "aliasing");
-    let mut watcher = fixture.tcp_client("watcher");
-    watcher.subscribe_to("a", QoS::AtMostOnce);
+    let mut watcher = fixture.watcher();
     let mut data = connection.client_on_new_stream(Version::V5);
-    control.send(&Packet::Publish(aliased.clone()));
+    control.send_publish(&aliased);
     watcher.expect_message("a", b"x");
     let alias_only = Publish {
         topic: "",
@@ -130,7 +114,7 @@ fn packet_id_in_use_on_another_stream_is_a_protocol_error() {
     // exchange and so frees the ID. `send` below leaves it in use.
     first.publish(&publish);
     second.publish(&publish);
-    first.send(&Packet::Publish(publish.clone()));
+    first.send_publish(&publish);
     assert!(matches!(first.receive().packet(), Packet::PubRec(_)));
     second.send(&Packet::Publish(publish));
     control.expect_disconnect(ReasonCode::ProtocolError);

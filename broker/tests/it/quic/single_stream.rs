@@ -1,23 +1,19 @@
 //! Tests of QUIC clients that use a single stream like a TCP connection, and of the listener's TLS
 //! handshake.
-//!
-//! `QuicFixture` runs a broker with a QUIC and a TCP listener. Its `open` returns a QUIC connection
-//! that has not sent CONNECT. Its `client` returns a QUIC connection and an MQTT client connected
-//! over the first stream, the *control stream*.
 
 use std::io::Write;
 
 use quinn::TransportConfig;
 use quorate_broker::ClientCertificates;
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::QuicFixture;
-use crate::support::{Client, QuicClient, TestBroker, VERSIONS, listener, message, server_config};
-
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+use crate::support::{
+    Client, EVERY_QOS, QuicClient, TestBroker, TestCa, VERSIONS, encode_all, encode_packet,
+    listener, message, server_config,
+};
 
 #[test]
 fn messages_are_delivered_between_quic_and_tcp() {
@@ -60,11 +56,12 @@ fn burst_to_slow_subscriber_arrives_intact() {
 fn input_may_arrive_byte_by_byte_or_in_bulk() {
     let fixture = QuicFixture::start();
     let connection = fixture.open();
-    let mut bytes = Vec::new();
-    let mut append = |packet: Packet<'_>| encode(Version::V5, &packet, &mut bytes);
-    append(Packet::Connect(Connect::new(Version::V5, "bytewise")));
-    append(Packet::PingReq);
-    append(Packet::Publish(message("nobody", QoS::AtLeastOnce, b"x")));
+    let packets = [
+        Packet::Connect(Connect::new(Version::V5, "bytewise")),
+        Packet::PingReq,
+        Packet::Publish(message("nobody", QoS::AtLeastOnce, b"x")),
+    ];
+    let bytes = encode_all(Version::V5, &packets);
     let mut stream = connection.open_stream();
     for byte in &bytes {
         stream.write_all(&[*byte]).unwrap();
@@ -72,16 +69,10 @@ fn input_may_arrive_byte_by_byte_or_in_bulk() {
     }
     let mut client = Client::from_stream(Box::new(stream), Version::V5);
     // CONNACK, PINGRESP and PUBACK.
-    let expected_first_bytes = [0x20, 0xd0, 0x40];
-    assert_eq!(
-        expected_first_bytes.map(|_| client.receive().first_byte),
-        expected_first_bytes
-    );
-    let mut bytes = Vec::new();
-    for _ in 0..2000 {
-        encode(Version::V5, &Packet::PingReq, &mut bytes);
+    for first_byte in [0x20, 0xd0, 0x40] {
+        assert_eq!(client.receive().first_byte, first_byte);
     }
-    client.send_bytes(&bytes);
+    client.send_bytes(&encode_packet(Version::V5, &Packet::PingReq).repeat(2000));
     for _ in 0..2000 {
         assert_eq!(client.receive().packet(), Packet::PingResp);
     }
@@ -99,10 +90,8 @@ fn alpn_without_mqtt_is_refused() {
             "{refusal}"
         );
     }
-    fixture
-        .client(Version::V5, "right")
-        .1
-        .expect_nothing_pending();
+    let (_connection, mut client) = fixture.client(Version::V5, "right");
+    client.expect_nothing_pending();
 }
 
 #[test]
@@ -129,9 +118,9 @@ fn certificate_reload_affects_only_new_connections() {
 
 #[test]
 fn required_client_certificate_is_enforced() {
-    let test_ca = crate::support::TestCa::generate();
-    let ca_path = test_ca.file_path("ca.pem");
-    let mut tls = server_config(&test_ca);
+    let ca = TestCa::generate();
+    let ca_path = ca.file_path("ca.pem");
+    let mut tls = server_config(&ca);
     tls.min_version = quorate_broker::TlsVersion::V1_3;
     tls.client_certificates = ClientCertificates::Required { ca: ca_path };
     let broker = TestBroker::with_config(|config| {
@@ -139,10 +128,7 @@ fn required_client_certificate_is_enforced() {
         // The certificate alone authenticates a client; no user name is needed.
         config.authentication.allow_anonymous = false;
     });
-    let fixture = QuicFixture {
-        broker,
-        ca: test_ca,
-    };
+    let fixture = QuicFixture { ca, broker };
     let identity = fixture.ca.issue_client_identity("sensor");
     let versions = [&rustls::version::TLS13];
     let tls = fixture

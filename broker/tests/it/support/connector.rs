@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_broker::{
     ClientCertificates, ListenerTransport, TlsConfig, TlsVersion, WebSocketConfig,
 };
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use quorate_test_support::ca::TestCa;
 use quorate_test_support::client::{Client, Stream, tcp_connect};
@@ -57,6 +58,17 @@ impl Connector {
         combinations
     }
 
+    /// Connects an MQTT 5 client with a clean session.
+    pub(crate) fn client(&self, address: SocketAddr, id: &str) -> Client {
+        self.connect(address, &Connect::new(Version::V5, id))
+    }
+
+    pub(crate) fn connect(&self, address: SocketAddr, connect: &Connect<'_>) -> Client {
+        let mut client = Client::from_stream(self.open(address), connect.version);
+        client.connect(connect);
+        client
+    }
+
     pub(crate) fn open(&self, address: SocketAddr) -> Box<dyn Stream> {
         let mut socket = Socket {
             stream: connect(address),
@@ -91,6 +103,11 @@ pub(crate) fn server_config(ca: &TestCa) -> TlsConfig {
     }
 }
 
+pub(crate) fn quic_transport(mut tls: TlsConfig) -> ListenerTransport {
+    tls.min_version = TlsVersion::V1_3;
+    ListenerTransport::Quic { tls }
+}
+
 /// Reads time out after `TEST_TIMEOUT`, so that a broker's own timeout is not mistaken for an
 /// expected close.
 pub(crate) fn connect(address: SocketAddr) -> TcpStream {
@@ -102,6 +119,13 @@ pub(crate) fn connect(address: SocketAddr) -> TcpStream {
 /// Opens a plain TCP connection without sending CONNECT.
 pub(crate) fn open_client(address: SocketAddr, version: Version) -> Client {
     Client::from_socket(connect(address), version)
+}
+
+/// Connects an MQTT 5 client with a clean session over plain TCP.
+pub(crate) fn connect_client(address: SocketAddr, id: &str) -> Client {
+    let mut client = open_client(address, Version::V5);
+    client.connect(&Connect::new(Version::V5, id));
+    client
 }
 
 pub(crate) fn wrap_tls<S: Read + Write>(

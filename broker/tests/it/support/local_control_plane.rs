@@ -4,15 +4,12 @@
 //! `view`. Each commit gets the next revision (Raft index). Proposals commit immediately by
 //! default. Tests can pause commits and then commit, fail or reject proposals one by one to force a
 //! particular interleaving.
-//!
-//! The control plane also gives access to the message log, which stores messages for persistent
-//! sessions. A real one is split into shards, each replicated by Raft; here it is one `LocalLog`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_broker::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
@@ -32,9 +29,10 @@ use quorate_model::state::ClusterState;
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::state::reply::{Applied, Rejection, Reply};
 use quorate_model::state::view::ClusterView;
+use quorate_test_support::wait::poll_until;
 
-use super::TEST_TIMEOUT;
 use super::local_log::LocalLog;
+use super::{TEST_TIMEOUT, wait_until};
 
 type PendingProposal = (Vec<Command>, ProposalCallback);
 
@@ -50,7 +48,6 @@ pub(crate) struct LocalControlPlane {
     proposal_count: AtomicUsize,
     /// The broker's requests to wait until a revision is visible on all nodes.
     visibility_waits: Mutex<Vec<(Revision, VisibilityWait)>>,
-    /// The in-memory message log.
     pub(crate) log: Arc<LocalLog>,
 }
 
@@ -89,12 +86,6 @@ impl LocalControlPlane {
         assert_eq!(self.apply(vec![command]).replies, [Reply::Done]);
     }
 
-    /// Returns how many QoS 2 packet IDs the broker has told the message log to forget, because
-    /// their messages will not be resent.
-    pub(crate) fn released_id_count(&self) -> usize {
-        self.log.released_id_count()
-    }
-
     /// Returns the number of persistent sessions and the number of messages in the log.
     pub(crate) fn session_and_message_counts(&self) -> (usize, u64) {
         let sessions = self.state.lock().unwrap().0.sessions_snapshot();
@@ -104,22 +95,16 @@ impl LocalControlPlane {
     /// Waits until the cluster state records `client` as offline, and returns its session.
     pub(crate) fn wait_for_offline_session(&self, client: &str) -> SessionReport {
         let client = ClientId::new(client).unwrap();
-        let start = Instant::now();
-        loop {
+        let interval = Duration::from_millis(1);
+        poll_until("the session is offline", TEST_TIMEOUT, interval, || {
             let log_ranges = [Offset::default()..self.log.next_offset()];
             let sessions = self.state.lock().unwrap().0.sessions_snapshot();
             // The report need not list any topic filters, hence 0.
             let report = sessions.report(&client, &log_ranges, 0).unwrap();
             // A session has an expiry time only while its client is offline.
-            if report.expires.is_some() {
-                return report;
-            }
-            assert!(
-                start.elapsed() < TEST_TIMEOUT,
-                "timed out waiting for the session to go offline"
-            );
-            thread::sleep(Duration::from_millis(1));
-        }
+            let offline = report.expires.is_some().then_some(report);
+            offline.ok_or_else(|| "it is online".to_owned())
+        })
     }
 
     /// Simulates losing or regaining contact with the cluster.
@@ -150,17 +135,13 @@ impl LocalControlPlane {
         }
     }
 
-    /// Returns the number of queued proposals.
     pub(crate) fn pending_proposals(&self) -> usize {
-        self.paused_queue
-            .lock()
-            .unwrap()
-            .as_ref()
-            .map_or(0, VecDeque::len)
+        let paused_queue = self.paused_queue.lock().unwrap();
+        paused_queue.as_ref().map_or(0, VecDeque::len)
     }
 
     pub(crate) fn wait_for_pending_proposals(&self, count: usize) {
-        wait_for_count(count, || self.pending_proposals());
+        wait_until(|| self.pending_proposals() >= count);
     }
 
     /// Returns the number of routes: topic filters registered in the cluster state.
@@ -191,7 +172,7 @@ impl LocalControlPlane {
 
     /// Waits until at least `count` proposals have been made in total.
     pub(crate) fn wait_for_proposals(&self, count: usize) {
-        wait_for_count(count, || self.proposal_count());
+        wait_until(|| self.proposal_count() >= count);
     }
 
     pub(crate) fn proposal_count(&self) -> usize {
@@ -219,13 +200,8 @@ impl LocalControlPlane {
     }
 
     fn pop_pending(&self) -> PendingProposal {
-        let oldest = self
-            .paused_queue
-            .lock()
-            .unwrap()
-            .as_mut()
-            .unwrap()
-            .pop_front();
+        let mut paused_queue = self.paused_queue.lock().unwrap();
+        let oldest = paused_queue.as_mut().unwrap().pop_front();
         oldest.expect("no proposal is queued")
     }
 
@@ -259,32 +235,25 @@ impl LocalControlPlane {
         let mut state = self.state.lock().unwrap();
         let (state, sequence) = &mut *state;
         *sequence += 1;
-        let batch = Batch {
-            time: Timestamp::new(1_000),
-            requests: vec![Request {
-                origin: Origin {
-                    node: NodeId::new(1),
-                    incarnation: Incarnation::new(incarnation),
-                },
-                sequence: Sequence::new(*sequence),
-                commands,
-            }],
-        };
+        let batch = single_request(incarnation, *sequence, commands);
         let entry = wire::encode_batch(&batch);
         let revision = state.revision().next();
         state.apply(revision, &batch, &entry)
     }
 }
 
-fn wait_for_count(expected: usize, current: impl Fn() -> usize) {
-    let start = Instant::now();
-    while current() < expected {
-        assert!(
-            start.elapsed() < TEST_TIMEOUT,
-            "timed out waiting for the count to rise; it is {}",
-            current()
-        );
-        thread::sleep(Duration::from_millis(1));
+/// A Raft entry that holds one request from node 1.
+pub(super) fn single_request(incarnation: u64, sequence: u64, commands: Vec<Command>) -> Batch {
+    Batch {
+        time: Timestamp::new(1_000),
+        requests: vec![Request {
+            origin: Origin {
+                node: NodeId::new(1),
+                incarnation: Incarnation::new(incarnation),
+            },
+            sequence: Sequence::new(sequence),
+            commands,
+        }],
     }
 }
 
@@ -302,7 +271,6 @@ fn founder() -> Member {
         election_slot: Some(0),
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
-        // The node is not leaving the cluster.
         retiring: false,
     }
 }
@@ -342,7 +310,6 @@ impl ControlPlane for LocalControlPlane {
         self.log.write(commands, done);
     }
 
-    /// Fetches messages from the message log for a shared subscription group.
     fn fetch_for_group(&self, request: GroupFetch, done: AssignmentCallback) {
         let log = Arc::clone(&self.log);
         // The broker fetches again after an empty result; the delay prevents a busy loop.

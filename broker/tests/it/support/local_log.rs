@@ -1,21 +1,22 @@
 //! An in-memory stand-in for the replicated log that stores messages for persistent sessions. The
 //! real log is split into shards; this one has a single shard.
 //!
-//! An offset is the position of a message in the shard, and a revision is the index of a Raft
-//! entry. Writes commit immediately. A read that finds no messages waits for the next write.
+//! Writes commit immediately. A read that finds no messages waits for the next write.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use quorate_broker::{AssignmentCallback, Committed, ProposalCallback, ReadCallback};
-use quorate_model::ids::{Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp};
+use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{
     Assignment, FetchedMessage, GroupFetch, LogRead, MessageBatch, MessageBatchWriter, ShardState,
     read_messages,
 };
 use quorate_model::protocol::wire;
-use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::command::Command;
 use quorate_model::topic::name::TopicName;
+
+use super::local_control_plane::single_request;
 
 #[derive(Default)]
 pub(crate) struct LocalLog(Mutex<State>);
@@ -129,18 +130,7 @@ impl State {
     fn write(&mut self, commands: Vec<Command>) -> (Committed, Vec<(MessageBatch, ReadCallback)>) {
         self.sequence += 1;
         self.is_stalled = false;
-        let batch = Batch {
-            time: Timestamp::new(1_000),
-            requests: vec![Request {
-                // Every write comes from node 1 in its first incarnation (run).
-                origin: Origin {
-                    node: NodeId::new(1),
-                    incarnation: Incarnation::new(1),
-                },
-                sequence: Sequence::new(self.sequence),
-                commands: commands.clone(),
-            }],
-        };
+        let batch = single_request(1, self.sequence, commands.clone());
         let revision = self.shard.revision().next();
         let entry = wire::encode_batch(&batch);
         let applied = self.shard.apply(revision, &batch, &entry);

@@ -6,6 +6,7 @@
 //! - `connector`, `web_socket`: the client side of each TCP-based listener transport.
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
+//! - `packets`: builders for common packets.
 //! - `users`, `scram_client`: user files and SCRAM authentication.
 
 #![allow(dead_code, unused_imports)]
@@ -13,6 +14,7 @@
 mod connector;
 mod local_control_plane;
 mod local_log;
+mod packets;
 pub(crate) mod scram_client;
 pub(crate) mod users;
 mod web_socket;
@@ -20,28 +22,37 @@ mod web_socket;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(crate) use connector::{
-    Connector, TEST_TIMEOUT, WEBSOCKET_PATH, connect, open_client, proxy_v1_header, server_config,
-    websocket_config, wrap_tls,
+    Connector, TEST_TIMEOUT, WEBSOCKET_PATH, connect, connect_client, open_client, proxy_v1_header,
+    quic_transport, server_config, websocket_config, wrap_tls,
 };
 pub(crate) use local_control_plane::LocalControlPlane;
+pub(crate) use packets::{
+    clean_start_connect, encode_all, last_will, numbered_message, persistent_connect,
+    retained_message,
+};
 use quorate_broker::{
     AuthenticationConfig, Broker, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
 };
 use quorate_model::mutant::ActiveMutant;
-use quorate_model::retained::RetainedQuota;
+use quorate_model::retained::{QoS, RetainedQuota};
 use quorate_mqtt::limits::Limits;
-use quorate_mqtt::packet::Connect;
+use quorate_mqtt::packet::{Connect, Packet, Publish};
+use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 pub(crate) use quorate_test_support::ca::TestCa;
-pub(crate) use quorate_test_support::client::{Client, ReceivedPacket, message, to_packet_id};
+pub(crate) use quorate_test_support::client::{
+    Client, ReceivedPacket, encode_packet, encode_subscribe, message, to_packet_id,
+};
 pub(crate) use quorate_test_support::quic::{QuicClient, QuicStream};
 use quorate_test_support::wait::poll_until;
 pub(crate) use web_socket::WebSocket;
 
 pub(crate) const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
+pub(crate) const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 /// A timeout to configure in the broker: short enough for a test to wait for, but long enough for a
 /// round trip to finish first.
@@ -137,11 +148,8 @@ impl TestBroker {
         self.broker.as_ref().unwrap()
     }
 
-    /// Connects a clean-session client to the first listener through `connector`.
-    pub(crate) fn client_via(&self, connector: &Connector, version: Version, id: &str) -> Client {
-        let mut client = Client::from_stream(connector.open(self.address), version);
-        client.connect(&Connect::new(version, id));
-        client
+    pub(crate) fn connection_count(&self) -> usize {
+        self.broker().metrics().connections.load(Ordering::Relaxed)
     }
 
     /// Opens a TCP connection to the first listener without sending CONNECT.
@@ -156,10 +164,110 @@ impl TestBroker {
 
     /// Connects a client with the given CONNECT packet and expects it to be accepted.
     pub(crate) fn connect(&self, connect: &Connect<'_>) -> Client {
+        self.connect_with_connack(connect).0
+    }
+
+    pub(crate) fn connect_with_connack(&self, connect: &Connect<'_>) -> (Client, ReceivedPacket) {
         let mut client = self.open_socket(connect.version);
-        client.connect(connect);
+        let connack = client.connect(connect);
+        (client, connack)
+    }
+
+    /// Connects and asserts the Session Present flag of the CONNACK, which MQTT 3.1 never sets.
+    #[track_caller]
+    pub(crate) fn expect_session(&self, connect: &Connect<'_>, is_present: bool) -> Client {
+        let (client, connack) = self.connect_with_connack(connect);
+        let flags = u8::from(is_present && connect.version != Version::V3_1);
+        assert_eq!(connack.body[..2], [flags, 0], "{}", connect.version);
         client
     }
+
+    /// Connects a client with a clean session and subscribes it to `filter`.
+    pub(crate) fn subscriber(&self, version: Version, id: &str, filter: &str, qos: QoS) -> Client {
+        self.subscriber_with(&Connect::new(version, id), filter, qos)
+    }
+
+    pub(crate) fn subscriber_with(&self, connect: &Connect<'_>, filter: &str, qos: QoS) -> Client {
+        let mut client = self.connect(connect);
+        client.subscribe_to(filter, qos);
+        client
+    }
+
+    /// Connects the MQTT 5 client `watcher`, which receives what matches `filter` at QoS 0.
+    pub(crate) fn watcher(&self, filter: &str) -> Client {
+        self.subscriber(Version::V5, "watcher", filter, QoS::AtMostOnce)
+    }
+
+    /// Leaves a session that is subscribed to `filter` and has no connection.
+    pub(crate) fn subscribe_offline(&self, connect: &Connect<'_>, filter: &str, qos: QoS) {
+        self.subscriber_with(connect, filter, qos).disconnect();
+    }
+
+    /// Publishes one message from a new connection of the client `publisher`.
+    pub(crate) fn publish(&self, version: Version, publish: &Publish<'_>) {
+        self.client(version, "publisher").publish(publish);
+    }
+
+    /// Connects, then closes the connection without a DISCONNECT.
+    pub(crate) fn connect_and_abort(&self, connect: &Connect<'_>) {
+        self.connect(connect).close_without_disconnect();
+    }
+
+    /// Ends any session of the client `id` by connecting with a clean start.
+    pub(crate) fn discard_session(&self, version: Version, id: &str) {
+        self.client(version, id).disconnect();
+    }
+
+    /// Sends CONNECT on a new connection without waiting for the CONNACK.
+    pub(crate) fn send_connect(&self, connect: &Connect<'_>) -> Client {
+        let packet = Packet::Connect(connect.clone());
+        self.open_and_send(connect.version, &encode_packet(connect.version, &packet))
+    }
+
+    /// Sends `bytes` as the first input of a new connection.
+    pub(crate) fn open_and_send(&self, version: Version, bytes: &[u8]) -> Client {
+        let mut client = self.open_socket(version);
+        client.send_bytes(bytes);
+        client
+    }
+
+    /// Sends an encoded CONNECT and expects it to be accepted.
+    #[track_caller]
+    pub(crate) fn expect_accepted(&self, version: Version, bytes: &[u8]) -> Client {
+        let mut client = self.open_and_send(version, bytes);
+        client.expect_accepted();
+        client
+    }
+
+    pub(crate) fn expect_refusal(&self, connect: &Connect<'_>, reason: ReasonCode) {
+        self.send_connect(connect).expect_refusal(reason);
+    }
+
+    /// Sends `bytes` on a new connection; see [`Client::expect_any_refusal`].
+    pub(crate) fn expect_any_refusal(&self, version: Version, bytes: &[u8]) -> Option<u8> {
+        self.open_and_send(version, bytes).expect_any_refusal()
+    }
+
+    /// Sends `bytes` on a new connection; see [`Client::expect_refused_as_malformed`].
+    pub(crate) fn expect_malformed_connect(&self, version: Version, bytes: &[u8]) {
+        let mut client = self.open_and_send(version, bytes);
+        client.expect_refused_as_malformed();
+    }
+
+    /// Connects, sends `bytes` and expects the connection to close, in MQTT 5 with `reason`.
+    pub(crate) fn expect_violation(&self, version: Version, bytes: &[u8], reason: ReasonCode) {
+        let mut client = self.client(version, "hostile");
+        client.send_bytes(bytes);
+        client.expect_disconnect(reason);
+    }
+}
+
+pub(crate) fn websocket_broker() -> TestBroker {
+    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
+        proxy_protocol: false,
+        tls: None,
+        websocket: Some(websocket_config()),
+    })])
 }
 
 /// Returns the configuration of a listener on a free loopback port, without rate limits.

@@ -1,8 +1,4 @@
 //! Tests of TLS listeners: protocol versions, client certificates and certificate reloads.
-//!
-//! `client_via` connects an MQTT client with the given version and client ID, and
-//! `expect_nothing_pending` proves with a ping that its connection works. `listener` names every
-//! listener `some.name`.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -44,6 +40,11 @@ fn tls_connector(tls: std::sync::Arc<rustls::ClientConfig>) -> Connector {
     }
 }
 
+fn expect_served(broker: &TestBroker, connector: &Connector) {
+    let mut client = connector.client(broker.address, "one");
+    client.expect_nothing_pending();
+}
+
 /// Expects the TLS handshake to be rejected and returns the error text.
 fn handshake_error(broker: &TestBroker, connector: &Connector) -> String {
     let tls = connector.tls.as_ref().unwrap();
@@ -60,21 +61,16 @@ fn handshake_error(broker: &TestBroker, connector: &Connector) -> String {
 #[test]
 fn min_tls_version_and_alpn_are_enforced() {
     let ca = TestCa::generate();
-    // The arguments are the TLS versions, the client certificate and the ALPN protocols.
     let tls_1_2 = tls_connector(ca.client_config_with(&[&TLS12], None, &[]));
     let tls_1_3 = tls_connector(ca.client_config_with(&[&TLS13], None, &["mqtt"]));
     let mut tls = server_config(&ca);
     let broker = tls_broker(tls.clone());
     for connector in [&tls_1_2, &tls_1_3, &tls_1_2, &tls_1_3] {
-        broker
-            .client_via(connector, Version::V5, "one")
-            .expect_nothing_pending();
+        expect_served(&broker, connector);
     }
     tls.min_version = TlsVersion::V1_3;
     let broker = tls_broker(tls);
-    broker
-        .client_via(&tls_1_3, Version::V5, "one")
-        .expect_nothing_pending();
+    expect_served(&broker, &tls_1_3);
     assert!(handshake_error(&broker, &tls_1_2).contains("ProtocolVersion"));
     // A client that offers only another application protocol is rejected.
     let http2 = tls_connector(ca.client_config_with(&[&TLS13], None, &["h2"]));
@@ -88,6 +84,7 @@ fn client_certificates_are_verified_as_configured() {
     let ca_path = ca.file_path("ca.pem");
     let connector_with =
         |identity| tls_connector(ca.client_config_with(rustls::DEFAULT_VERSIONS, identity, &[]));
+    let untrusted = || connector_with(Some(untrusted_ca.issue_client_identity("sensor")));
     for version in [&TLS12, &TLS13] {
         let mut tls = server_config(&ca);
         tls.client_certificates = ClientCertificates::Required {
@@ -99,23 +96,14 @@ fn client_certificates_are_verified_as_configured() {
             ca.client_config_with(&[version], Some(ca.issue_client_identity("sensor")), &[]);
         let trusted = tls_connector(trusted);
         for _ in 0..2 {
-            broker
-                .client_via(&trusted, Version::V5, "one")
-                .expect_nothing_pending();
+            expect_served(&broker, &trusted);
         }
-        let missing_cert_error = handshake_error(&broker, &connector_with(None));
+        let error = handshake_error(&broker, &connector_with(None));
+        assert!(error.contains("CertificateRequired"), "{error}");
+        let error = handshake_error(&broker, &untrusted());
         assert!(
-            missing_cert_error.contains("CertificateRequired"),
-            "{missing_cert_error}"
-        );
-        let untrusted_cert_error = handshake_error(
-            &broker,
-            &connector_with(Some(untrusted_ca.issue_client_identity("sensor"))),
-        );
-        assert!(
-            untrusted_cert_error.contains("UnknownCA")
-                || untrusted_cert_error.contains("DecryptError"),
-            "{untrusted_cert_error}"
+            error.contains("UnknownCA") || error.contains("DecryptError"),
+            "{error}"
         );
         // With optional certificates, a client that has none is anonymous. An untrusted certificate
         // still fails the handshake.
@@ -124,24 +112,15 @@ fn client_certificates_are_verified_as_configured() {
         };
         let broker = tls_broker(tls.clone());
         for connector in [&trusted, &connector_with(None)] {
-            broker
-                .client_via(connector, Version::V5, "one")
-                .expect_nothing_pending();
+            expect_served(&broker, connector);
         }
         let strict_broker = tls_broker_without_anonymous(tls);
-        strict_broker
-            .client_via(&trusted, Version::V5, "one")
-            .expect_nothing_pending();
-        let mut anonymous = Client::from_stream(
-            connector_with(None).open(strict_broker.address),
-            Version::V5,
-        );
+        expect_served(&strict_broker, &trusted);
+        let stream = connector_with(None).open(strict_broker.address);
+        let mut anonymous = Client::from_stream(stream, Version::V5);
         anonymous.send(&Packet::Connect(Connect::new(Version::V5, "two")));
         anonymous.expect_refusal(ReasonCode::NotAuthorized);
-        handshake_error(
-            &broker,
-            &connector_with(Some(untrusted_ca.issue_client_identity("sensor"))),
-        );
+        handshake_error(&broker, &untrusted());
     }
 }
 
@@ -158,13 +137,13 @@ fn certificate_reload_affects_only_new_connections() {
         stream.conn.peer_certificates().unwrap()[0].clone()
     };
     let first = server_certificate(&broker);
-    let mut existing_client =
-        broker.client_via(&tls_connector(ca.client_config()), Version::V5, "old");
+    let mut existing_client = tls_connector(ca.client_config()).client(broker.address, "old");
     assert_eq!(server_certificate(&broker), first);
     // Overwriting the files has no effect until the reload.
     ca.issue_server_certificate();
     assert_eq!(server_certificate(&broker), first);
-    broker.broker().reload_certificates().unwrap();
+    let reload = || broker.broker().reload_certificates();
+    reload().unwrap();
     let second = server_certificate(&broker);
     assert_ne!(second, first);
     existing_client.expect_nothing_pending();
@@ -172,20 +151,12 @@ fn certificate_reload_affects_only_new_connections() {
     let certificate = fs::read(ca.file_path("server.pem")).unwrap();
     ca.issue_server_certificate();
     fs::write(ca.file_path("server.pem"), certificate).unwrap();
-    let error = broker
-        .broker()
-        .reload_certificates()
-        .unwrap_err()
-        .to_string();
+    let error = reload().unwrap_err().to_string();
     assert!(error.contains("server.key does not match"), "{error}");
     assert!(error.starts_with("listener some.name: "), "{error}");
     assert_eq!(server_certificate(&broker), second);
     fs::remove_file(ca.file_path("server.key")).unwrap();
-    let error = broker
-        .broker()
-        .reload_certificates()
-        .unwrap_err()
-        .to_string();
+    let error = reload().unwrap_err().to_string();
     assert!(error.contains("server.key cannot be read"), "{error}");
     existing_client.expect_nothing_pending();
 }
@@ -194,17 +165,6 @@ fn certificate_reload_affects_only_new_connections() {
 fn connection_closed_without_close_notify_is_removed() {
     let ca = TestCa::generate();
     let broker = tls_broker(server_config(&ca));
-    let mut client = Client::from_stream(
-        tls_connector(ca.client_config()).open(broker.address),
-        Version::V5,
-    );
-    client.connect(&Connect::new(Version::V5, "one"));
-    drop(client);
-    let connections = || {
-        let metrics = broker.broker().metrics();
-        metrics
-            .connections
-            .load(std::sync::atomic::Ordering::Relaxed)
-    };
-    wait_until(|| connections() == 0);
+    drop(tls_connector(ca.client_config()).client(broker.address, "one"));
+    wait_until(|| broker.connection_count() == 0);
 }

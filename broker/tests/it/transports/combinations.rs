@@ -2,6 +2,7 @@
 //! connections that have not yet sent CONNECT.
 
 use std::io::{ErrorKind, Read, Write};
+use std::net::SocketAddr;
 use std::time::Instant;
 
 use quorate_broker::ListenerTransport;
@@ -11,25 +12,22 @@ use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, SHORT_TIMEOUT, TestBroker, TestCa, connect, listener, message, open_client,
-    proxy_v1_header, server_config, wait_until, websocket_config, wrap_tls,
+    Client, Connector, EVERY_QOS, SHORT_TIMEOUT, TestBroker, TestCa, connect, encode_all,
+    last_will, listener, message, open_client, proxy_v1_header, server_config, wait_until,
+    websocket_config, wrap_tls,
 };
-
-const EVERY_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 /// Starts a broker with one listener per transport. Also returns each listener's address and
 /// connector, which opens client streams with the matching layers.
-fn broker_with_all_transports(ca: &TestCa) -> (TestBroker, Vec<(Connector, std::net::SocketAddr)>) {
+fn broker_with_all_transports(ca: &TestCa) -> (TestBroker, Vec<(Connector, SocketAddr)>) {
     let (transports, connectors): (Vec<_>, Vec<_>) = Connector::all(ca).into_iter().unzip();
     let broker = TestBroker::with_listeners(transports.into_iter().map(listener).collect());
     let addresses = broker.broker().addresses().to_vec();
     (broker, connectors.into_iter().zip(addresses).collect())
 }
 
-fn connect_client((connector, address): &(Connector, std::net::SocketAddr), id: &str) -> Client {
-    let mut client = Client::from_stream(connector.open(*address), Version::V5);
-    client.connect(&Connect::new(Version::V5, id));
-    client
+fn client_on((connector, address): &(Connector, SocketAddr), id: &str) -> Client {
+    connector.client(*address, id)
 }
 
 #[test]
@@ -38,8 +36,8 @@ fn messages_are_delivered_across_transports() {
     let (_broker, endpoints) = broker_with_all_transports(&ca);
     let large: Vec<u8> = (0..900_000).map(|index: u32| (index % 251) as u8).collect();
     for index in 0..endpoints.len() {
-        let mut subscriber = connect_client(&endpoints[index], "subscriber");
-        let mut publisher = connect_client(&endpoints[(index + 1) % endpoints.len()], "publisher");
+        let mut subscriber = client_on(&endpoints[index], "subscriber");
+        let mut publisher = client_on(&endpoints[(index + 1) % endpoints.len()], "publisher");
         for qos in EVERY_QOS {
             subscriber.subscribe_to("a/+", qos);
             for payload in [&b"hello"[..], &large] {
@@ -64,9 +62,9 @@ fn input_may_arrive_byte_by_byte() {
     let (_broker, mut endpoints) = broker_with_all_transports(&ca);
     for (index, endpoint) in endpoints.iter_mut().enumerate() {
         endpoint.0.byte_by_byte = true;
-        let mut client = connect_client(endpoint, &format!("client-{index}"));
+        let mut client = client_on(endpoint, &format!("client-{index}"));
         client.subscribe_to("own", QoS::AtLeastOnce);
-        client.send(&Packet::Publish(message("own", QoS::AtMostOnce, b"echo")));
+        client.send_publish(&message("own", QoS::AtMostOnce, b"echo"));
         assert_eq!(client.receive().as_publish().payload, b"echo");
         client.expect_nothing_pending();
     }
@@ -78,17 +76,15 @@ fn burst_to_slow_subscriber_arrives_intact() {
     let (_broker, endpoints) = broker_with_all_transports(&ca);
     // The first four transports are those without a PROXY header.
     for endpoint in &endpoints[..4] {
-        let mut subscriber = connect_client(endpoint, "subscriber");
+        let mut subscriber = client_on(endpoint, "subscriber");
         subscriber.subscribe_to("flood", QoS::AtLeastOnce);
-        let mut publisher = connect_client(endpoint, "publisher");
+        let mut publisher = client_on(endpoint, "publisher");
         // More than the socket and output buffers hold, but less than the session queue's limit.
         for number in 0..30_u8 {
             publisher.publish(&message("flood", QoS::AtLeastOnce, &[number; 50_000]));
         }
         for number in 0..30_u8 {
-            let received = subscriber.receive();
-            assert!(received.as_publish().payload == [number; 50_000]);
-            subscriber.acknowledge(&received.as_publish());
+            subscriber.expect_and_ack("flood", &[number; 50_000]);
         }
         subscriber.expect_nothing_pending();
     }
@@ -99,8 +95,8 @@ fn takeover_closes_every_transport_cleanly() {
     let ca = TestCa::generate();
     let (_broker, endpoints) = broker_with_all_transports(&ca);
     for endpoint in &endpoints {
-        let mut first = connect_client(endpoint, "same");
-        let second = connect_client(endpoint, "same");
+        let mut first = client_on(endpoint, "same");
+        let second = client_on(endpoint, "same");
         // The broker sends DISCONNECT, then a WebSocket close frame and TLS close_notify where
         // used.
         first.expect_disconnect(ReasonCode::SessionTakenOver);
@@ -146,13 +142,7 @@ fn stalled_handshake_times_out() {
         assert_eq!(stream.read(&mut [0; 10]).unwrap_or(0), 0);
         assert!(start.elapsed() >= timeout);
     }
-    let metrics = broker.broker().metrics();
-    wait_until(|| {
-        metrics
-            .connections
-            .load(std::sync::atomic::Ordering::Relaxed)
-            == 0
-    });
+    wait_until(|| broker.connection_count() == 0);
 }
 
 #[test]
@@ -163,11 +153,9 @@ fn connection_without_required_proxy_header_is_closed() {
         websocket: None,
     };
     let broker = TestBroker::with_listeners(vec![listener(transport)]);
-    let mut client = broker.open_socket(Version::V5);
-    client.send(&Packet::Connect(Connect::new(Version::V5, "direct")));
+    let mut client = broker.send_connect(&Connect::new(Version::V5, "direct"));
     client.expect_closed();
-    let mut other = broker.open_socket(Version::V5);
-    other.send_bytes(&proxy_v1_header());
+    let mut other = broker.open_and_send(Version::V5, &proxy_v1_header());
     other.connect(&Connect::new(Version::V5, "proxied"));
     other.expect_nothing_pending();
 }
@@ -177,18 +165,10 @@ fn connect_has_a_lower_size_limit_than_publish() {
     let broker = TestBroker::start();
     let mut connect = Connect::new(Version::V5, "huge");
     let will_payload = vec![0; 65_000];
-    connect.will = Some(quorate_mqtt::packet::LastWill {
-        topic: "will",
-        payload: &will_payload,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        delay_s: 0,
-        properties: Default::default(),
-    });
+    connect.will = Some(last_will("will", QoS::AtMostOnce, &will_payload));
     broker.connect(&connect).expect_nothing_pending();
     // The header announces 300 kB. The broker closes without waiting for the body.
-    let mut client = broker.open_socket(Version::V5);
-    client.send_bytes(&[0x10, 0xe0, 0xa7, 0x12, 0, 4, b'M', b'Q']);
+    let mut client = broker.open_and_send(Version::V5, &[0x10, 0xe0, 0xa7, 0x12, 0, 4, b'M', b'Q']);
     client.expect_closed();
 }
 
@@ -196,16 +176,13 @@ fn connect_has_a_lower_size_limit_than_publish() {
 fn pipelined_publish_is_delivered_if_client_closes_before_connack() {
     let ca = TestCa::generate();
     let (_broker, endpoints) = broker_with_all_transports(&ca);
-    let mut watcher = connect_client(&endpoints[0], "watcher");
+    let mut watcher = client_on(&endpoints[0], "watcher");
     watcher.subscribe_to("pipelined", QoS::AtMostOnce);
     for (connector, address) in &endpoints {
         let mut publisher = Client::from_stream(connector.open(*address), Version::V3_1_1);
-        let mut bytes = Vec::new();
         let connect = Packet::Connect(Connect::new(Version::V3_1_1, "publisher"));
-        quorate_mqtt::codec::encode(Version::V3_1_1, &connect, &mut bytes);
         let publish = Packet::Publish(message("pipelined", QoS::AtMostOnce, b"quickly"));
-        quorate_mqtt::codec::encode(Version::V3_1_1, &publish, &mut bytes);
-        publisher.send_bytes(&bytes);
+        publisher.send_bytes(&encode_all(Version::V3_1_1, &[connect, publish]));
         drop(publisher);
         assert_eq!(watcher.receive().as_publish().payload, b"quickly");
     }
@@ -242,15 +219,13 @@ fn partial_connect_packets_have_a_memory_limit() {
     let broker = TestBroker::start();
     // Each connection announces a 255 kB CONNECT and withholds its end. Together they exceed what
     // the broker buffers.
-    let mut connect = vec![0x10, 0x95, 0xc8, 0x0f];
-    connect.resize(255_000, 0);
-    let mut sockets: Vec<_> = (0..300)
-        .map(|_| crate::support::connect(broker.address))
-        .collect();
+    let mut partial = vec![0x10, 0x95, 0xc8, 0x0f];
+    partial.resize(255_000, 0);
+    let mut sockets: Vec<_> = (0..300).map(|_| connect(broker.address)).collect();
     for socket in &mut sockets {
         // The write fails if the broker has already closed this connection to stay within the
         // limit.
-        let _ = socket.write_all(&connect);
+        let _ = socket.write_all(&partial);
         socket.set_nonblocking(true).unwrap();
     }
     let mut closed = 0;
@@ -264,10 +239,7 @@ fn partial_connect_packets_have_a_memory_limit() {
         }
         closed > 0
     });
-    assert!(
-        closed < sockets.len() / 2,
-        "{closed} connections were closed"
-    );
+    assert!(closed < sockets.len() / 2, "{closed} were closed");
     broker
         .client(Version::V5, "well-behaved")
         .expect_nothing_pending();

@@ -4,18 +4,20 @@
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::{Duration, Instant};
 
+use quorate_broker::{ListenerConfig, ListenerTransport};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, listener, message, open_client, wait_until,
+    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, listener, message,
+    open_client, wait_until,
 };
 
 /// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
 /// which it has subscribed. Returns the shortest time that any client needed to receive its burst.
 fn fastest_burst(
-    configure: impl Fn(&mut quorate_broker::ListenerConfig),
+    configure: impl Fn(&mut ListenerConfig),
     messages: u32,
     payload_bytes: usize,
 ) -> Duration {
@@ -35,8 +37,7 @@ fn fastest_burst(
             .enumerate()
             .map(|(index, ((_, connector), address))| {
                 scope.spawn(move || {
-                    let mut client = Client::from_stream(connector.open(*address), Version::V5);
-                    client.connect(&Connect::new(Version::V5, &format!("flood-{index}")));
+                    let mut client = connector.client(*address, &format!("flood-{index}"));
                     let topic = format!("flood/{index}");
                     client.subscribe_to(&topic, QoS::AtMostOnce);
                     time_burst(&mut client, &topic, messages, payload_bytes)
@@ -58,7 +59,7 @@ fn time_burst(client: &mut Client, topic: &str, messages: u32, payload_bytes: us
         let mut payload = number.to_be_bytes().to_vec();
         payload.resize(payload_bytes, 7);
         let publish = Packet::Publish(message(topic, QoS::AtMostOnce, &payload));
-        quorate_mqtt::codec::encode(Version::V5, &publish, &mut bytes);
+        bytes.extend(encode_packet(Version::V5, &publish));
     }
     client.send_bytes(&bytes);
     for number in 0..messages {
@@ -106,7 +107,7 @@ fn message_and_byte_limits_apply_together() {
 
 #[test]
 fn connect_rate_is_limited() {
-    let mut limited = listener(quorate_broker::ListenerTransport::TCP);
+    let mut limited = listener(ListenerTransport::TCP);
     limited.max_connect_rate = NonZeroU32::new(10);
     let broker = TestBroker::with_listeners(vec![limited]);
     let start = Instant::now();
@@ -124,18 +125,11 @@ fn connect_rate_is_limited() {
 
 #[test]
 fn max_connections_applies_per_listener() {
-    let mut limited = listener(quorate_broker::ListenerTransport::TCP);
+    let mut limited = listener(ListenerTransport::TCP);
     limited.max_connections = 2;
-    let broker = TestBroker::with_listeners(vec![
-        limited,
-        listener(quorate_broker::ListenerTransport::TCP),
-    ]);
+    let broker = TestBroker::with_listeners(vec![limited, listener(ListenerTransport::TCP)]);
     let addresses = broker.broker().addresses();
-    let open = |listener_index: usize, id: &str| {
-        let mut client = open_client(addresses[listener_index], Version::V5);
-        client.connect(&Connect::new(Version::V5, id));
-        client
-    };
+    let open = |listener_index: usize, id: &str| connect_client(addresses[listener_index], id);
     let _first = open(0, "one");
     let second = open(0, "two");
     open_client(addresses[0], Version::V5).expect_closed();
@@ -152,8 +146,7 @@ fn max_connections_applies_per_listener() {
 /// Sends the rest of a CONNECT whose first byte has been written. Returns whether the broker
 /// responds.
 fn finish_connect(client: &mut Client) -> bool {
-    let mut bytes = Vec::new();
     let connect = Packet::Connect(Connect::new(Version::V5, "four"));
-    quorate_mqtt::codec::encode(Version::V5, &connect, &mut bytes);
+    let bytes = encode_packet(Version::V5, &connect);
     client.stream.write_all(&bytes[1..]).is_ok() && client.try_receive().is_some()
 }

@@ -1,47 +1,33 @@
 //! Tests of WebSocket framing on an MQTT listener: fragmentation, control frames, close codes and
 //! size limits.
 //!
-//! The first argument of `WebSocket::send` is the FIN bit, which marks the last frame of a message.
 //! Raw MQTT packets are identified by their first byte: 0x20 is CONNACK, 0xd0 PINGRESP and 0xe0
 //! DISCONNECT.
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::time::Duration;
 
-use quorate_broker::ListenerTransport;
 use quorate_broker::websocket::close_code::CloseCode;
 use quorate_broker::websocket::frame::Opcode;
 use quorate_model::retained::QoS;
-use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, listener, message, websocket_config,
+    Client, TestBroker, WEBSOCKET_PATH, WebSocket, connect, encode_packet, message,
+    websocket_broker,
 };
 
-fn broker() -> TestBroker {
-    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
-        proxy_protocol: false,
-        tls: None,
-        websocket: Some(websocket_config()),
-    })])
-}
+const PINGREQ: [u8; 2] = [0xc0, 0];
 
 fn open(broker: &TestBroker) -> WebSocket<TcpStream> {
     WebSocket::open(connect(broker.address), WEBSOCKET_PATH)
 }
 
-fn encode_all(packets: &[Packet<'_>]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for packet in packets {
-        encode(Version::V5, packet, &mut bytes);
-    }
-    bytes
-}
-
 fn connect_packet() -> Vec<u8> {
-    encode_all(&[Packet::Connect(Connect::new(Version::V5, "client"))])
+    let connect = Connect::new(Version::V5, "client");
+    encode_packet(Version::V5, &Packet::Connect(connect))
 }
 
 /// Opens a WebSocket and completes the MQTT CONNECT handshake on it.
@@ -55,14 +41,10 @@ fn open_connected(broker: &TestBroker) -> WebSocket<TcpStream> {
 
 #[test]
 fn one_frame_may_carry_several_packets() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open(&broker);
     let mut payload = connect_packet();
-    payload.extend(encode_all(&[
-        Packet::PingReq,
-        Packet::PingReq,
-        Packet::PingReq,
-    ]));
+    payload.extend(PINGREQ.repeat(3));
     web_socket.send(true, Opcode::Binary, &payload);
     let mut client = Client::from_stream(Box::new(web_socket), Version::V5);
     assert!(matches!(client.receive().packet(), Packet::ConnAck(_)));
@@ -74,7 +56,7 @@ fn one_frame_may_carry_several_packets() {
 
 #[test]
 fn one_packet_may_span_several_frames() {
-    let broker = broker();
+    let broker = websocket_broker();
     for frame_bytes in [1, 2, 7, 1000] {
         let mut web_socket = open(&broker);
         web_socket.max_frame_bytes = frame_bytes;
@@ -82,7 +64,7 @@ fn one_packet_may_span_several_frames() {
         client.connect(&Connect::new(Version::V5, "client"));
         client.subscribe_to("own", QoS::AtMostOnce);
         let payload = vec![7; 3000];
-        client.send(&Packet::Publish(message("own", QoS::AtMostOnce, &payload)));
+        client.send_publish(&message("own", QoS::AtMostOnce, &payload));
         assert!(client.receive().as_publish().payload == payload);
         client.expect_nothing_pending();
     }
@@ -96,7 +78,7 @@ fn one_packet_may_span_several_frames() {
 
 #[test]
 fn control_frames_may_interleave_with_fragments() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open(&broker);
     let connect = connect_packet();
     web_socket.send(true, Opcode::Ping, b"early");
@@ -116,7 +98,7 @@ fn control_frames_may_interleave_with_fragments() {
 
 #[test]
 fn close_frame_is_echoed_with_its_code() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open_connected(&broker);
     // Close code 4000, followed by a reason.
     web_socket.send(true, Opcode::Close, &[0x0f, 0xa0, b'b', b'y', b'e']);
@@ -129,7 +111,7 @@ fn close_frame_is_echoed_with_its_code() {
 
 #[test]
 fn broker_sends_close_frame_after_disconnect() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open_connected(&broker);
     web_socket.send(true, Opcode::Binary, &[0xe0, 0]);
     web_socket.expect_close(CloseCode::NORMAL);
@@ -143,7 +125,7 @@ fn broker_sends_close_frame_after_disconnect() {
 
 #[test]
 fn invalid_frames_get_the_matching_close_code() {
-    let broker = broker();
+    let broker = websocket_broker();
     let cases: [(&[u8], CloseCode); 5] = [
         // A text frame.
         (&[0x81, 0x81, 0, 0, 0, 0, b'x'], CloseCode::UNSUPPORTED_DATA),
@@ -165,7 +147,7 @@ fn invalid_frames_get_the_matching_close_code() {
         before_connect.expect_close(code);
         let mut after_connect = open_connected(&broker);
         // Packets that precede the invalid frame are still answered.
-        after_connect.send(true, Opcode::Binary, &encode_all(&[Packet::PingReq]));
+        after_connect.send(true, Opcode::Binary, &PINGREQ);
         after_connect.stream.write_all(frame).unwrap();
         assert_eq!(
             after_connect.receive(),
@@ -177,9 +159,9 @@ fn invalid_frames_get_the_matching_close_code() {
 
 #[test]
 fn fragmented_message_over_the_size_limit_is_refused() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open_connected(&broker);
-    web_socket.send(false, Opcode::Binary, &encode_all(&[Packet::PingReq]));
+    web_socket.send(false, Opcode::Binary, &PINGREQ);
     assert_eq!(web_socket.receive(), Some((Opcode::Binary, vec![0xd0, 0])));
     // This final fragment announces exactly the message size limit of `websocket_config`, 1,100,000
     // bytes, so together with the first fragment the message exceeds it.
@@ -193,18 +175,15 @@ fn fragmented_message_over_the_size_limit_is_refused() {
 /// Only MQTT data counts as activity for the MQTT keep-alive.
 #[test]
 fn websocket_pings_do_not_extend_keep_alive() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open(&broker);
     let mut connect = Connect::new(Version::V5, "client");
     connect.keep_alive_s = 1;
-    web_socket.send(
-        true,
-        Opcode::Binary,
-        &encode_all(&[Packet::Connect(connect)]),
-    );
+    let bytes = encode_packet(Version::V5, &Packet::Connect(connect));
+    web_socket.send(true, Opcode::Binary, &bytes);
     web_socket.receive().unwrap();
     for _ in 0..100 {
-        std::thread::sleep(std::time::Duration::from_millis(200));
+        std::thread::sleep(Duration::from_millis(200));
         web_socket.send(true, Opcode::Ping, b"still here");
         if let Some((Opcode::Binary, payload)) = web_socket.receive() {
             let keep_alive_timeout = 0x8d;
@@ -217,19 +196,15 @@ fn websocket_pings_do_not_extend_keep_alive() {
 
 #[test]
 fn last_ping_of_an_unread_flood_is_answered() {
-    let broker = broker();
+    let broker = websocket_broker();
     let mut web_socket = open_connected(&broker);
-    let stream = web_socket.stream.try_clone().unwrap();
     // Joining this thread delays the first read by at least 300 ms from now, so that the broker's
     // pongs accumulate.
-    let read_delay = std::thread::spawn(move || {
-        std::thread::sleep(std::time::Duration::from_millis(300));
-        stream
-    });
+    let read_delay = std::thread::spawn(|| std::thread::sleep(Duration::from_millis(300)));
     for number in 0..20_000_u32 {
         web_socket.send(true, Opcode::Ping, &number.to_be_bytes());
     }
-    drop(read_delay.join().unwrap());
+    read_delay.join().unwrap();
     // RFC 6455 lets the broker skip pongs, except the one for the most recent ping.
     loop {
         let (opcode, payload) = web_socket.receive().unwrap();
