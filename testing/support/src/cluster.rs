@@ -56,8 +56,8 @@ impl Cluster {
     #[track_caller]
     pub fn add(&mut self, node: Node) {
         let token = self.cores[0].create_core_token();
-        let output = node.join(&self.cores[0].core_address(), &token);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        node.join(&self.cores[0].core_address(), &token)
+            .expect_quiet_success();
         self.cores.push(node);
         self.update_targets();
         self.wait_healthy();

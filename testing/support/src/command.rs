@@ -13,6 +13,34 @@ pub struct CommandOutput {
     pub stderr: String,
 }
 
+impl CommandOutput {
+    /// Expects exit code 0, and returns stdout.
+    #[track_caller]
+    pub fn expect_success(&self) -> &str {
+        assert_eq!(self.code, 0, "{self:?}");
+        &self.stdout
+    }
+
+    /// Expects exit code 0 and an empty stderr, and returns stdout.
+    #[track_caller]
+    pub fn expect_quiet_success(&self) -> &str {
+        assert_eq!(self.stderr, "", "{self:?}");
+        self.expect_success()
+    }
+
+    /// Expects exit code `code` and an empty stdout, and returns stderr.
+    #[track_caller]
+    pub fn expect_failure(&self, code: i32) -> &str {
+        assert_eq!((self.code, self.stdout.as_str()), (code, ""), "{self:?}");
+        &self.stderr
+    }
+}
+
+/// Splits a command line at its spaces.
+pub fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
 /// Builds a command for the `quorate` binary, with the environment variables that would affect it
 /// removed.
 pub fn quorate(arguments: &[&str]) -> Command {

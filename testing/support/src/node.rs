@@ -6,6 +6,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use quorate_admin::api::{
@@ -15,9 +16,9 @@ use quorate_admin::{AdminClient, ClientError};
 use quorate_faults::files::raise_open_file_limit;
 use rustix::process::Signal;
 
-use crate::command::{CommandOutput, quorate, run_to_exit, signal};
+use crate::command::{CommandOutput, quorate, run_to_exit, signal, words};
 use crate::ports::free_port;
-use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_until};
+use crate::wait::{WAIT_TIMEOUT, block_on_timeout, wait_for_listener, wait_for_text, wait_until};
 
 /// Timeout for requests for the status, the token list and the HTTP endpoints. Other admin API
 /// requests use the longer `WAIT_TIMEOUT`.
@@ -78,10 +79,7 @@ impl Node {
 
     /// Starts a core and waits until it has formed a single-node cluster.
     pub fn start_standalone(base_dir: &Path, short_name: &str) -> Self {
-        let mut node = Self::new(base_dir, short_name);
-        node.start();
-        node.wait_until_member();
-        node
+        Self::new(base_dir, short_name).started()
     }
 
     /// Starts a single-node cluster with both roles, and waits until its MQTT listener is open.
@@ -89,8 +87,7 @@ impl Node {
         let mut node = Self::new(base_dir, short_name);
         node.settings = settings;
         node.listen_mqtt();
-        node.start();
-        node.wait_until_member();
+        node.start_as_member();
         wait_for_listener(node.mqtt_address());
         node
     }
@@ -105,6 +102,13 @@ impl Node {
             format!("cluster.static.seeds={seeds}"),
         ];
         node
+    }
+
+    /// Adds settings, which override earlier ones.
+    pub fn with(mut self, settings: impl IntoIterator<Item = impl ToString>) -> Self {
+        let settings = settings.into_iter().map(|setting| setting.to_string());
+        self.settings.extend(settings);
+        self
     }
 
     /// Adds a setting that binds the default TCP listener to a free port.
@@ -161,6 +165,20 @@ impl Node {
         command.arg("--until-stdin-closes").stdin(Stdio::piped());
         command.stdout(Stdio::null()).stderr(log_file.unwrap());
         self.child = Some(command.spawn().unwrap());
+    }
+
+    /// Starts the node and waits until it is a member of a cluster.
+    #[track_caller]
+    pub fn start_as_member(&mut self) {
+        self.start();
+        self.wait_until_member();
+    }
+
+    /// Like `start_as_member`, for the end of a chain of calls.
+    #[track_caller]
+    pub fn started(mut self) -> Self {
+        self.start_as_member();
+        self
     }
 
     /// Runs a node that is expected to fail at startup, and returns its exit code and output. If it
@@ -234,6 +252,15 @@ impl Node {
         flatten_response(&self.name, response)
     }
 
+    pub fn phase(&self) -> Result<Phase, String> {
+        Ok(self.status()?.this_node.phase)
+    }
+
+    /// The number of members that this node knows of, whether they are up or down.
+    pub fn member_count(&self) -> Result<usize, String> {
+        Ok(self.status()?.nodes.len())
+    }
+
     /// The leader that this node currently knows of. Uses `/readyz`, which responds from local
     /// state; `status` queries the other nodes and so waits for those that are down.
     pub fn known_leader(&self) -> Option<String> {
@@ -301,9 +328,24 @@ impl Node {
 
     /// Runs a `quorate` CLI command against this node, with an empty stdin.
     pub fn run_cli(&self, arguments: &[&str]) -> CommandOutput {
+        run_to_exit(self.cli_command(arguments), "")
+    }
+
+    /// Like `run_cli`, with the arguments separated by spaces.
+    pub fn cli(&self, line: &str) -> CommandOutput {
+        self.run_cli(&words(line))
+    }
+
+    /// Like `cli`, in the background.
+    pub fn spawn_cli(&self, line: &str) -> JoinHandle<CommandOutput> {
+        let command = self.cli_command(&words(line));
+        thread::spawn(move || run_to_exit(command, ""))
+    }
+
+    fn cli_command(&self, arguments: &[&str]) -> Command {
         let mut command = quorate(arguments);
         command.arg("--dir").arg(&self.dir);
-        run_to_exit(command, "")
+        command
     }
 
     /// Asks this node to join the cluster of the core at address `core` (see `core_address`), using
@@ -349,6 +391,27 @@ impl Node {
                 Some(NodeState::Ready) if TcpStream::connect(self.mqtt_address()).is_ok() => Ok(()),
                 _ => Err(format!("{status:?}\n{}", self.log_tail())),
             }
+        });
+    }
+
+    /// Waits until the status explains the node's phase with a text that contains all of `parts`.
+    #[track_caller]
+    pub fn wait_for_detail(&self, parts: &[&str]) {
+        wait_for_text(parts, || {
+            Ok(self.status()?.this_node.detail.unwrap_or_default())
+        });
+    }
+
+    #[track_caller]
+    pub fn wait_for_log(&self, text: &str) {
+        wait_for_text(&[text], || Ok(self.full_log()));
+    }
+
+    /// Waits until the raw response to a GET of `path` contains all of `parts`.
+    #[track_caller]
+    pub fn wait_for_http(&self, path: &str, parts: &[&str]) {
+        wait_for_text(parts, || {
+            self.http_get(path).ok_or("no response".to_owned())
         });
     }
 
@@ -410,7 +473,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if thread::panicking() {
             println!("--- log of {}:\n{}", self.name, self.log_tail());
         }
         if let Some(child) = &mut self.child {

@@ -1,5 +1,6 @@
 //! Polling helpers: wait until a condition becomes true, or check that it stays true.
 
+use std::fmt::Debug;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -33,6 +34,39 @@ pub fn poll_until<T>(
             Err(_) => std::thread::sleep(interval),
         }
     }
+}
+
+/// Turns a condition into the result of a poll. `observed` is shown if the wait times out.
+pub fn ensure(condition: bool, observed: impl Debug) -> Result<(), String> {
+    match condition {
+        true => Ok(()),
+        false => Err(format!("{observed:?}")),
+    }
+}
+
+/// Waits until `read` returns `expected`. `subject` names the value.
+#[track_caller]
+pub fn wait_for_value<T: PartialEq + Debug>(
+    subject: &str,
+    expected: T,
+    mut read: impl FnMut() -> T,
+) {
+    wait_until(&format!("{subject} is {expected:?}"), || {
+        let value = read();
+        ensure(value == expected, value)
+    });
+}
+
+/// Waits until `read` returns a text that contains all of `parts`, and returns that text.
+#[track_caller]
+pub fn wait_for_text(parts: &[&str], mut read: impl FnMut() -> Result<String, String>) -> String {
+    wait_until(&format!("the text contains {parts:?}"), || {
+        let text = read()?;
+        match parts.iter().all(|part| text.contains(part)) {
+            true => Ok(text),
+            false => Err(text),
+        }
+    })
 }
 
 #[track_caller]

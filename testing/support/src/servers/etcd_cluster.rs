@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::ca::TestCa;
 use crate::ports::free_port;
 use crate::wait::wait_until;
 
@@ -45,6 +46,18 @@ impl EtcdCluster {
         };
         cluster.start_all();
         cluster
+    }
+
+    /// Starts a single server that presents the server certificate of `test_ca`.
+    pub fn start_with_tls(test_ca: &TestCa, requires_client_cert: bool) -> Self {
+        let [ca, cert, key] = test_ca.files();
+        let tls = TlsFiles {
+            ca,
+            cert,
+            key,
+            requires_client_cert,
+        };
+        Self::start(1, Some(tls))
     }
 
     pub fn urls(&self) -> Vec<String> {
