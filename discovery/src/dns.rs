@@ -1,5 +1,4 @@
-//! The `dns` discovery strategy: resolves a name's A, AAAA or SRV records to the addresses of the
-//! cluster's cores (its Raft members).
+//! The `dns` discovery strategy: resolves a name's A, AAAA or SRV records.
 //!
 //! A name without records is a successful, empty result. A failing name server is an error, so the
 //! caller keeps its previous addresses.

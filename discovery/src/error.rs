@@ -1,9 +1,8 @@
 //! The error type of node discovery, also used for warnings about incomplete results.
 
-use std::fmt;
-
 /// A message for the operator, with an optional suggested fix.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct DiscoveryError {
     pub message: String,
     pub hint: Option<String>,
@@ -22,11 +21,3 @@ impl DiscoveryError {
         self
     }
 }
-
-impl fmt::Display for DiscoveryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for DiscoveryError {}

@@ -1,12 +1,10 @@
-//! Computes the delay between discovery lookups, which find the addresses of the cluster's Raft
-//! nodes. Failed lookups are retried with exponential backoff, and all delays have jitter.
+//! The delay between lookups: exponential backoff after failures, and jitter.
 
 use std::time::Duration;
 
 /// Interval while the node is not in a cluster.
 const JOINING_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval for a cluster member, which needs discovery only if all other cores (Raft members)
-/// change address.
+/// Interval for a cluster member, which needs discovery only if all other cores change address.
 const JOINED_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
 

@@ -1,4 +1,4 @@
-//! Discovers the addresses of a Quorate cluster's cores (its Raft members).
+//! Discovers the addresses of a Quorate cluster's cores.
 //!
 //! Discovery only supplies candidate addresses. Membership is decided by the Raft log alone.
 //!
@@ -24,6 +24,8 @@ mod search;
 mod static_seeds;
 mod strategy;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use dns::Dns;
 pub use error::DiscoveryError;
 pub use etcd::Etcd;
@@ -32,3 +34,7 @@ pub use mcast::Mcast;
 pub use search::{Search, SearchStatus};
 pub use static_seeds::StaticSeeds;
 pub use strategy::{LocalCore, LookupResult, Strategy};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,10 +1,9 @@
-//! The background task that polls a discovery strategy (a source such as DNS or etcd) for the
-//! addresses of cores, the cluster's Raft members, and publishes the latest result. While enabled,
-//! the task also keeps the local core registered with the strategy.
+//! The background task that polls a discovery strategy for the addresses of cores and publishes the
+//! latest result. While enabled, the task also keeps the local core registered with the strategy.
 //!
 //! A failed lookup never discards the addresses found earlier.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::error::DiscoveryError;
-use crate::interval;
 use crate::strategy::{LookupResult, Strategy};
+use crate::{interval, lock};
 
 /// Timeout for one lookup or one call to `claim_cluster`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -93,11 +92,9 @@ impl Search {
 
     /// Tells the task whether the node is in a cluster. A change triggers an immediate lookup.
     pub fn set_joined(&self, is_joined: bool) {
-        self.shared.is_joined.send_if_modified(|value| {
-            let is_changed = *value != is_joined;
-            *value = is_joined;
-            is_changed
-        });
+        self.shared
+            .is_joined
+            .send_if_modified(|value| std::mem::replace(value, is_joined) != is_joined);
     }
 
     /// Whether the strategy durably records which cluster was formed (see `claim_cluster`).
@@ -244,10 +241,6 @@ fn normalize(mut addresses: Vec<String>) -> (Vec<String>, Option<DiscoveryError>
         .with_hint("configure discovery so that it returns only cores")
     });
     (addresses, truncation_warning)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The `static` discovery strategy: returns the addresses of cores (Raft members) listed in the
-//! configuration. Host names are not resolved here but on each connection attempt.
+//! The `static` discovery strategy: returns the addresses listed in the configuration. Host names
+//! are not resolved here but on each connection attempt.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -1,5 +1,4 @@
-//! The interface that every discovery strategy (static, DNS, multicast, etcd, Kubernetes)
-//! implements to find the addresses of the cluster's cores (its Raft members).
+//! The interface that every discovery strategy implements.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;

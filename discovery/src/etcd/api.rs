@@ -5,9 +5,9 @@ use bytes::Bytes;
 use data_encoding::BASE64;
 use hyper::{Method, StatusCode};
 use quorate_conf::{EtcdConfig, Secret};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use crate::http::{HttpError, HttpRequest, Server};
@@ -43,18 +43,11 @@ pub(super) enum EtcdError {
     Rejected(String),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct KeyValue {
-    pub(super) key: String,
-    pub(super) value: String,
-}
-
 /// The ID of an etcd lease.
 pub(super) type LeaseId = String;
 
 #[derive(Deserialize)]
 struct EncodedKeyValue {
-    key: String,
     #[serde(default)]
     value: String,
 }
@@ -96,8 +89,8 @@ impl EtcdClient {
         }
     }
 
-    /// Returns all entries whose key starts with `prefix`.
-    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<KeyValue>, EtcdError> {
+    /// Returns the values of all keys that start with `prefix`.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<String>, EtcdError> {
         // The range end is exclusive: the prefix with its last byte incremented.
         let mut end = prefix.as_bytes().to_vec();
         if let Some(last) = end.last_mut() {
@@ -105,11 +98,7 @@ impl EtcdClient {
         }
         let request = json!({ "key": encode(prefix), "range_end": BASE64.encode(&end) });
         let range: RangeResponse = self.call("/v3/kv/range", &request).await?;
-        Ok(range
-            .kvs
-            .into_iter()
-            .filter_map(EncodedKeyValue::decode)
-            .collect())
+        Ok(range.into_values().collect())
     }
 
     /// Creates a lease that expires after `seconds` unless it is renewed.
@@ -143,7 +132,7 @@ impl EtcdClient {
     /// Revokes the lease, which deletes the keys attached to it.
     pub(super) async fn revoke(&self, lease: &LeaseId) -> Result<(), EtcdError> {
         let request = json!({ "ID": lease });
-        let _: serde_json::Value = self.call("/v3/lease/revoke", &request).await?;
+        let _: Value = self.call("/v3/lease/revoke", &request).await?;
         Ok(())
     }
 
@@ -154,7 +143,7 @@ impl EtcdClient {
         lease: &LeaseId,
     ) -> Result<(), EtcdError> {
         let request = json!({ "key": encode(key), "value": encode(value), "lease": lease });
-        let _: serde_json::Value = self.call("/v3/kv/put", &request).await?;
+        let _: Value = self.call("/v3/kv/put", &request).await?;
         Ok(())
     }
 
@@ -184,31 +173,18 @@ impl EtcdClient {
         if txn.succeeded {
             return Ok(value.to_owned());
         }
-        let ranges = txn
-            .responses
-            .into_iter()
-            .filter_map(|response| response.response_range);
-        let mut entries = ranges
-            .flat_map(|range| range.kvs)
-            .filter_map(EncodedKeyValue::decode);
-        let existing = entries.next().map(|entry| entry.value);
-        existing.ok_or_else(|| {
-            EtcdError::Rejected(String::from(
-                "transaction neither created nor returned the key",
-            ))
-        })
+        let responses = txn.responses.into_iter();
+        let ranges = responses.filter_map(|response| response.response_range);
+        let existing = ranges.flat_map(RangeResponse::into_values).next();
+        let reason = "transaction neither created nor returned the key";
+        existing.ok_or_else(|| EtcdError::Rejected(reason.to_owned()))
     }
 
     /// Sends a request and parses the response. If credentials are configured, authenticates first
     /// when there is no cached token, or retries once with a new token when etcd refuses the cached
     /// one.
-    async fn call<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        request: &impl Serialize,
-    ) -> Result<T, EtcdError> {
-        let body = serde_json::to_vec(request);
-        let body = body.map_err(|error| EtcdError::Rejected(error.to_string()))?;
+    async fn call<T: DeserializeOwned>(&self, path: &str, request: &Value) -> Result<T, EtcdError> {
+        let body = request.to_string().into_bytes();
         let mut session = self.session.lock().await;
         if let Some(token) = session.token.clone() {
             match self
@@ -338,14 +314,10 @@ fn decode(text: &str) -> Option<String> {
     String::from_utf8(BASE64.decode(text.as_bytes()).ok()?).ok()
 }
 
-impl EncodedKeyValue {
-    /// Returns `None` unless key and value are base64-encoded UTF-8, as all of Quorate's entries
-    /// are.
-    fn decode(self) -> Option<KeyValue> {
-        Some(KeyValue {
-            key: decode(&self.key)?,
-            value: decode(&self.value)?,
-        })
+impl RangeResponse {
+    /// Skips values that are not base64-encoded UTF-8; Quorate writes no such values.
+    fn into_values(self) -> impl Iterator<Item = String> {
+        self.kvs.into_iter().filter_map(|pair| decode(&pair.value))
     }
 }
 
@@ -357,26 +329,15 @@ mod tests {
     fn classifies_error_responses() {
         let common_name_error =
             "CommonName of client sending a request against gateway will be ignored";
+        let json = |code: u32, message: &str| json!({"code": code, "message": message}).to_string();
         for (status, body, expected) in [
-            (400, common_name_error, "Denied"),
-            (
-                401,
-                r#"{"code":16,"message":"invalid auth token"}"#,
-                "Denied",
-            ),
-            (
-                400,
-                r#"{"code":3,"message":"authentication failed"}"#,
-                "Denied",
-            ),
-            (
-                400,
-                r#"{"code":3,"message":"key is not provided"}"#,
-                "Rejected",
-            ),
-            (404, "404 page not found", "Rejected"),
-            (503, r#"{"code":14,"message":"no leader"}"#, "Unreachable"),
-            (500, "", "Unreachable"),
+            (400, common_name_error.to_owned(), "Denied"),
+            (401, json(16, "invalid auth token"), "Denied"),
+            (400, json(3, "authentication failed"), "Denied"),
+            (400, json(3, "key is not provided"), "Rejected"),
+            (404, "404 page not found".to_owned(), "Rejected"),
+            (503, json(14, "no leader"), "Unreachable"),
+            (500, String::new(), "Unreachable"),
         ] {
             let status = StatusCode::from_u16(status).unwrap();
             let error = format!("{:?}", classify_error(status, body.as_bytes()));

@@ -1,7 +1,6 @@
-//! The `etcd` discovery strategy, through which nodes find the cluster's cores (Raft members). Each
-//! core registers its address under an etcd lease, which it renews while it runs. A core that is
-//! about to form a cluster first *claims* it by writing the `formed` key, which prevents a second
-//! cluster from being formed. The `api` submodule is the etcd client.
+//! The `etcd` discovery strategy. Each core registers its address under an etcd lease, which it
+//! renews while it runs. A core that is about to form a cluster first *claims* it by writing the
+//! `formed` key, which prevents a second cluster from being formed. `api` is the etcd client.
 //!
 //! ```text
 //! PREFIX/CLUSTER/cores/NAME@HOST = HOST:PORT     expires with the lease
@@ -10,7 +9,7 @@
 
 mod api;
 
-use std::sync::{Mutex as StdMutex, MutexGuard, PoisonError};
+use std::sync::Mutex as StdMutex;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -20,6 +19,7 @@ use tokio::sync::Mutex;
 
 use self::api::{EtcdClient, EtcdError, LeaseId};
 use crate::error::DiscoveryError;
+use crate::lock;
 use crate::strategy::{LocalCore, LookupResult, Strategy};
 
 /// Delay before retrying a failed registration; doubles with each failure.
@@ -60,20 +60,19 @@ impl Etcd {
         let mut retry_delay = INITIAL_RETRY_DELAY;
         loop {
             let result = self.renew(local_core).await;
-            let registration_error = result
-                .as_ref()
-                .err()
-                .map(|error| self.to_discovery_error(error));
-            *self.lock_registration_error() = registration_error;
-            match result {
-                Ok(()) => {
-                    retry_delay = INITIAL_RETRY_DELAY;
-                    tokio::time::sleep(ttl / 3).await;
+            *lock(&self.registration_error) = result.as_ref().err().map(|error| {
+                let error = self.to_discovery_error(error);
+                DiscoveryError {
+                    message: format!("cannot register this core: {error}"),
+                    ..error
                 }
-                Err(_) => {
-                    tokio::time::sleep(retry_delay.min(ttl / 3)).await;
-                    retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
-                }
+            });
+            if result.is_ok() {
+                retry_delay = INITIAL_RETRY_DELAY;
+                tokio::time::sleep(ttl / 3).await;
+            } else {
+                tokio::time::sleep(retry_delay.min(ttl / 3)).await;
+                retry_delay = (retry_delay * 2).min(MAX_RETRY_DELAY);
             }
         }
     }
@@ -107,27 +106,13 @@ impl Etcd {
             .await
     }
 
-    fn lock_registration_error(&self) -> MutexGuard<'_, Option<DiscoveryError>> {
-        self.registration_error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the addresses of the registered cores, with a warning if the local core is failing
     /// to register.
     async fn list_cores(&self) -> Result<LookupResult, DiscoveryError> {
         let result = self.client.list(&self.key("cores/")).await;
-        let pairs = result.map_err(|error| self.to_discovery_error(&error))?;
-        Ok(LookupResult {
-            addresses: pairs.into_iter().map(|pair| pair.value).collect(),
-            warning: self
-                .lock_registration_error()
-                .clone()
-                .map(|error| DiscoveryError {
-                    message: format!("cannot register this core: {error}"),
-                    ..error
-                }),
-        })
+        let addresses = result.map_err(|error| self.to_discovery_error(&error))?;
+        let warning = lock(&self.registration_error).clone();
+        Ok(LookupResult { addresses, warning })
     }
 
     /// Records `cluster` as the ID of the formed cluster. Fails if another ID was recorded first.

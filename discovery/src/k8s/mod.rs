@@ -1,5 +1,4 @@
-//! The `k8s` discovery strategy: finds the cluster's cores (its Raft members) by asking the
-//! Kubernetes API server for the pods behind a Service.
+//! The `k8s` discovery strategy: asks the Kubernetes API server for the pods behind a Service.
 //!
 //! Before new cores form a cluster, they *claim* it by writing its ID to a Kubernetes Lease object
 //! named `SERVICE-formed`. Only the first claim succeeds, so the pods cannot form two clusters.
@@ -109,11 +108,7 @@ impl K8s {
     async fn list_slices(
         &self,
     ) -> Result<Result<Vec<EndpointSlice>, HttpResponse>, DiscoveryError> {
-        let K8sConfig {
-            namespace,
-            service_name,
-            ..
-        } = &self.config;
+        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
         let path = format!(
             "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices\
              ?labelSelector=kubernetes.io%2Fservice-name%3D{service_name}&limit={PAGE_SIZE}"
@@ -152,11 +147,7 @@ impl K8s {
     /// Fetches the Service's legacy Endpoints object. The inner error is the API server's
     /// rejection.
     async fn get_endpoints(&self) -> Result<Result<Endpoints, HttpResponse>, DiscoveryError> {
-        let K8sConfig {
-            namespace,
-            service_name,
-            ..
-        } = &self.config;
+        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
         let path = format!("/api/v1/namespaces/{namespace}/endpoints/{service_name}");
         let response = self.send(Method::GET, &path, Vec::new()).await?;
         match response.status {
@@ -168,12 +159,8 @@ impl K8s {
     /// Returns a pod's addresses in the form that `address_type` selects. With `Hostname`, the
     /// result is empty if the pod has no hostname.
     fn hosts(&self, endpoint: &Endpoint) -> Vec<String> {
-        let K8sConfig {
-            namespace,
-            service_name,
-            suffix,
-            ..
-        } = &self.config;
+        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
+        let suffix = &self.config.suffix;
         let addresses = endpoint.addresses.iter();
         match self.config.address_type {
             PodAddress::Ip => addresses.map(|address| bracket_ipv6(address)).collect(),
@@ -195,11 +182,7 @@ impl K8s {
     /// Creates the `SERVICE-formed` Lease with the cluster ID `cluster` as its holder. Also
     /// succeeds if the Lease already exists with that holder.
     async fn create_formed_lease(&self, cluster: &str) -> Result<(), DiscoveryError> {
-        let K8sConfig {
-            namespace,
-            service_name,
-            ..
-        } = &self.config;
+        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
         let name = format!("{service_name}-formed");
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases");
         let lease = json!({
@@ -309,11 +292,7 @@ impl K8s {
     }
 
     fn no_pods_warning(&self) -> DiscoveryError {
-        let K8sConfig {
-            namespace,
-            service_name,
-            ..
-        } = &self.config;
+        let (namespace, service_name) = (&self.config.namespace, &self.config.service_name);
         DiscoveryError::new(format!(
             "no pods found behind the service {service_name} in the namespace {namespace}"
         ))

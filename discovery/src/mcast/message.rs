@@ -1,5 +1,4 @@
-//! Wire format of multicast discovery, with which a node finds the addresses of the cluster's cores
-//! (Raft members).
+//! Wire format of multicast discovery.
 //!
 //! ```text
 //! 0x00 'Q' 'M' version | kind | nonce | address length | address | zero padding | HMAC-SHA256

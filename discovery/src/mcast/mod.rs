@@ -1,13 +1,12 @@
 //! The `mcast` discovery strategy: a node sends a query to an IPv4 multicast group, and each core
-//! (Raft member) replies by unicast with its address. The `message` submodule defines the
-//! authenticated format.
+//! replies by unicast with its address. The `message` submodule defines the authenticated format.
 
 mod message;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, SocketAddrV4};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -21,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::message::{MESSAGE_BYTES, Message, NONCE_BYTES, Nonce};
 use crate::error::DiscoveryError;
+use crate::lock;
 use crate::strategy::{LocalCore, LookupResult, Strategy};
 
 /// How long one lookup waits for responses.
@@ -88,12 +88,8 @@ impl Mcast {
                 let group = SocketAddrV4::new(self.config.group, *port);
                 socket.send_to(&query, group).await?;
             }
-            self.collect_responses(
-                &socket,
-                nonce,
-                Instant::now() + LOOKUP_DURATION / QUERIES_PER_LOOKUP,
-            )
-            .await;
+            let deadline = Instant::now() + LOOKUP_DURATION / QUERIES_PER_LOOKUP;
+            self.collect_responses(&socket, nonce, deadline).await;
         }
         Ok(())
     }
@@ -214,10 +210,6 @@ impl Mcast {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Strategy for Mcast {
     fn name(&self) -> &'static str {
         "mcast"
@@ -247,16 +239,13 @@ mod tests {
         // Check the socket options directly: they have no observable effect on the loopback
         // interface.
         for (ttl, loopback) in [(1, true), (4, false)] {
-            let mcast = Mcast::new(
-                McastConfig {
-                    interface: Ipv4Addr::LOCALHOST,
-                    ttl,
-                    loopback,
-                    ..McastConfig::default()
-                },
-                &[0; 32],
-                None,
-            );
+            let config = McastConfig {
+                interface: Ipv4Addr::LOCALHOST,
+                ttl,
+                loopback,
+                ..McastConfig::default()
+            };
+            let mcast = Mcast::new(config, &[0; 32], None);
             let socket = mcast.bind_socket(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
             let socket = socket.unwrap();
             assert_eq!(socket.multicast_ttl_v4().unwrap(), ttl);

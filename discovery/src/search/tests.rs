@@ -1,6 +1,4 @@
-//! Tests for `Search`, the background task that discovers the addresses of cluster nodes. It polls
-//! a `Strategy` (such as DNS or etcd) and registers this node with it. The tests use a scripted
-//! strategy and paused time.
+//! Tests of `Search` with a scripted strategy and paused time.
 
 use std::collections::VecDeque;
 
@@ -82,19 +80,12 @@ async fn failed_lookup_keeps_previous_addresses() {
     let both = Some(vec![String::from("a"), String::from("b")]);
     assert_eq!(*addresses.borrow_and_update(), both);
     assert_eq!(search.status().error, None);
-    strategy
-        .lookup_count
-        .subscribe()
-        .wait_for(|lookup_count| *lookup_count == 3)
-        .await
-        .unwrap();
+    let mut lookup_count = strategy.lookup_count.subscribe();
+    lookup_count.wait_for(|count| *count == 3).await.unwrap();
     tokio::task::yield_now().await;
     let status = search.status();
     assert_eq!(status.addresses, both);
-    assert_eq!(
-        status.error,
-        Some(DiscoveryError::new("server unavailable"))
-    );
+    assert_eq!(status.error, failure().err());
     // An empty result is a success and replaces the previous addresses.
     addresses.changed().await.unwrap();
     assert_eq!(*addresses.borrow(), Some(Vec::new()));
@@ -107,10 +98,8 @@ async fn disabled_search_neither_polls_nor_registers() {
     let search = start_search(&strategy, false);
     let mut registered = strategy.is_registered.subscribe();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(
-        (*strategy.lookup_count.borrow(), *registered.borrow()),
-        (0, false)
-    );
+    assert_eq!(*strategy.lookup_count.borrow(), 0);
+    assert!(!*registered.borrow());
     search.set_enabled(true);
     registered.wait_for(|value| *value).await.unwrap();
     search.addresses().wait_for(Option::is_some).await.unwrap();
@@ -130,18 +119,12 @@ async fn joined_node_polls_less_often_and_hung_lookup_times_out() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     // Lookups are about 1 s apart until the node has joined a cluster and 30 s afterwards. Jitter
     // shortens the interval by up to a quarter.
-    let lookups_before_join = *strategy.lookup_count.borrow();
-    assert!(
-        (60..=81).contains(&lookups_before_join),
-        "{lookups_before_join}"
-    );
+    let before_join = *strategy.lookup_count.borrow();
+    assert!((60..=81).contains(&before_join), "{before_join}");
     search.set_joined(true);
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let lookups_after_join = *strategy.lookup_count.borrow() - lookups_before_join;
-    assert!(
-        (2..=4).contains(&lookups_after_join),
-        "{lookups_after_join}"
-    );
+    let after_join = *strategy.lookup_count.borrow() - before_join;
+    assert!((2..=4).contains(&after_join), "{after_join}");
     search.shutdown().await;
     // With an empty script, the lookup hangs until it times out.
     let strategy = ScriptedStrategy::new([]);

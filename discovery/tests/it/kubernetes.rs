@@ -1,5 +1,4 @@
-//! Tests for the `k8s` discovery strategy, which finds the addresses of cores (the cluster's Raft
-//! members), against a fake Kubernetes API server.
+//! Tests of the `k8s` discovery strategy against a fake Kubernetes API server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,11 +11,12 @@ use quorate_discovery::{DiscoveryError, K8s, Strategy};
 use quorate_test_support::servers::api_server::{ApiServer, endpoint_slice};
 use serde_json::json;
 
+use crate::{assert_error, find_addresses, find_error};
+
 fn strategy_with(server: &ApiServer, customize: impl FnOnce(&mut K8sConfig)) -> K8s {
+    let url = format!("https://127.0.0.1:{}", server.port);
     let mut config = K8sConfig {
-        apiserver: format!("https://127.0.0.1:{}", server.port)
-            .parse()
-            .unwrap(),
+        apiserver: url.parse().unwrap(),
         namespace: "iot".to_owned(),
         ca: server.ca.clone(),
         token: server.token.clone(),
@@ -28,16 +28,6 @@ fn strategy_with(server: &ApiServer, customize: impl FnOnce(&mut K8sConfig)) -> 
 
 fn strategy(server: &ApiServer) -> K8s {
     strategy_with(server, |_| {})
-}
-
-async fn find_addresses(strategy: &K8s) -> Vec<String> {
-    strategy.find().await.unwrap().addresses
-}
-
-/// Runs a lookup that must fail, and returns the error's message and hint.
-async fn find_error(strategy: &K8s) -> (String, String) {
-    let DiscoveryError { message, hint } = strategy.find().await.unwrap_err();
-    (message, hint.unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,31 +48,25 @@ async fn lists_all_pages_and_skips_terminating_pods() {
     // The listing also survives a pagination token that is rejected with 410 Gone.
     server.state().expire_continue_token = true;
     assert_eq!(find_addresses(&strategy(&server)).await, expected);
-    let with_address_type = |address_type, suffix: &str| {
-        let suffix = suffix.to_owned();
-        strategy_with(&server, move |config| {
-            config.address_type = address_type;
-            config.suffix = suffix;
-        })
-    };
-    assert_eq!(
-        find_addresses(&with_address_type(PodAddress::Dns, "pod.cluster.local")).await,
-        [
-            "10-0-0-1.iot.pod.cluster.local:5000",
-            "10-0-0-3.iot.pod.cluster.local:5000"
-        ]
-    );
-    assert_eq!(
-        find_addresses(&with_address_type(
+    for (address_type, suffix, hosts) in [
+        (
+            PodAddress::Dns,
+            "pod.cluster.local",
+            ["10-0-0-1", "10-0-0-3"],
+        ),
+        (
             PodAddress::Hostname,
-            "svc.cluster.local"
-        ))
-        .await,
-        [
-            "core-0.quorate-cores.iot.svc.cluster.local:5000",
-            "core-2.quorate-cores.iot.svc.cluster.local:5000"
-        ]
-    );
+            "svc.cluster.local",
+            ["core-0.quorate-cores", "core-2.quorate-cores"],
+        ),
+    ] {
+        let k8s = strategy_with(&server, |config| {
+            config.address_type = address_type;
+            config.suffix = suffix.to_owned();
+        });
+        let expected = hosts.map(|host| format!("{host}.iot.{suffix}:5000"));
+        assert_eq!(find_addresses(&k8s).await, expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +77,6 @@ async fn falls_back_to_endpoints_if_slices_are_missing_or_forbidden() {
         "notReadyAddresses": [{ "ip": "fd00::2" }],
         "ports": [{ "port": 18083, "protocol": "TCP" }],
     }] });
-    // Simulate a Kubernetes version without the EndpointSlice API.
     server.state().predates_slices = true;
     // Nodes communicate over UDP. The Service has no UDP port, so the default port is used.
     let expected = ["10.0.0.1:4370", "[fd00::2]:4370"];
@@ -117,7 +100,7 @@ async fn errors_explain_the_cause_and_the_fix() {
         .state()
         .denied
         .extend(["list endpointslices", "get endpoints"]);
-    let (message, hint) = find_error(&k8s).await;
+    let DiscoveryError { message, hint } = find_error(&k8s).await;
     assert_eq!(
         message,
         format!(
@@ -126,35 +109,25 @@ async fn errors_explain_the_cause_and_the_fix() {
         )
     );
     assert_eq!(
-        hint,
+        hint.unwrap(),
         "in the namespace iot (cluster.k8s.namespace), bind a Role to the service account of this \
          pod with apiGroups: [\"discovery.k8s.io\"], resources: [\"endpointslices\"], verbs: [list]"
     );
     server.state().failure = Some(StatusCode::SERVICE_UNAVAILABLE);
-    let (message, _) = find_error(&k8s).await;
+    let message = find_error(&k8s).await.message;
     assert_eq!(
         message,
         format!("{url} is unavailable: 503 Service Unavailable, etcdserver: request timed out")
     );
-    let missing_token = strategy_with(&server, |config| {
-        config.token = PathBuf::from("/no/token");
-    });
-    let (message, hint) = find_error(&missing_token).await;
-    assert_eq!(
-        message,
-        "cannot read /no/token: No such file or directory (os error 2)"
-    );
-    assert!(hint.contains("cluster.k8s.token"), "{hint}");
+    let missing_token = strategy_with(&server, |config| config.token = PathBuf::from("/no/token"));
+    let error = find_error(&missing_token).await;
+    let message = "cannot read /no/token: No such file or directory (os error 2)";
+    assert_eq!(error.message, message);
+    assert_error(&error, message, "cluster.k8s.token");
     let other = ApiServer::start();
-    let wrong_ca = strategy_with(&server, |config| {
-        config.ca = other.ca.clone();
-    });
-    let (message, hint) = find_error(&wrong_ca).await;
-    assert!(
-        message.starts_with(&format!("TLS handshake with {url} failed: ")),
-        "{message}"
-    );
-    assert!(hint.contains("cluster.k8s.ca"), "{hint}");
+    let wrong_ca = strategy_with(&server, |config| config.ca = other.ca.clone());
+    let message = format!("TLS handshake with {url} failed: ");
+    assert_error(&find_error(&wrong_ca).await, &message, "cluster.k8s.ca");
     // The CA file is reread for each request, so replacing it takes effect without a restart.
     server.state().failure = None;
     server.state().denied.clear();
@@ -169,9 +142,9 @@ async fn rotated_token_is_picked_up() {
     let k8s = strategy(&server);
     assert_eq!(find_addresses(&k8s).await.len(), 1);
     server.state().accepted_token = "second".to_owned();
-    let (message, hint) = find_error(&k8s).await;
-    assert!(message.contains("401 Unauthorized"), "{message}");
-    assert!(hint.contains("automountServiceAccountToken"), "{hint}");
+    let error = find_error(&k8s).await;
+    assert!(error.message.contains("401 Unauthorized"), "{error}");
+    assert_error(&error, "", "automountServiceAccountToken");
     fs::write(&server.token, "second").unwrap();
     assert_eq!(find_addresses(&k8s).await.len(), 1);
 }
@@ -183,12 +156,10 @@ async fn slow_server_succeeds_and_hung_server_times_out() {
     server.state().delay = Duration::from_secs(1);
     assert_eq!(find_addresses(&strategy(&server)).await.len(), 1);
     server.state().delay = Duration::from_secs(60);
-    let (message, _) = find_error(&strategy(&server)).await;
+    let message = find_error(&strategy(&server)).await.message;
     assert!(message.ends_with("did not respond within 6 s"), "{message}");
 }
 
-/// Before forming a cluster, a core calls `claim_cluster` to record the cluster's ID in a
-/// Kubernetes Lease object. Only the first ID is accepted.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_allows_only_one_cluster_to_form() {
     let server = ApiServer::start();
@@ -206,11 +177,6 @@ async fn lease_allows_only_one_cluster_to_form() {
         server.state().denied = BTreeSet::from([permission]);
         let error = k8s.claim_cluster("second".to_owned()).await.unwrap_err();
         assert!(error.message.contains(permission), "{error}");
-        assert!(
-            error
-                .hint
-                .unwrap()
-                .contains("resources: [\"leases\"], verbs: [get, create]")
-        );
+        assert_error(&error, "", "resources: [\"leases\"], verbs: [get, create]");
     }
 }

@@ -1,6 +1,5 @@
-//! Tests for the `mcast` discovery strategy, which finds cores (the cluster's Raft members) by UDP
-//! multicast, on the loopback interface. The `node` crate's integration tests cover networks with
-//! several hosts.
+//! Tests of the `mcast` discovery strategy on the loopback interface. The `node` crate's
+//! integration tests cover networks with several hosts.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
@@ -9,6 +8,8 @@ use quorate_conf::McastConfig;
 use quorate_discovery::{LocalCore, LookupResult, Mcast, Strategy};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::node_name::NodeName;
+
+use crate::{assert_error, find_error};
 
 const SECRET: &[u8; 32] = &[7; 32];
 
@@ -19,6 +20,14 @@ fn config(ports: &[u16]) -> McastConfig {
         interface: Ipv4Addr::LOCALHOST,
         ..McastConfig::default()
     }
+}
+
+fn new_core(config: McastConfig) -> Mcast {
+    let local_core = LocalCore {
+        name: NodeName::new("core1@127.0.0.1").unwrap(),
+        address: "127.0.0.1:4370".to_owned(),
+    };
+    Mcast::new(config, SECRET, Some(local_core))
 }
 
 /// Runs one lookup on `searcher` while `core` responds to queries.
@@ -44,16 +53,7 @@ async fn wait_until_found(config: McastConfig) {
 /// Whether a core configured with `core` is found by a node configured with `searcher` and
 /// `secret`.
 async fn finds(core: McastConfig, searcher: McastConfig, secret: &[u8; 32]) -> bool {
-    let local_core = LocalCore {
-        name: NodeName::new("core1@127.0.0.1").unwrap(),
-        address: "127.0.0.1:4370".to_owned(),
-    };
-    // The last argument of `Mcast::new` is the core to respond for; the searcher has none.
-    let result = lookup(
-        &Mcast::new(core, SECRET, Some(local_core)),
-        &Mcast::new(searcher, secret, None),
-    )
-    .await;
+    let result = lookup(&new_core(core), &Mcast::new(searcher, secret, None)).await;
     // A lookup must warn if, and only if, it finds nothing.
     assert_eq!(result.warning.is_some(), result.addresses.is_empty());
     result.addresses == ["127.0.0.1:4370"]
@@ -76,20 +76,11 @@ async fn port_in_use_is_skipped() {
     let ports = [free_port(), free_port()];
     let occupying_socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, ports[0])).unwrap();
     wait_until_found(config(&ports)).await;
-    let local_core = LocalCore {
-        name: NodeName::new("core1@127.0.0.1").unwrap(),
-        address: "127.0.0.1:4370".to_owned(),
-    };
     // With only the occupied port, the core cannot respond, and its own lookup says why.
-    let core = Mcast::new(config(&ports[..1]), SECRET, Some(local_core));
+    let core = new_core(config(&ports[..1]));
     let warning = lookup(&core, &core).await.warning.unwrap();
-    assert!(
-        warning
-            .message
-            .starts_with("cannot respond by multicast on 127.0.0.1: "),
-        "{warning}"
-    );
-    assert!(warning.hint.unwrap().contains("cluster.mcast.ports"));
+    let message = "cannot respond by multicast on 127.0.0.1: ";
+    assert_error(&warning, message, "cluster.mcast.ports");
     drop(occupying_socket);
 }
 
@@ -97,15 +88,7 @@ async fn port_in_use_is_skipped() {
 async fn nonexistent_interface_is_reported() {
     let mut bad_interface = config(&[free_port()]);
     bad_interface.interface = Ipv4Addr::new(192, 0, 2, 1);
-    let error = Mcast::new(bad_interface, SECRET, None)
-        .find()
-        .await
-        .unwrap_err();
-    assert!(
-        error
-            .message
-            .starts_with("cannot query by multicast on 192.0.2.1: "),
-        "{error}"
-    );
-    assert!(error.hint.unwrap().contains("cluster.mcast.iface"));
+    let error = find_error(&Mcast::new(bad_interface, SECRET, None)).await;
+    let message = "cannot query by multicast on 192.0.2.1: ";
+    assert_error(&error, message, "cluster.mcast.iface");
 }

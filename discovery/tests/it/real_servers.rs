@@ -1,8 +1,6 @@
-//! Tests for the `dns` and `etcd` discovery strategies, which find the addresses of cores (the
-//! cluster's Raft members), against real BIND and etcd servers. They are ignored by default;
-//! `.ci/full` installs the servers and runs them.
+//! Tests of the `dns` and `etcd` discovery strategies against real BIND and etcd servers. They are
+//! ignored by default; `.ci/full` installs the servers and runs them.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,8 +8,10 @@ use quorate_conf::{DnsConfig, DnsRecord, EtcdConfig, Secret};
 use quorate_discovery::{Dns, Etcd, LocalCore, Strategy};
 use quorate_model::cluster::node_name::NodeName;
 use quorate_test_support::ca::TestCa;
-use quorate_test_support::servers::etcd_cluster::{EtcdCluster, TlsFiles};
+use quorate_test_support::servers::etcd_cluster::EtcdCluster;
 use quorate_test_support::servers::name_server::NameServer;
+
+use crate::{assert_error, find_addresses, find_error};
 
 /// TTL of the etcd lease under which a core registers.
 const TTL: Duration = Duration::from_secs(5);
@@ -23,12 +23,6 @@ fn dns(server: &NameServer, name: &str, record_type: DnsRecord) -> Dns {
         servers: vec![server.address()],
         ..DnsConfig::default()
     })
-}
-
-async fn find_addresses(strategy: &dyn Strategy) -> Vec<String> {
-    let mut addresses = strategy.find().await.unwrap().addresses;
-    addresses.sort_unstable();
-    addresses
 }
 
 /// Repeats the lookup until it returns the `expected` addresses.
@@ -64,21 +58,15 @@ async fn dns_resolves_a_aaaa_and_srv_records() {
     assert_eq!(find_addresses(&aaaa).await, ["[fd00::1]:4370"]);
     let srv = dns(&server, "_quorate._udp.test", DnsRecord::Srv);
     let result = srv.find().await.unwrap();
-    let warning = result.warning.unwrap().message;
-    assert!(
-        warning.starts_with("cannot resolve gone.test, an SRV target of _quorate._udp.test"),
-        "{warning}"
-    );
+    let message = "cannot resolve gone.test, an SRV target of _quorate._udp.test";
+    assert_error(&result.warning.unwrap(), message, "");
     // An SRV target that does not resolve is still returned, because it may be a core.
     assert_eq!(
         find_addresses(&srv).await,
         ["10.0.0.1:5001", "[fd00::2]:5002", "gone.test:5003"]
     );
-    let warning = dns(&server, "core1.test", DnsRecord::Aaaa)
-        .find()
-        .await
-        .unwrap()
-        .warning;
+    let no_records = dns(&server, "core1.test", DnsRecord::Aaaa);
+    let warning = no_records.find().await.unwrap().warning;
     assert_eq!(
         warning.unwrap().message,
         "the name core1.test exists but has no AAAA records"
@@ -104,20 +92,12 @@ async fn dns_follows_record_changes_and_reports_server_failures() {
     wait_for_addresses(&cores, &["10.0.0.1:4370", "10.0.0.2:4370"]).await;
     // The zone `broken` has an invalid zone file, so the server fails all queries for it.
     let broken = dns(&server, "cores.broken", DnsRecord::A);
-    let error = broken.find().await.unwrap_err();
-    assert!(
-        error.message.contains("failed to resolve cores.broken"),
-        "{error}"
-    );
+    let message = "the name server failed to resolve cores.broken";
+    assert_error(&find_error(&broken).await, message, "");
     drop(server);
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let error = cores.find().await.unwrap_err();
-    assert!(
-        error
-            .message
-            .starts_with("no name server responded for cores.test"),
-        "{error}"
-    );
+    let message = "no name server responded for cores.test";
+    assert_error(&find_error(&cores).await, message, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,20 +105,12 @@ async fn dns_follows_record_changes_and_reports_server_failures() {
 async fn dns_falls_back_to_tcp_for_large_responses() {
     let records = (0..100).map(|index| format!("cores A 10.0.1.{index}\n"));
     let server = NameServer::start(&records.collect::<String>());
-    assert_eq!(
-        find_addresses(&dns(&server, "cores.test", DnsRecord::A))
-            .await
-            .len(),
-        100
-    );
+    let cores = dns(&server, "cores.test", DnsRecord::A);
+    assert_eq!(find_addresses(&cores).await.len(), 100);
 }
 
-fn etcd_config(cluster: &EtcdCluster, is_tls: bool) -> EtcdConfig {
-    let scheme = if is_tls { "https" } else { "http" };
-    let urls = cluster
-        .ports()
-        .into_iter()
-        .map(|port| format!("{scheme}://127.0.0.1:{port}"));
+fn etcd_config(cluster: &EtcdCluster) -> EtcdConfig {
+    let urls = cluster.urls().into_iter();
     EtcdConfig {
         servers: urls.map(|url| url.parse().unwrap()).collect(),
         prefix: "iot/quorate".to_owned(),
@@ -158,21 +130,17 @@ fn local_core(number: u32) -> LocalCore {
 fn spawn_registered(config: &EtcdConfig, number: u32) -> (Arc<Etcd>, tokio::task::JoinHandle<()>) {
     let etcd = Arc::new(Etcd::new(config.clone(), "main", Some(local_core(number))));
     let registrant = Arc::clone(&etcd);
-    (
-        etcd,
-        tokio::spawn(async move { registrant.register().await }),
-    )
+    let task = tokio::spawn(async move { registrant.register().await });
+    (etcd, task)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_lists_cores_while_they_renew_their_leases() {
-    // One etcd server, without TLS.
     let server = EtcdCluster::start(1, None);
-    let config = etcd_config(&server, false);
+    let config = etcd_config(&server);
     let (first, first_task) = spawn_registered(&config, 1);
     let (_second, second_task) = spawn_registered(&config, 2);
-    // With no local core to register, this instance only looks up the others.
     let searcher = Etcd::new(config.clone(), "main", None);
     let both = ["10.0.0.1:4370", "10.0.0.2:4370"];
     wait_for_addresses(&searcher, &both).await;
@@ -220,7 +188,7 @@ async fn etcd_lists_cores_while_they_renew_their_leases() {
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_registration_survives_failover_and_full_outage() {
     let mut servers = EtcdCluster::start(3, None);
-    let config = etcd_config(&servers, false);
+    let config = etcd_config(&servers);
     let (etcd, _task) = spawn_registered(&config, 1);
     wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
     servers.kill(0);
@@ -228,12 +196,8 @@ async fn etcd_registration_survives_failover_and_full_outage() {
     tokio::time::sleep(2 * TTL).await;
     assert_eq!(find_addresses(&*etcd).await, ["10.0.0.1:4370"]);
     servers.kill_all();
-    let error = etcd.find().await.unwrap_err();
-    assert!(
-        error.message.starts_with("no etcd server is available: "),
-        "{error}"
-    );
-    assert!(error.hint.unwrap().contains("cluster.etcd.server"));
+    let message = "no etcd server is available: ";
+    assert_error(&find_error(&*etcd).await, message, "cluster.etcd.server");
     // Keep etcd down for much longer than the lease TTL.
     tokio::time::sleep(Duration::from_secs(60)).await;
     servers.start_all();
@@ -246,16 +210,7 @@ async fn etcd_registration_survives_failover_and_full_outage() {
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_with_tls_and_password_authentication() {
     let test_ca = TestCa::generate();
-    let [ca, cert, key] = test_ca.files();
-    let server = EtcdCluster::start(
-        1,
-        Some(TlsFiles {
-            ca: ca.clone(),
-            cert,
-            key,
-            requires_client_cert: false,
-        }),
-    );
+    let server = EtcdCluster::start_with_tls(&test_ca, false);
     for command in [
         "user add root:hush",
         "user add quorate:whisper",
@@ -275,8 +230,8 @@ async fn etcd_with_tls_and_password_authentication() {
         user: user.map(|(name, _)| name.to_owned()),
         password: user.map(|(_, password)| Secret::new(password)),
         prefix: prefix.to_owned(),
-        ca: Some(ca.clone()),
-        ..etcd_config(&server, true)
+        ca: Some(test_ca.file_path("ca.pem")),
+        ..etcd_config(&server)
     };
     let valid = config_with(Some(("quorate", "whisper")), "iot/quorate");
     let (etcd, _task) = spawn_registered(&valid, 1);
@@ -305,15 +260,11 @@ async fn etcd_with_tls_and_password_authentication() {
         config_with(Some(("quorate", "wisper")), "iot/quorate"),
         config_with(Some(("quorate", "whisper")), "elsewhere"),
     ] {
-        let error = Etcd::new(invalid, "main", None).find().await.unwrap_err();
-        assert!(error.message.starts_with("etcd denied access: "), "{error}");
-        assert!(error.hint.unwrap().contains("cluster.etcd.user"));
+        let error = find_error(&Etcd::new(invalid, "main", None)).await;
+        assert_error(&error, "etcd denied access: ", "cluster.etcd.user");
     }
     let without_ca = EtcdConfig { ca: None, ..valid };
-    let error = Etcd::new(without_ca, "main", None)
-        .find()
-        .await
-        .unwrap_err();
+    let error = find_error(&Etcd::new(without_ca, "main", None)).await;
     assert!(error.message.contains("TLS handshake with"), "{error}");
 }
 
@@ -321,33 +272,21 @@ async fn etcd_with_tls_and_password_authentication() {
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_with_client_certificate_authentication() {
     let test_ca = TestCa::generate();
-    let [ca, cert, key] = test_ca.files();
-    let server = EtcdCluster::start(
-        1,
-        Some(TlsFiles {
-            ca: ca.clone(),
-            cert: cert.clone(),
-            key: key.clone(),
-            requires_client_cert: true,
-        }),
-    );
-    let config_with = |identity: Option<(PathBuf, PathBuf)>| {
-        let (cert, key) = identity.unzip();
-        EtcdConfig {
-            ca: Some(ca.clone()),
-            cert,
-            key,
-            ..etcd_config(&server, true)
-        }
+    let server = EtcdCluster::start_with_tls(&test_ca, true);
+    let [ca, cert, key] = test_ca.files().map(Some);
+    let anonymous = EtcdConfig {
+        ca,
+        ..etcd_config(&server)
     };
-    let (etcd, _task) = spawn_registered(&config_with(Some((cert, key))), 1);
+    let config = EtcdConfig {
+        cert,
+        key,
+        ..anonymous.clone()
+    };
+    let (etcd, _task) = spawn_registered(&config, 1);
     wait_for_addresses(&*etcd, &["10.0.0.1:4370"]).await;
-    let error = Etcd::new(config_with(None), "main", None)
-        .find()
-        .await
-        .unwrap_err();
-    let hint = error.hint.unwrap();
-    assert!(hint.contains("cluster.etcd."), "{}; {hint}", error.message);
+    let error = find_error(&Etcd::new(anonymous, "main", None)).await;
+    assert_error(&error, "", "cluster.etcd.");
 }
 
 /// Before forming a cluster, a core claims the new cluster's ID in etcd. Only the first claim
@@ -356,7 +295,7 @@ async fn etcd_with_client_certificate_authentication() {
 #[ignore = "needs etcd: run by .ci/full"]
 async fn etcd_allows_only_one_cluster_to_form() {
     let server = EtcdCluster::start(1, None);
-    let config = etcd_config(&server, false);
+    let config = etcd_config(&server);
     let claims = (0..10).map(|number| {
         let etcd = Etcd::new(config.clone(), "main", None);
         async move { etcd.claim_cluster(format!("cluster{number}")).await.is_ok() }
@@ -373,10 +312,6 @@ async fn etcd_allows_only_one_cluster_to_form() {
         error.message,
         format!("etcd records that cluster cluster{winner} has already been formed")
     );
-    assert!(
-        error
-            .hint
-            .unwrap()
-            .ends_with("etcdctl del iot/quorate/main/formed")
-    );
+    let hint = error.hint.unwrap();
+    assert!(hint.ends_with("etcdctl del iot/quorate/main/formed"));
 }
