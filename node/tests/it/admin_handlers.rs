@@ -5,7 +5,7 @@ use quorate_admin::PageRequest;
 use quorate_admin::api::{BanRequest, Code, Problem};
 
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 #[test]
 fn client_calls_reach_their_handlers() {
@@ -15,7 +15,7 @@ fn client_calls_reach_their_handlers() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     wait_until("the node is ready", || {
         let (is_ready, report) = runtime.block_on(client.readiness()).unwrap();
-        is_ready.then_some(()).ok_or(report)
+        ensure(is_ready, report)
     });
     runtime.block_on(async {
         assert_eq!(client.history(1).await.unwrap().len(), 1);

@@ -1,11 +1,8 @@
-//! Tests rotating the cluster's built-in certificate authority (CA) while one core (Raft member) is
-//! down.
+//! Tests rotating the cluster's built-in certificate authority (CA) while one core is down.
 //!
 //! Starting a rotation adds a second trusted CA. Once every core trusts the new CA, the nodes get
 //! new certificates from it. Finishing the rotation removes the old CA. The original CA has serial
 //! number 1, and its replacement 2.
-//!
-//! `assert_refused` checks a command's exit code, parts of its error message, and its hint.
 
 use std::net::Ipv4Addr;
 
@@ -16,7 +13,7 @@ use crate::support::assertions::{EXIT_NOT_ALLOWED, EXIT_TRY_AGAIN, assert_refuse
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
 use crate::support::raw_quic::{ADMISSION_ALPN, RawQuicClient};
-use crate::support::wait::{holds_for, wait_until};
+use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, holds_for, wait_for_value, wait_until};
 
 const START_ROTATION: [&str; 2] = ["cluster", "rotate-ca"];
 const FINISH_ROTATION: [&str; 3] = ["cluster", "rotate-ca", "--finish"];
@@ -24,17 +21,12 @@ const FINISH_ROTATION: [&str; 3] = ["cluster", "rotate-ca", "--finish"];
 /// The serial number of the CA that signed the certificate that `node` presents to joining nodes.
 fn issuer_serial(node: &Node) -> u32 {
     let target = (Ipv4Addr::LOCALHOST, node.transport_port).into();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let peer_identity = runtime.block_on(async {
-        // `ADMISSION_ALPN` selects the protocol with which nodes ask to join.
-        let connection = RawQuicClient::anonymous(&[ADMISSION_ALPN])
-            .connect(target)
-            .await;
-        connection.unwrap().peer_identity().unwrap()
-    });
+    let connecting = async {
+        let client = RawQuicClient::anonymous(&[ADMISSION_ALPN]);
+        let connection = client.connect(target).await.unwrap();
+        connection.peer_identity().unwrap()
+    };
+    let peer_identity = block_on_timeout(WAIT_TIMEOUT, connecting).unwrap();
     let chain = peer_identity.downcast::<Vec<CertificateDer<'_>>>().unwrap();
     // The serial is part of the issuer name, `Quorate CLUSTER CA SERIAL`, as eight hex digits.
     let text = String::from_utf8_lossy(&chain[0]).into_owned();
@@ -52,20 +44,16 @@ fn rotation_waits_for_a_core_that_is_down() {
     let mut cluster = Cluster::form(base_dir.path(), 3);
     let output = cluster.cores[0].run_cli(&FINISH_ROTATION);
     let error = ["no CA rotation is in progress"];
-    assert_refused(
-        &output,
-        EXIT_NOT_ALLOWED,
-        &error,
-        "quorate cluster rotate-ca",
-    );
-    // A join token is the credential that admits a new node. This one predates the rotation.
+    let hint = "quorate cluster rotate-ca";
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, hint);
     let old_token = cluster.cores[0].create_core_token();
     let stopped = cluster.follower_index();
     cluster.cores[stopped].kill();
     let running = (stopped + 1) % 3;
 
-    let output = cluster.cores[running].run_cli(&START_ROTATION);
-    assert_eq!(output.code, 0, "{output:?}");
+    cluster.cores[running]
+        .run_cli(&START_ROTATION)
+        .expect_success();
     let output = cluster.cores[running].run_cli(&START_ROTATION);
     let error = ["two certificate authorities are trusted already"];
     assert_refused(&output, EXIT_NOT_ALLOWED, &error, "rotate-ca --finish");
@@ -73,12 +61,7 @@ fn rotation_waits_for_a_core_that_is_down() {
     // Each core considers switching once per `certificate_check`, so watch for three such checks.
     holds_for(3 * Timing::DEFAULT.certificate_check, || {
         for node in cluster.others(stopped) {
-            assert_eq!(
-                issuer_serial(node),
-                1,
-                "{} switched to the new CA while a core was down",
-                node.name
-            );
+            assert_eq!(issuer_serial(node), 1, "{} switched early", node.name);
         }
     });
     let output = cluster.cores[running].run_cli(&FINISH_ROTATION);
@@ -88,11 +71,8 @@ fn rotation_waits_for_a_core_that_is_down() {
 
     cluster.cores[stopped].start();
     cluster.wait_healthy();
-    wait_until("all nodes have certificates from the new CA", || {
-        let serials = issuer_serials(&cluster);
-        (serials == [2, 2, 2])
-            .then_some(())
-            .ok_or(format!("{serials:?}"))
+    wait_for_value("the list of issuers", vec![2, 2, 2], || {
+        issuer_serials(&cluster)
     });
     let finish_stdout = wait_until("the rotation finishes", || {
         let output = cluster.cores[running].run_cli(&FINISH_ROTATION);
@@ -114,13 +94,8 @@ fn rotation_waits_for_a_core_that_is_down() {
     let node = Node::start_standalone(base_dir.path(), "core4");
     let output = node.join(&cluster.cores[0].core_address(), &old_token);
     let error = ["does not belong to the cluster that the token names"];
-    assert_refused(
-        &output,
-        EXIT_NOT_ALLOWED,
-        &error,
-        "use a token created by the cluster",
-    );
-    // `add` joins the node with a new token.
+    let hint = "use a token created by the cluster";
+    assert_refused(&output, EXIT_NOT_ALLOWED, &error, hint);
     cluster.add(node);
     assert_eq!(issuer_serials(&cluster), [2, 2, 2, 2]);
 }

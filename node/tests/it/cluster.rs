@@ -1,25 +1,19 @@
-//! Fault tests for a cluster of real core (Raft member) processes under a continuous write load: no
-//! acknowledged write may be lost when nodes crash, pause, restart, join, leave or lose their disk.
+//! Fault tests for a cluster of cores under a continuous write load: no acknowledged write may be
+//! lost when nodes crash, pause, restart, join, leave or lose their disk.
 //!
-//! A background `Writer` creates and revokes join tokens (the credentials that admit new nodes), as
-//! a convenient kind of replicated write. It records the acknowledged writes in its `ledger`, and
-//! `ledger.verify` checks that a node has them all.
-//!
-//! The tests also check the cluster's history, its list of recent membership events. Each event has
-//! a revision (a Raft log index), and a node's "is up" event gives its incarnation, a counter that
-//! increases each time it restarts.
+//! The tests also check the cluster's history, its list of recent membership events.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorate_admin::api::HistoryEvent;
 
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 use crate::support::writer::{FailoverTimes, Writer, measure_failover};
 
 #[test]
@@ -52,30 +46,32 @@ fn writes_survive_a_lost_disk() {
 fn run_fault_under_writes(fault: impl FnOnce(&mut Cluster, &Writer, &Path)) {
     let base_dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::form(base_dir.path(), 3);
-    // `targets` holds the admin clients through which the writer reaches the nodes.
     let writer = Writer::start(cluster.targets.clone());
     wait_until("the first writes are acknowledged", || {
         let writes = writer.ledger.write_count();
-        (writes >= 3).then_some(()).ok_or(writes.to_string())
+        ensure(writes >= 3, writes)
     });
     fault(&mut cluster, &writer, base_dir.path());
 
     let ledger = writer.stop();
     cluster.wait_healthy();
-    for node in &cluster.cores {
-        ledger.verify(node);
-    }
+    cluster.cores.iter().for_each(|node| ledger.verify(node));
     for node in &mut cluster.cores {
         assert!(node.terminate().success(), "{}", node.name);
     }
     println!("{} writes were acknowledged", ledger.write_count());
 }
 
+fn verify_writes(cluster: &Cluster, writer: &Writer) {
+    for node in &cluster.cores {
+        writer.ledger.verify(node);
+    }
+}
+
 fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
     let incarnations_before = latest_incarnations(&check_history(cluster));
     let mut failovers: Vec<FailoverTimes> = Vec::new();
     let mut restarts: BTreeMap<String, u64> = BTreeMap::new();
-    // The larger count applies only with `TEST_FULL=1`.
     for _ in 0..quick_or_full(3, 20) {
         let leader = cluster.leader_index();
         let lost_at = Instant::now();
@@ -86,13 +82,9 @@ fn kill_leaders(cluster: &mut Cluster, writer: &Writer) {
         killed_node.start();
     }
     cluster.wait_healthy();
-    for node in &cluster.cores {
-        writer.ledger.verify(node);
-    }
-    let election_times = sorted_durations(&failovers, |failover| failover.new_leader);
-    let write_times = sorted_durations(&failovers, |failover| failover.first_write);
-    println!("time from leader kill to new leader: {election_times:?}");
-    println!("time from leader kill to next write: {write_times:?}");
+    verify_writes(cluster, writer);
+    failovers.sort_by_key(|failover| failover.first_write);
+    println!("failovers after killing the leader: {failovers:#?}");
 
     // Every restart begins a new incarnation, however the previous one ended.
     let incarnations = latest_incarnations(&check_history(cluster));
@@ -120,15 +112,6 @@ fn wait_for_failover(
     measure_failover(lost_at, name, &cluster.others(old_leader), &writer.ledger)
 }
 
-fn sorted_durations(
-    failovers: &[FailoverTimes],
-    select: impl Fn(&FailoverTimes) -> Duration,
-) -> Vec<Duration> {
-    let mut times: Vec<Duration> = failovers.iter().map(select).collect();
-    times.sort();
-    times
-}
-
 fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
     let leader = cluster.leader_index();
     let name = cluster.cores[leader].name.clone();
@@ -140,17 +123,13 @@ fn pause_leader(cluster: &mut Cluster, writer: &Writer) {
         wait_until(&format!("{} follows a new leader", node.name), || {
             let status = node.status()?;
             let leader = status.leader.clone().unwrap_or_default();
-            (!leader.is_empty() && leader != name)
-                .then_some(())
-                .ok_or(format!("{status:?}"))
+            ensure(!leader.is_empty() && leader != name, status)
         });
     }
     cluster.cores[leader].resume();
     let status = cluster.wait_healthy();
     assert_ne!(status.leader.as_deref(), Some(name.as_str()));
-    for node in &cluster.cores {
-        writer.ledger.verify(node);
-    }
+    verify_writes(cluster, writer);
 }
 
 fn restart_all(cluster: &mut Cluster, writer: &Writer) {
@@ -158,14 +137,10 @@ fn restart_all(cluster: &mut Cluster, writer: &Writer) {
     let writes_before = writer.ledger.write_count();
     cluster.cores.iter_mut().rev().for_each(Node::start);
     cluster.wait_healthy();
-    for node in &cluster.cores {
-        writer.ledger.verify(node);
-    }
+    verify_writes(cluster, writer);
     wait_until("writes resume", || {
         let writes_now = writer.ledger.write_count();
-        (writes_now > writes_before)
-            .then_some(())
-            .ok_or_else(|| writes_now.to_string())
+        ensure(writes_now > writes_before, writes_now)
     });
     check_history(cluster);
 }
@@ -183,29 +158,20 @@ fn grow_and_shrink(cluster: &mut Cluster, writer: &Writer, base_dir: &Path) {
         };
         // `remove` only makes the fixture stop tracking the node; `node leave` ends its membership.
         let mut node = cluster.remove(index);
-        let output = node.run_cli(&["node", "leave"]);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        let output = node.cli("node leave");
+        output.expect_quiet_success();
         // Only a leader has to transfer leadership before it leaves.
-        if !is_leader {
-            assert!(
-                !output.stdout.contains("transferring leadership"),
-                "{output:?}"
-            );
-        }
+        let has_transferred = output.stdout.contains("transferring leadership");
+        assert!(is_leader || !has_transferred, "{output:?}");
         cluster.wait_healthy();
         assert!(node.terminate().success(), "{}", node.name);
         departed.push(node.name.clone());
     }
-    for node in &cluster.cores {
-        writer.ledger.verify(node);
-    }
+    verify_writes(cluster, writer);
     let history = check_history(cluster);
     for name in departed {
-        assert_eq!(
-            count_events(&history, &format!("{name} was removed")),
-            1,
-            "{name}"
-        );
+        let removals = count_events(&history, &format!("{name} was removed"));
+        assert_eq!(removals, 1, "{name}");
         assert_eq!(leave_requester(&history, &name), Some(&name));
     }
 }
@@ -223,18 +189,15 @@ fn replace_lost_disk(cluster: &mut Cluster, writer: &Writer) {
     let removed_before = count_events(&cluster.cores[0].history(), &format!("{name} was removed"));
     let output = cluster.cores[0].run_cli(&["cluster", "force-leave", &name]);
     let expected = format!("removed {name} from the cluster\n");
-    assert_eq!((output.code, &output.stdout), (0, &expected), "{output:?}");
+    assert_eq!(output.expect_success(), expected);
     cluster.wait_healthy();
 
     // With no data, the node forms a single-node cluster of its own, until `add` joins it to ours.
-    wiped_node.start();
-    wiped_node.wait_until_member();
+    wiped_node.start_as_member();
     cluster.add(wiped_node);
     let new_id = node_id(&cluster.cores[0], &name);
     assert_ne!(old_id, new_id, "{name} must rejoin with a new node ID");
-    for node in &cluster.cores {
-        writer.ledger.verify(node);
-    }
+    verify_writes(cluster, writer);
     let history = check_history(cluster);
     let removed = count_events(&history, &format!("{name} was removed"));
     assert_eq!(removed, removed_before + 1);
@@ -293,11 +256,8 @@ fn check_history(cluster: &Cluster) -> Vec<HistoryEvent> {
         // The histories are read at different times, so compare only the revisions that both cover.
         // Skip the oldest such revision, since some of its events may have been discarded.
         let other = node.history();
-        let last_revision = history
-            .last()
-            .unwrap()
-            .revision
-            .min(other.last().unwrap().revision);
+        let last = |events: &[HistoryEvent]| events.last().unwrap().revision;
+        let last_revision = last(&history).min(last(&other));
         let first_revision = history[0].revision.max(other[0].revision);
         let overlap = |events: &[HistoryEvent]| -> Vec<HistoryEvent> {
             let in_range = events

@@ -1,17 +1,13 @@
-//! Tests joining a cluster with a cookie (a secret shared by all nodes) instead of a join token (an
-//! expiring credential that an operator creates).
-//!
-//! Each node is a real process with the core role, which makes it a Raft member. `assert_refused`
-//! checks a command's exit code, error text and hint.
+//! Tests joining a cluster with a cookie instead of a join token.
 
 use std::fs;
 use std::path::Path;
 
-use crate::common::{CommandOutput, run};
 use crate::support::assertions::{
     EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_USAGE, assert_refused, assert_standalone,
 };
 use crate::support::cluster::Cluster;
+use crate::support::command::{CommandOutput, run};
 use crate::support::node::Node;
 
 const COOKIE_SETTING: &str = "node.cookie=5f2d0c1b9a8e7d6c5b4a39281706f5e4";
@@ -20,12 +16,7 @@ const MISMATCH_HINT: &str = "the same node.cookie and cluster.name on both nodes
 
 /// Starts a node and waits until it has formed a cluster of its own.
 fn start_node(base_dir: &Path, short_name: &str, settings: &[&str]) -> Node {
-    let mut node = Node::new(base_dir, short_name);
-    node.settings
-        .extend(settings.iter().map(|setting| (*setting).to_owned()));
-    node.start();
-    node.wait_until_member();
-    node
+    Node::new(base_dir, short_name).with(settings).started()
 }
 
 fn join_without_token(node: &Node, target: &Node) -> CommandOutput {
@@ -35,19 +26,15 @@ fn join_without_token(node: &Node, target: &Node) -> CommandOutput {
 #[test]
 fn node_with_matching_cookie_joins() {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(vec![start_node(
-        base_dir.path(),
-        "core1",
-        &[COOKIE_SETTING],
-    )]);
+    let first = start_node(base_dir.path(), "core1", &[COOKIE_SETTING]);
+    let mut cluster = Cluster::new(vec![first]);
     // core3 reads the same cookie from a file with a trailing newline.
     let file = base_dir.path().join("cookie");
     fs::write(&file, COOKIE_SETTING.replace("node.cookie=", "") + "\n").unwrap();
     let from_file = format!("node.cookie=file://{}", file.display());
     for (short_name, cookie) in [("core2", COOKIE_SETTING), ("core3", &from_file)] {
         let node = start_node(base_dir.path(), short_name, &[cookie]);
-        let output = join_without_token(&node, &cluster.cores[0]);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        join_without_token(&node, &cluster.cores[0]).expect_quiet_success();
         cluster.cores.push(node);
         cluster.wait_healthy();
     }
@@ -78,18 +65,13 @@ fn node_without_matching_cookie_is_refused() {
         let output = join_without_token(&node, target);
         let error = ["that node has a different cookie, or none"];
         assert_refused(&output, EXIT_NOT_ALLOWED, &error, MISMATCH_HINT);
-        // Each node is still the only member of its own cluster.
         assert_standalone(&node);
         assert_standalone(target);
     }
     let output = join_without_token(&cookieless, &target);
     let error = ["a join token is required"];
-    assert_refused(
-        &output,
-        EXIT_USAGE,
-        &error,
-        "quorate token create --role core",
-    );
+    let hint = "quorate token create --role core";
+    assert_refused(&output, EXIT_USAGE, &error, hint);
 }
 
 #[test]
@@ -107,9 +89,7 @@ fn weak_cookie_is_refused_unless_bound_to_loopback() {
         let error = [error, "0.0.0.0:4370 is not loopback"];
         assert_refused(&check_output, EXIT_CONFIG, &error, hint);
 
-        let mut node = Node::new(base_dir.path(), "core1");
-        node.settings
-            .extend([cookie.clone(), public_bind.to_owned()]);
+        let node = Node::new(base_dir.path(), "core1").with([cookie.as_str(), public_bind]);
         let output = node.start_expecting_failure();
         assert_refused(&output, EXIT_CONFIG, &error, hint);
         assert!(
@@ -119,7 +99,6 @@ fn weak_cookie_is_refused_unless_bound_to_loopback() {
 
         // On loopback, a weak cookie is allowed for experiments.
         let loopback_bind = "transport.bind=127.0.0.1:4370";
-        let check_output = run(&["config", "check", "--set", &cookie, "--set", loopback_bind]);
-        assert_eq!(check_output.code, 0, "{check_output:?}");
+        run(&["config", "check", "--set", &cookie, "--set", loopback_bind]).expect_success();
     }
 }

@@ -1,9 +1,6 @@
-//! Tests that a core (Raft member) that has lost acknowledged data refuses to start, and that
-//! following the advice in its error message restores the cluster. The advice is to remove the core
-//! with `force-leave`, then start it again with an empty data directory.
-//!
-//! `Cluster::start` takes the number of cores, then of replicants (the nodes that serve MQTT
-//! clients). `cluster.address(n)` is the MQTT address of replicant `n`.
+//! Tests that a core that has lost acknowledged data refuses to start, and that following the
+//! advice in its error message restores the cluster. The advice is to remove the core with
+//! `force-leave`, then start it again with an empty data directory.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,10 +10,11 @@ use std::path::{Path, PathBuf};
 use quorate_model::retained::QoS;
 
 use crate::support::assertions::{EXIT_CONFIG, assert_refused};
-use crate::support::client::{connect_v5, message};
+use crate::support::client::connect_v5;
 use crate::support::cluster::Cluster;
+use crate::support::mqtt::retained_message;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 const MESSAGE_COUNT: usize = 200;
 const ADVICE: &str = "quorate cluster force-leave";
@@ -25,9 +23,7 @@ fn publish_retained(address: SocketAddr) {
     let mut publisher = connect_v5(address, "publisher");
     for number in 0..MESSAGE_COUNT {
         let topic = format!("retained/{number}");
-        let mut publish = message(&topic, QoS::AtLeastOnce, b"payload");
-        publish.retain = true;
-        publisher.publish(&publish);
+        publisher.publish(&retained_message(&topic, b"payload"));
     }
 }
 
@@ -57,13 +53,8 @@ fn flip_byte(node: &Node) {
 #[track_caller]
 fn assert_refuses_twice(node: &Node, error: &str) {
     for _ in 0..2 {
-        assert_refused(
-            &node.start_expecting_failure(),
-            EXIT_CONFIG,
-            &[error, ADVICE],
-            // The text expected in the `hint:` lines; any will do.
-            "",
-        );
+        let output = node.start_expecting_failure();
+        assert_refused(&output, EXIT_CONFIG, &[error, ADVICE], "");
     }
 }
 
@@ -82,10 +73,7 @@ fn single_core_refuses_to_start_after_a_flipped_byte() {
 fn deleted_or_emptied_store_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut core = Node::start_standalone(base_dir.path(), "core1");
-    wait_until("the node has formed its cluster", || {
-        let log = core.full_log();
-        log.contains("formed a cluster").then_some(()).ok_or(log)
-    });
+    core.wait_for_log("formed a cluster");
     core.kill();
     let path = raft_store_dir(&core);
     fs::remove_dir_all(&path).unwrap();
@@ -94,7 +82,6 @@ fn deleted_or_emptied_store_is_not_recreated() {
     assert_refuses_twice(&core, "is missing");
 }
 
-/// The message log holds the MQTT messages for persistent sessions, in a directory of its own.
 #[test]
 fn deleted_message_log_is_not_recreated() {
     let base_dir = tempfile::tempdir().unwrap();
@@ -145,14 +132,13 @@ fn following_the_advice_replaces_a_corrupt_core_without_loss() {
     cluster.cores[intact].start();
     wait_until("the corrupt core is removed", || {
         let output = cluster.cores[intact].run_cli(&force_leave);
-        (output.code == 0).then_some(()).ok_or(output.stderr)
+        ensure(output.code == 0, output.stderr)
     });
     cluster.wait_healthy();
     // Second step: start the core with an empty data directory. It forms a cluster of its own, and
     // `add` then joins it to the original one.
     fs::rename(&corrupt.dir, base_dir.path().join("corrupt")).unwrap();
-    corrupt.start();
-    corrupt.wait_until_member();
+    corrupt.start_as_member();
     cluster.add(corrupt);
     assert!(!old_store.exists(), "the old node ID was reused");
 

@@ -1,48 +1,37 @@
-//! Crashes a node at each step of a join or leave and restarts it. The membership change must
+//! Crashes a core at each step of a join or leave and restarts it. The membership change must
 //! either complete or not happen at all.
 //!
-//! Every node here is a core (a Raft member) in its own process, which exits on reaching the step
-//! named in `crash_at`. The names are the variants of `quorate_core::FaultPoint`. The admitting
-//! core is the existing cluster member that handles the join request.
+//! The steps are the variants of `quorate_core::FaultPoint`. The admitting core is the existing
+//! member that handles the join request.
 
 use quorate_admin::api::{NodeState, Phase};
 
-use crate::common::{quorate, run_to_exit};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
-/// Joins one node to a single-node cluster. The joiner (if `crash_joiner`) or the admitting core
-/// crashes at `point` and is restarted; the join must still complete.
-fn join_with_crash(crash_joiner: bool, point: &'static str) {
+/// Indexes of the two nodes of a join.
+const ADMITTING_CORE: usize = 0;
+const JOINER: usize = 1;
+
+/// Joins one node to a single-node cluster. The `victim` crashes at `point` and is restarted; the
+/// join must still complete.
+fn join_with_crash(victim: usize, point: &'static str) {
     let base_dir = tempfile::tempdir().unwrap();
-    let mut admitting_core = Node::start_standalone(base_dir.path(), "core1");
-    let mut joiner = Node::start_standalone(base_dir.path(), "core2");
-    let victim = if crash_joiner {
-        &mut joiner
-    } else {
-        &mut admitting_core
-    };
+    let mut nodes = ["core1", "core2"].map(|name| Node::start_standalone(base_dir.path(), name));
     // `crash_at` takes effect only when a node starts, so restart the victim.
-    victim.terminate();
-    victim.crash_at = Some(point);
-    victim.start();
-    victim.wait_until_member();
-    let token = admitting_core.create_core_token();
-    let mut join = quorate(&["node", "join", "--core", &admitting_core.core_address()]);
-    join.arg("--token").arg(token).arg("--dir").arg(&joiner.dir);
-    // Run the command in the background, because it keeps waiting across the crash and restart.
-    let join_thread = std::thread::spawn(move || run_to_exit(join, ""));
-    let victim = if crash_joiner {
-        &mut joiner
-    } else {
-        &mut admitting_core
-    };
-    victim.wait_for_exit();
-    victim.crash_at = None;
-    victim.start();
+    nodes[victim].terminate();
+    nodes[victim].crash_at = Some(point);
+    nodes[victim].start_as_member();
+    let core = nodes[ADMITTING_CORE].core_address();
+    let token = nodes[ADMITTING_CORE].create_core_token();
+    // The command keeps waiting across the crash and restart.
+    let join_thread = nodes[JOINER].spawn_cli(&format!("node join --core {core} --token {token}"));
+    nodes[victim].wait_for_exit();
+    nodes[victim].crash_at = None;
+    nodes[victim].start();
     join_thread.join().unwrap();
-    let mut cluster = Cluster::new(vec![admitting_core, joiner]);
+    let mut cluster = Cluster::new(nodes.into());
     let status = cluster.wait_healthy();
     assert_eq!(status.nodes.len(), 2, "{point}: {status:?}");
     assert_eq!(status.quorum.voters, 2, "{point}: {status:?}");
@@ -57,13 +46,9 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     // on every node.
     for node in &mut cluster.cores {
         node.crash_at = Some(point);
-    }
-    for node in &mut cluster.cores {
         node.terminate();
     }
-    for node in &mut cluster.cores {
-        node.start();
-    }
+    cluster.cores.iter_mut().for_each(Node::start);
     cluster.wait_healthy();
     let leaver_index = if leader_leaves {
         cluster.leader_index()
@@ -72,24 +57,20 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
     };
     let leaver_name = cluster.cores[leaver_index].name.clone();
     // The result is ignored, because the crash may make the command fail.
-    cluster.cores[leaver_index].run_cli(&["node", "leave"]);
+    cluster.cores[leaver_index].cli("node leave");
     wait_until("a node exits at the crash point", || {
-        let exited = cluster
-            .cores
-            .iter_mut()
-            .find_map(|node| (!node.is_running()).then_some(()));
-        exited.ok_or_else(|| String::from("all nodes are still running"))
+        let all_running = cluster.cores.iter_mut().all(Node::is_running);
+        ensure(!all_running, "all nodes are still running")
     });
     // Restart all nodes without the crash point, so that no other node crashes later.
     for node in &mut cluster.cores {
         node.crash_at = None;
-        if !node.is_running() {
-            node.wait_for_exit();
-            node.start();
-        } else {
+        if node.is_running() {
             node.terminate();
-            node.start();
+        } else {
+            node.wait_for_exit();
         }
+        node.start();
     }
     wait_until("all nodes agree on the membership", || {
         let mut member_counts = Vec::new();
@@ -109,64 +90,60 @@ fn leave_with_crash(leader_leaves: bool, point: &'static str) {
                     NodeState::Down | NodeState::Learner | NodeState::Candidate
                 )
             });
-            // A status is stale if the node can reach no leader or no quorum.
-            if status.stale || has_member_in_transition || status.leader.is_none() {
-                return Err(format!("{status:?}"));
-            }
-            if status.nodes.len() != status.quorum.voters as usize {
-                return Err(format!("{status:?}"));
-            }
+            let has_quorum = !status.stale && status.leader.is_some();
+            let all_vote = status.nodes.len() == status.quorum.voters as usize;
+            ensure(has_quorum && all_vote && !has_member_in_transition, &status)?;
             member_counts.push(status.nodes.len());
         }
         // Either the leave did not happen, or the two remaining nodes agree that it did.
         let is_agreed = member_counts == [3, 3, 3] || member_counts == [2, 2];
-        is_agreed.then_some(()).ok_or(format!("{member_counts:?}"))
+        ensure(is_agreed, member_counts)
     });
 }
 
 #[test]
 fn joiner_crashes_after_persisting_its_intent() {
-    join_with_crash(true, "JoinIntentPersisted");
+    join_with_crash(JOINER, "JoinIntentPersisted");
 }
 
 #[test]
 fn joiner_crashes_after_admission() {
-    join_with_crash(true, "JoinAdmitted");
+    join_with_crash(JOINER, "JoinAdmitted");
 }
 
 #[test]
 fn joiner_crashes_after_creating_its_store() {
-    join_with_crash(true, "JoinStoreCreated");
+    join_with_crash(JOINER, "JoinStoreCreated");
 }
 
 #[test]
 fn joiner_crashes_after_persisting_its_new_identity() {
-    join_with_crash(true, "JoinSwitched");
+    join_with_crash(JOINER, "JoinSwitched");
 }
 
 #[test]
 fn joiner_crashes_after_being_marked_up() {
-    join_with_crash(true, "JoinAnnounced");
+    join_with_crash(JOINER, "JoinAnnounced");
 }
 
 #[test]
 fn joiner_crashes_after_becoming_a_voter() {
-    join_with_crash(true, "JoinPromoted");
+    join_with_crash(JOINER, "JoinPromoted");
 }
 
 #[test]
 fn admitting_core_crashes_before_proposing_admission() {
-    join_with_crash(false, "AdmitProposing");
+    join_with_crash(ADMITTING_CORE, "AdmitProposing");
 }
 
 #[test]
 fn admitting_core_crashes_after_committing_admission() {
-    join_with_crash(false, "AdmitCommitted");
+    join_with_crash(ADMITTING_CORE, "AdmitCommitted");
 }
 
 #[test]
 fn admitting_core_crashes_after_changing_raft_membership() {
-    join_with_crash(false, "RaftMembershipChanged");
+    join_with_crash(ADMITTING_CORE, "RaftMembershipChanged");
 }
 
 #[test]

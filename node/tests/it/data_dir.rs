@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::support::assertions::{EXIT_CONFIG, assert_refused};
+use crate::support::assertions::{EXIT_CONFIG, assert_contains, assert_refused};
 use crate::support::node::Node;
 
 fn mode(path: &Path) -> u32 {
@@ -15,6 +15,13 @@ fn mode(path: &Path) -> u32 {
 fn create_dir_with_mode(path: &Path, mode: u32) {
     fs::create_dir(path).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+#[track_caller]
+fn assert_private(files: &[PathBuf]) {
+    for file in files {
+        assert_eq!(mode(file) & 0o077, 0, "others can access {file:?}");
+    }
 }
 
 /// Lists `root` and everything below it, recursively.
@@ -33,8 +40,7 @@ fn created_files_are_accessible_only_to_the_owner() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(base_dir.path(), "core1");
     node.dir = base_dir.path().join("created/nested/data dir");
-    node.start();
-    node.wait_until_member();
+    node.start_as_member();
     // Creating a join token makes the node write to its Raft store.
     node.create_core_token();
     // Stop the node first, so that files do not appear or disappear during the listing.
@@ -49,14 +55,7 @@ fn created_files_are_accessible_only_to_the_owner() {
         count_matching("/raft-") > 2 && count_matching("/identity") == 1,
         "{files:?}"
     );
-    for file in &files {
-        assert_eq!(
-            mode(file) & 0o077,
-            0,
-            "{} is accessible to other users",
-            file.display()
-        );
-    }
+    assert_private(&files);
 }
 
 #[test]
@@ -64,24 +63,13 @@ fn world_readable_directory_is_left_unchanged_with_a_warning() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(base_dir.path(), "core1");
     create_dir_with_mode(&node.dir, 0o755);
-    node.start();
-    node.wait_until_member();
+    node.start_as_member();
     let log = node.full_log();
-    assert!(
-        log.contains("data directory is accessible to other users"),
-        "{log}"
-    );
+    assert_contains(&log, "data directory is accessible to other users");
     assert_eq!(mode(&node.dir), 0o755);
     node.terminate();
     // Skip the data directory itself, which is listed first.
-    for file in list_recursively(&node.dir).iter().skip(1) {
-        assert_eq!(
-            mode(file) & 0o077,
-            0,
-            "{} is accessible to other users",
-            file.display()
-        );
-    }
+    assert_private(&list_recursively(&node.dir)[1..]);
 }
 
 #[test]
@@ -89,8 +77,6 @@ fn group_writable_directory_is_refused() {
     let base_dir = tempfile::tempdir().unwrap();
     let node = Node::new(base_dir.path(), "core1");
     create_dir_with_mode(&node.dir, 0o775);
-    // The node must exit with an error that names the problem and a hint on how to fix it, and must
-    // leave the directory untouched.
     let output = node.start_expecting_failure();
     let dir = node.dir.display().to_string();
     let error = ["is writable by other users", &dir, "0775"];
@@ -106,7 +92,6 @@ fn unwritable_log_does_not_stop_the_node() {
     let base_dir = tempfile::tempdir().unwrap();
     let mut node = Node::new(base_dir.path(), "core1");
     node.log_path = "/dev/full".into();
-    node.start();
-    node.wait_until_member();
+    node.start_as_member();
     assert!(node.terminate().success());
 }

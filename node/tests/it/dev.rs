@@ -1,24 +1,23 @@
 //! Tests `quorate dev`, which starts a local cluster with one command and must leave no processes
-//! or temporary files behind. The cluster has cores (Raft members) and replicants (which serve
-//! MQTT).
-//!
-//! Exit codes follow `sysexits.h`: 64 usage, 69 unavailable, 75 try again, 78 configuration.
+//! or temporary files behind.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use quorate_admin::api::ClusterStatus;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::common::{CommandOutput, quorate, run, run_to_exit};
+use crate::support::assertions::{
+    EXIT_CONFIG, EXIT_TRY_AGAIN, EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused,
+};
+use crate::support::command::{CommandOutput, quorate, run, run_to_exit, signal};
 use crate::support::ports::free_port;
-use crate::support::signal;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_for_value, wait_until};
 
 /// Serializes, across processes, the tests in which `quorate dev` chooses its own ports.
 fn lock_default_ports() -> File {
@@ -134,18 +133,15 @@ impl DevProcess {
         }
     }
 
-    /// Sends SIGINT (Ctrl-C) and checks that no temporary files remain. Returns the exit status and
-    /// stderr.
-    fn interrupt(mut self) -> (ExitStatus, String) {
+    /// Sends SIGINT, expects a successful exit that leaves no temporary files, and returns stderr.
+    fn interrupt(mut self) -> String {
         let child = self.child.take().unwrap();
         signal(child.id(), Signal::INT);
         let mut stdout = String::new();
         self.stdout.read_to_string(&mut stdout).unwrap();
         let output = child.wait_with_output().unwrap();
-        let leftovers: Vec<_> = std::fs::read_dir(self.tmp_dir.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-            .collect();
+        assert!(output.status.success(), "{output:?}");
+        let leftovers: Vec<_> = std::fs::read_dir(self.tmp_dir.path()).unwrap().collect();
         assert!(leftovers.is_empty(), "{leftovers:?}");
         let stderr = String::from_utf8(output.stderr).unwrap();
         // Drop the note that a replicant uses another MQTT port than requested: some other broker
@@ -153,7 +149,7 @@ impl DevProcess {
         let lines = stderr
             .split_inclusive('\n')
             .filter(|line| !line.contains("uses MQTT port"));
-        (output.status, lines.collect())
+        lines.collect()
     }
 }
 
@@ -165,12 +161,9 @@ impl Drop for DevProcess {
 }
 
 fn status(dir: &Path) -> ClusterStatus {
-    let mut command = quorate(&["cluster", "status", "--json", "--dir"]);
-    command.arg(dir);
-    // The second argument is the command's stdin.
-    let output = run_to_exit(command, "");
-    assert_eq!(output.code, 0, "{output:?}");
-    serde_json::from_str(&output.stdout).unwrap()
+    let dir = dir.to_str().unwrap();
+    let output = run(&["cluster", "status", "--json", "--dir", dir]);
+    serde_json::from_str(output.expect_success()).unwrap()
 }
 
 /// Waits until the nodes have released their UDP ports. Checking PIDs would not work, because an
@@ -181,6 +174,10 @@ fn wait_nodes_exited(rows: &[NodeRow]) {
             UdpSocket::bind(row.transport).map_err(|error| error.to_string())
         });
     }
+}
+
+fn process_exists(pid: u32) -> bool {
+    test_kill_process(Pid::from_raw(pid as i32).unwrap()).is_ok()
 }
 
 fn run_shell(line: &str) -> CommandOutput {
@@ -210,9 +207,7 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
             let status = status(&row.dir);
             assert_eq!(status.this_node.name, row.name);
             assert_eq!(status.quorum.voters, 3);
-            (status.quorum.alive == 3)
-                .then_some(())
-                .ok_or(format!("{status:?}"))
+            ensure(status.quorum.alive == 3, status)
         });
     }
     let commands = dev.suggested_commands();
@@ -226,8 +221,7 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
         );
         assert_eq!(output.code, 0, "{output:?}");
     }
-    let (exit_status, stderr) = dev.interrupt();
-    assert!(exit_status.success(), "{exit_status}: {stderr}");
+    let stderr = dev.interrupt();
     // With several cores and no replicants, the last suggested command removes a node. That removal
     // is all that may be reported.
     for line in stderr.lines() {
@@ -235,9 +229,7 @@ fn check_start_and_cleanup(arguments: &[&str], expected_names: &[&str]) {
     }
     wait_nodes_exited(&rows);
     for row in &rows {
-        // `test_kill_process` sends no signal, and fails if the process no longer exists.
-        let pid = rustix::process::Pid::from_raw(row.pid as i32).unwrap();
-        assert!(rustix::process::test_kill_process(pid).is_err(), "{row:?}");
+        assert!(!process_exists(row.pid), "{row:?}");
     }
 }
 
@@ -257,23 +249,15 @@ fn dead_node_is_reported_and_not_restarted() {
     let dev = DevProcess::start(&["--dir", path_str(&base_dir)]);
     let rows = dev.rows();
     signal(rows[1].pid, Signal::KILL);
-    let pid = rustix::process::Pid::from_raw(rows[1].pid as i32).unwrap();
     wait_until("the process is reaped", || {
-        let is_reaped = rustix::process::test_kill_process(pid).is_err();
-        is_reaped
-            .then_some(())
-            .ok_or("the process still exists".to_owned())
+        ensure(!process_exists(rows[1].pid), &rows[1])
     });
-    wait_until("the other cores notice the failure", || {
-        let status = status(&rows[0].dir);
-        (status.quorum.alive == 2)
-            .then_some(())
-            .ok_or(format!("{status:?}"))
+    wait_for_value("the number of live cores", 2, || {
+        status(&rows[0].dir).quorum.alive
     });
-    let (exit_status, stderr) = dev.interrupt();
-    assert!(exit_status.success(), "{exit_status}: {stderr}");
+    let stderr = dev.interrupt();
     let expected_error = "warning: core2@127.0.0.1 exited: signal: 9 (SIGKILL)";
-    assert!(stderr.contains(expected_error), "{stderr}");
+    assert_contains(&stderr, expected_error);
     wait_nodes_exited(&rows);
 }
 
@@ -294,26 +278,12 @@ fn cluster_in_explicit_dir_restarts_and_grows() {
         for command in dev.suggested_commands().iter().take(2) {
             assert_eq!(run_shell(command).code, 0, "{command}");
         }
-        let second_instance = run(&["dev", "--dir", &dir]);
-        assert_eq!(second_instance.code, 75, "{second_instance:?}");
-        assert!(
-            second_instance.stderr.contains("another `quorate dev`"),
-            "{second_instance:?}"
-        );
-        let (exit_status, stderr) = dev.interrupt();
-        assert!(exit_status.success(), "{exit_status}: {stderr}");
-        assert_eq!(stderr, "");
+        let second = run(&["dev", "--dir", &dir]);
+        assert_refused(&second, EXIT_TRY_AGAIN, &["another `quorate dev`"], "");
+        assert_eq!(dev.interrupt(), "");
     }
-    let with_fewer_cores = run(&["dev", "--dir", &dir, "--cores", "1"]);
-    assert_eq!(with_fewer_cores.code, 64, "{with_fewer_cores:?}");
-    assert!(
-        with_fewer_cores.stderr.contains("has 3 cores"),
-        "{with_fewer_cores:?}"
-    );
-    assert!(
-        with_fewer_cores.stderr.contains("hint: use --cores 3"),
-        "{with_fewer_cores:?}"
-    );
+    let output = run(&["dev", "--dir", &dir, "--cores", "1"]);
+    assert_refused(&output, EXIT_USAGE, &["has 3 cores"], "hint: use --cores 3");
 }
 
 #[test]
@@ -322,7 +292,7 @@ fn set_flag_is_validated_and_passed_to_nodes() {
     let dev = DevProcess::start(&["--dir", path_str(&base_dir), "--set", "log.level=debug"]);
     let rep1 = &dev.rows()[1].dir;
     let log = std::fs::read_to_string(rep1.join("node.log")).unwrap();
-    assert!(log.contains("DEBUG"), "{log}");
+    assert_contains(&log, "DEBUG");
     drop(dev);
     let base_dir = dir_with_port_plan(1);
     for (setting, expected_error) in [
@@ -331,8 +301,9 @@ fn set_flag_is_validated_and_passed_to_nodes() {
         ("mqtt.nothing=1", "mqtt.nothing"),
     ] {
         let output = run(&["dev", "--dir", path_str(&base_dir), "--set", setting]);
-        assert!([64, 78].contains(&output.code), "{output:?}");
-        assert!(output.stderr.contains(expected_error), "{output:?}");
+        let is_rejected = matches!(output.code, EXIT_USAGE | EXIT_CONFIG);
+        assert!(is_rejected, "{output:?}");
+        assert_contains(&output.stderr, expected_error);
     }
 }
 
@@ -340,8 +311,7 @@ fn set_flag_is_validated_and_passed_to_nodes() {
 fn dev_fails_if_a_node_cannot_start() {
     let base_dir = dir_with_port_plan(2);
     let dir = base_dir.path().display().to_string();
-    let (exit_status, _) = DevProcess::start(&["--cores", "2", "--dir", &dir]).interrupt();
-    assert!(exit_status.success());
+    DevProcess::start(&["--cores", "2", "--dir", &dir]).interrupt();
     // A cluster reuses its ports on restart, so occupy one of them.
     let plan = std::fs::read_to_string(base_dir.path().join("dev.json")).unwrap();
     let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
@@ -350,27 +320,14 @@ fn dev_fails_if_a_node_cannot_start() {
     let output = run(&["dev", "--dir", &dir]);
     let expected_error =
         format!("error: core2@127.0.0.1 cannot reuse its address 127.0.0.1:{port}: ");
-    assert_failed(
-        &output,
-        69,
-        &expected_error,
-        "hint: stop the process that uses it",
-    );
+    assert_contains(output.expect_failure(EXIT_UNAVAILABLE), &expected_error);
+    assert_contains(&output.stderr, "hint: stop the process that uses it");
     drop(occupied_socket);
 
     // Corrupt the identity file, so that the node itself fails to start.
     std::fs::write(base_dir.path().join("core2/identity"), "nobody").unwrap();
     let output = run(&["dev", "--dir", &dir]);
     let expected_error = "error: core2@127.0.0.1 did not start: could not read ";
-    assert_failed(&output, 78, expected_error, "hint: check the disk");
-}
-
-fn assert_failed(output: &CommandOutput, code: i32, expected_error: &str, hint: &str) {
-    assert_eq!(
-        (output.code, output.stdout.as_str()),
-        (code, ""),
-        "{output:?}"
-    );
-    assert!(output.stderr.contains(expected_error), "{output:?}");
-    assert!(output.stderr.contains(hint), "{output:?}");
+    assert_contains(output.expect_failure(EXIT_CONFIG), expected_error);
+    assert_contains(&output.stderr, "hint: check the disk");
 }

@@ -2,13 +2,7 @@
 //! `transport.key` and `transport.ca`) instead of the built-in one. See
 //! docs/guides/certificates.md.
 //!
-//! Every node here is a core (a Raft member). It starts as a single-node cluster, which
-//! `wait_until_member` waits for, and may then join another. A certificate names its node in a URI
-//! of the form `quorate://pki/ROLES/NAME@HOST`.
-//!
-//! `Cluster::add` joins a running node through the first one and waits until the cluster is
-//! healthy. `assert_refused` takes a command's output, then the expected exit code, parts of the
-//! error message and hint. `assert_standalone` checks that a node is still alone in its cluster.
+//! A certificate names its node in a URI of the form `quorate://pki/ROLES/NAME@HOST`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,13 +14,12 @@ use rcgen::{
     KeyUsagePurpose, SanType, date_time_ymd,
 };
 
-use crate::common::{quorate, run, run_to_exit};
 use crate::support::assertions::{
-    EXIT_CONFIG, EXIT_NOT_ALLOWED, assert_refused, assert_standalone,
+    EXIT_CONFIG, EXIT_NOT_ALLOWED, assert_contains, assert_refused, assert_standalone,
 };
 use crate::support::cluster::Cluster;
+use crate::support::command::run;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
 
 /// The URI subject alternative name that core1's certificate must have.
 const CORE1_URI: &str = "quorate://pki/core/core1@127.0.0.1";
@@ -116,17 +109,13 @@ impl TestCa {
 
     /// Configures a node with a valid certificate from this CA, without starting it.
     fn new_node(&self, base_dir: &Path, short_name: &str) -> Node {
-        let mut node = Node::new(base_dir, short_name);
+        let node = Node::new(base_dir, short_name);
         self.issue(short_name, &format!("quorate://pki/core/{}", node.name));
-        node.settings.extend(self.settings(short_name, short_name));
-        node
+        node.with(self.settings(short_name, short_name))
     }
 
     fn start_node(&self, base_dir: &Path, short_name: &str) -> Node {
-        let mut node = self.new_node(base_dir, short_name);
-        node.start();
-        node.wait_until_member();
-        node
+        self.new_node(base_dir, short_name).started()
     }
 }
 
@@ -142,13 +131,10 @@ fn cluster_forms_and_restarts_with_renewed_certificates() {
     for short_name in ["core2", "core3"] {
         cluster.add(ca.start_node(base_dir.path(), short_name));
     }
-    let rotate_output = cluster.cores[0].run_cli(&["cluster", "rotate-ca"]);
-    assert_refused(
-        &rotate_output,
-        EXIT_NOT_ALLOWED,
-        &["external CA"],
-        "replace the transport.cert and transport.ca files",
-    );
+    let rotate_output = cluster.cores[0].cli("cluster rotate-ca");
+    let error = ["external CA"];
+    let hint = "replace the transport.cert and transport.ca files";
+    assert_refused(&rotate_output, EXIT_NOT_ALLOWED, &error, hint);
     // Renew the certificates one node at a time.
     for index in 0..3 {
         let node = &mut cluster.cores[index];
@@ -179,92 +165,51 @@ fn invalid_certificate_files_prevent_start() {
     });
     fs::write(ca.file("text", "pem"), "no certificate\n").unwrap();
     let other_ca = TestCa::new_root(base_dir.path().join("other"));
-    let mut wrong_ca_settings = ca.settings("core1", "core1");
-    wrong_ca_settings[0] = other_ca.settings("core1", "core1").remove(0);
-    // Use the file without a certificate as `transport.ca`.
-    let mut empty_ca_settings = ca.settings("core1", "core1");
-    empty_ca_settings[0] = ca
-        .settings("text", "core1")
-        .remove(1)
-        .replace("cert=", "ca=");
+    let with_ca = |file: PathBuf| {
+        let mut settings = ca.settings("core1", "core1");
+        settings[0] = format!("transport.ca={}", file.display());
+        settings
+    };
+    let check = |settings: Vec<String>, error: &[&str], hint: &str| {
+        let node = Node::new(base_dir.path(), "core1").with(settings);
+        assert_refused(&node.start_expecting_failure(), EXIT_CONFIG, error, hint);
+    };
+
     let missing_key_path = ca.file("absent", "key").display().to_string();
-    let (core1_settings, core2_settings) =
-        (ca.settings("core1", "core1"), ca.settings("core2", "core2"));
-    let untrusted_error = "it is not signed by a trusted CA";
-    let uri_hint = "quorate://pki/ROLES/NAME@HOST";
-    let pem_hint = "provide PEM files";
-    // Each row has the settings, the parts of the expected error, and the expected hint.
-    for (settings, error, hint) in [
-        (
-            ca.settings("core1", "absent"),
-            &["transport.key: cannot read ", &missing_key_path][..],
-            "",
-        ),
-        (
-            core1_settings[..2].to_vec(),
-            &["transport.key"],
-            "or none of them",
-        ),
-        (
-            ca.settings("core1", "core2"),
-            &["transport.cert", "transport.key", "do not match"],
-            pem_hint,
-        ),
-        (
-            core2_settings,
-            &[
-                "is for quorate://pki/core/core2@127.0.0.1",
-                "is core1@127.0.0.1",
-            ],
-            uri_hint,
-        ),
-        (
-            ca.settings("replicant", "replicant"),
-            &[
-                "transport.cert is for",
-                "pki/replicant/core1",
-                "with roles core",
-            ],
-            uri_hint,
-        ),
-        (
-            ca.settings("boss", "boss"),
-            &["boss", "the roles must be"],
-            uri_hint,
-        ),
-        (
-            ca.settings("web", "web"),
-            &["0 names of the form quorate://"],
-            uri_hint,
-        ),
-        (
-            ca.settings("text", "core1"),
-            &["transport.cert (", "no items found"],
-            pem_hint,
-        ),
-        (
-            empty_ca_settings,
-            &["transport.ca (", "no items found"],
-            pem_hint,
-        ),
-        (
-            wrong_ca_settings,
-            &["transport.cert (", untrusted_error],
-            pem_hint,
-        ),
-        (
-            ca.settings("server", "server"),
-            &["a server and a client"],
-            pem_hint,
-        ),
-        (ca.settings("old", "old"), &["it has expired"], pem_hint),
-    ] {
-        let mut node = Node::new(base_dir.path(), "core1");
-        node.settings.extend(settings);
-        println!("{error:?}");
-        let output = node.start_expecting_failure();
-        assert_refused(&output, EXIT_CONFIG, error, hint);
-    }
+    let error = ["transport.key: cannot read ", &missing_key_path];
+    check(ca.settings("core1", "absent"), &error, "");
+    let without_key = ca.settings("core1", "core1")[..2].to_vec();
+    check(without_key, &["transport.key"], "or none of them");
+
+    let hint = "quorate://pki/ROLES/NAME@HOST";
+    let error = [
+        "is for quorate://pki/core/core2@127.0.0.1",
+        "is core1@127.0.0.1",
+    ];
+    check(ca.settings("core2", "core2"), &error, hint);
+    let error = [
+        "transport.cert is for",
+        "pki/replicant/core1",
+        "with roles core",
+    ];
+    check(ca.settings("replicant", "replicant"), &error, hint);
+    let error = ["boss", "the roles must be"];
+    check(ca.settings("boss", "boss"), &error, hint);
+    let error = ["0 names of the form quorate://"];
+    check(ca.settings("web", "web"), &error, hint);
+
+    let hint = "provide PEM files";
+    let error = ["transport.cert", "transport.key", "do not match"];
+    check(ca.settings("core1", "core2"), &error, hint);
+    let error = ["transport.cert (", "no items found"];
+    check(ca.settings("text", "core1"), &error, hint);
+    let error = ["transport.ca (", "no items found"];
+    check(with_ca(ca.file("text", "pem")), &error, hint);
+    let error = ["transport.cert (", "it is not signed by a trusted CA"];
+    check(with_ca(other_ca.file("ca", "pem")), &error, hint);
+    let error = ["a server and a client"];
+    check(ca.settings("server", "server"), &error, hint);
+    check(ca.settings("old", "old"), &["it has expired"], hint);
 }
 
 #[test]
@@ -283,17 +228,12 @@ fn world_readable_key_causes_a_warning() {
         args.extend(["--set", setting]);
     }
     let check_output = run(&args);
-    assert_eq!(check_output.code, 0, "{check_output:?}");
-    assert!(check_output.stderr.contains(&warning), "{check_output:?}");
-    assert!(
-        check_output.stderr.contains("hint: chmod 600 "),
-        "{check_output:?}"
-    );
-    node.start();
-    node.wait_until_member();
-    let log = node.full_log();
-    assert!(log.contains(&warning), "{log}");
-    assert!(log.contains("hint: chmod 600 "), "{log}");
+    check_output.expect_success();
+    node.start_as_member();
+    for text in [check_output.stderr, node.full_log()] {
+        assert_contains(&text, &warning);
+        assert_contains(&text, "hint: chmod 600 ");
+    }
 }
 
 /// A node with no certificate files, or with files from another CA, is refused, and neither it nor
@@ -326,8 +266,7 @@ fn join_requires_mutually_trusted_certificates() {
     // The node trusts the cluster's CA, but the cluster does not trust the node's.
     assert!(node.terminate().success());
     other_ca.trust_also(&ca);
-    node.start();
-    node.wait_until_member();
+    node.start_as_member();
     let output = node.join(&core, &token);
     let error = [
         "does not accept this node's certificate",
@@ -345,10 +284,8 @@ fn join_requires_mutually_trusted_certificates() {
     // Keep only the first setting, `node.roles`.
     node.settings.truncate(1);
     node.settings.extend(ca.settings("core2", "core2"));
-    node.start();
-    node.wait_until_member();
-    let output = node.join(&core, &token);
-    assert_eq!(output.code, 0, "{output:?}");
+    node.start_as_member();
+    node.join(&core, &token).expect_success();
     let mut cluster = Cluster::new(vec![target, node]);
     cluster.wait_healthy();
 }
@@ -360,24 +297,13 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
     let root_ca = TestCa::new_root(base_dir.path().join("root"));
     let intermediate_ca = root_ca.new_intermediate(base_dir.path().join("intermediate"));
     // core1 trusts only the root, so its certificate file must include the intermediate's.
-    let mut target = intermediate_ca.new_node(base_dir.path(), "core1");
+    let target = intermediate_ca.new_node(base_dir.path(), "core1");
     let intermediate_pem = fs::read_to_string(intermediate_ca.file("ca", "pem")).unwrap();
     let leaf_pem = fs::read_to_string(intermediate_ca.file("core1", "pem")).unwrap();
-    fs::write(
-        intermediate_ca.file("core1", "pem"),
-        leaf_pem + &intermediate_pem,
-    )
-    .unwrap();
-    target
-        .settings
-        .retain(|setting| !setting.starts_with("transport.ca="));
-    let root_pem_path = root_ca.file("ca", "pem");
-    target
-        .settings
-        .push(format!("transport.ca={}", root_pem_path.display()));
-    target.start();
-    target.wait_until_member();
-    let mut cluster = Cluster::new(vec![target]);
+    let chain = leaf_pem + &intermediate_pem;
+    fs::write(intermediate_ca.file("core1", "pem"), chain).unwrap();
+    let trust_root = format!("transport.ca={}", root_ca.file("ca", "pem").display());
+    let mut cluster = Cluster::new(vec![target.with([trust_root]).started()]);
     cluster.add(intermediate_ca.start_node(base_dir.path(), "core2"));
 }
 
@@ -386,10 +312,7 @@ fn root_or_intermediate_ca_can_be_the_trust_anchor() {
 #[test]
 fn node_joins_during_ca_replacement() {
     let base_dir = tempfile::tempdir().unwrap();
-    let (old_ca, new_ca) = (
-        TestCa::new_root(base_dir.path().join("old")),
-        TestCa::new_root(base_dir.path().join("new")),
-    );
+    let [old_ca, new_ca] = ["old", "new"].map(|name| TestCa::new_root(base_dir.path().join(name)));
     let old_ca_pem = fs::read(old_ca.file("ca", "pem")).unwrap();
     old_ca.trust_also(&new_ca);
     let mut cluster = Cluster::new(vec![old_ca.start_node(base_dir.path(), "core1")]);
@@ -414,18 +337,11 @@ fn joiner_reports_that_the_leader_does_not_trust_it() {
     let node = other_ca.start_node(base_dir.path(), "core3");
     let target = &cluster.cores[1];
     let (core, token) = (target.core_address(), target.create_core_token());
-    let mut join = quorate(&["node", "join", "--core", &core, "--token", &token]);
-    join.arg("--dir").arg(&node.dir);
-    let join_thread = std::thread::spawn(move || run_to_exit(join, ""));
-    wait_until("the node reports why the join is blocked", || {
-        let detail = node.status()?.this_node.detail.unwrap_or_default();
-        let has_reason = detail.contains("core1@127.0.0.1: ") && detail.contains("does not trust");
-        has_reason.then_some(()).ok_or(detail)
-    });
+    let join_thread = node.spawn_cli(&format!("node join --core {core} --token {token}"));
+    node.wait_for_detail(&["core1@127.0.0.1: ", "does not trust"]);
     assert!(!join_thread.is_finished());
     // Leaving cancels the blocked join, so the `node join` command exits.
-    let leave_output = node.run_cli(&["node", "leave"]);
-    assert_eq!(leave_output.code, 0, "{leave_output:?}");
+    node.cli("node leave").expect_success();
     join_thread.join().unwrap();
 }
 
@@ -439,10 +355,8 @@ fn clusters_sharing_a_ca_stay_separate() {
     let mut outsider = ca.start_node(base_dir.path(), "other1");
     // The certificate alone does not admit the outsider: it offers a token from its own cluster.
     // `--wipe` lets a join discard the data that the node stored as a single-node cluster.
-    let (core, token) = (
-        cluster.cores[0].core_address(),
-        outsider.create_core_token(),
-    );
+    let core = cluster.cores[0].core_address();
+    let token = outsider.create_core_token();
     let output = outsider.run_cli(&["node", "join", "--core", &core, "--token", &token, "--wipe"]);
     let hint = "quorate token create --role core";
     assert_refused(&output, EXIT_NOT_ALLOWED, &["no such token"], hint);
@@ -453,14 +367,10 @@ fn clusters_sharing_a_ca_stay_separate() {
     let stopped_member = &mut cluster.cores[1];
     assert!(stopped_member.terminate().success());
     outsider.transport_port = stopped_member.transport_port;
-    outsider.start();
-    outsider.wait_until_member();
+    outsider.start_as_member();
     let target = &cluster.cores[0];
     let mismatch_message = "; clusters cannot be merged";
-    wait_until("the node logs the cluster ID mismatch", || {
-        let log = target.log_tail();
-        log.contains(mismatch_message).then_some(()).ok_or(log)
-    });
+    target.wait_for_log(mismatch_message);
     assert!(outsider.terminate().success());
     // Both sides log the mismatch, but repeated connection attempts must not flood their logs.
     for node in [target, &outsider] {

@@ -1,8 +1,5 @@
 //! Process-level tests of the `quorate` binary, linked as one test executable.
 //!
-//! A *core* is a node that is a Raft member. A *replicant* is a node that copies the cluster state
-//! from a core and serves MQTT clients.
-//!
 //! Command line:
 //!
 //! - `usage`: usage errors, help and shell completions.
@@ -39,10 +36,7 @@
 //! - `monitoring`: the status, readiness and metrics that a node reports.
 //! - `data_dir`: file permissions in the data directory, and an unwritable log.
 //!
-//! Shared code:
-//!
-//! - `support`: starts and controls real node processes and clusters.
-//! - `common`: a scripted admin API server.
+//! `support` holds the fixtures.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stdout)]
 
@@ -55,7 +49,6 @@ mod client_commands;
 mod clients;
 mod cluster;
 mod cluster_commands;
-mod common;
 mod config;
 mod cookie;
 mod corruption;

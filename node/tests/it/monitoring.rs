@@ -3,13 +3,14 @@
 
 use std::net::SocketAddr;
 
+use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, tcp_connect};
 use crate::support::cluster::Cluster;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{wait_for_value, wait_until};
 
 fn connect_client(address: SocketAddr, client_id: &str) -> Client {
     let mut client = Client::open(address, Version::V3_1_1);
@@ -31,13 +32,12 @@ fn status_reports_client_count_per_node() {
     cluster.add(broker);
     let wait_for_count = |clients: u64| {
         for node in &cluster.cores {
-            wait_until("the status shows the expected client count", || {
-                let status = node.status()?;
-                let counts = status.nodes.iter();
-                let mut counts: Vec<_> = counts.map(|node| node.clients).collect();
-                counts.sort_unstable();
-                let is_expected = counts == [None, Some(clients)];
-                is_expected.then_some(()).ok_or(format!("{status:?}"))
+            wait_for_value("the list of counts", Ok(vec![None, Some(clients)]), || {
+                node.status().map(|status| {
+                    let mut counts: Vec<_> = status.nodes.iter().map(|node| node.clients).collect();
+                    counts.sort_unstable();
+                    counts
+                })
             });
         }
     };
@@ -64,35 +64,16 @@ fn node_is_not_ready_while_shutting_down() {
     let mut node = Node::start_serving(base_dir.path(), "single", Vec::new());
     let address = node.mqtt_address();
     let mut stalled_subscriber = connect_client(address, "stalled-subscriber");
-    // SUBSCRIBE to topic `t` with QoS 0.
-    stalled_subscriber.send_bytes(b"\x82\x06\x00\x01\x00\x01t\x00");
-    let mut suback = [0; 5];
-    stalled_subscriber.read_exact(&mut suback);
+    stalled_subscriber.subscribe_to("t", QoS::AtMostOnce);
     let mut publisher = connect_client(address, "publisher");
     // QoS 0 PUBLISH packets on topic `t`. They total 16 MiB, which is more than the socket buffers
     // hold, so the node is left with pending output for the subscriber.
     let publish = [&b"\x30\x83\x80\x10\x00\x01t"[..], &[0; 256 * 1024]].concat();
     (0..64).for_each(|_| publisher.send_bytes(&publish));
-    let readiness = |node: &Node| {
-        node.http_get("/readyz?verbose")
-            .ok_or("no response".to_owned())
-    };
-    wait_until("the node is ready", || {
-        let response = readiness(&node)?;
-        response
-            .ends_with("\nready\n")
-            .then_some(())
-            .ok_or(response)
-    });
+    node.wait_for_http("/readyz?verbose", &["\nready\n"]);
     node.send_sigterm();
     // `[-]` marks a failed readiness check; `serving` fails once the broker is shutting down.
-    wait_until("the node reports that it is shutting down", || {
-        let response = readiness(&node)?;
-        response
-            .contains("[-] serving")
-            .then_some(())
-            .ok_or(response)
-    });
+    node.wait_for_http("/readyz?verbose", &["[-] serving"]);
     // Closing the connection lets the shutdown finish.
     drop(stalled_subscriber);
     node.wait_for_exit();
@@ -121,7 +102,6 @@ fn metrics_reflect_client_activity() {
         "quorate_messages_published_total 1",
         "quorate_messages_delivered_total 1",
         "quorate_messages_dropped_total{reason=\"queue_full\"} 0",
-        // A route records that a node has subscribers for a topic filter.
         "quorate_cluster_routes 1",
         "quorate_retained_messages 1",
         "quorate_raft_is_leader 1",

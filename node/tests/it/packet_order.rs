@@ -1,8 +1,5 @@
 //! Checks, on real node processes, that a client's packets take effect in the order in which it
 //! sent them.
-//!
-//! `Cluster::start` takes the number of cores (Raft members), then of replicants (the nodes
-//! that serve MQTT clients). `address(n)` is the MQTT address of replicant `n`.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
@@ -10,6 +7,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message, to_packet_id};
 use crate::support::cluster::Cluster;
+use crate::support::mqtt::subscribed;
 use crate::support::node::Node;
 use crate::support::wait::wait_until;
 
@@ -22,7 +20,6 @@ fn request_and_reply(requester: &mut Client, responder: &mut Client) {
     for round in 0..ROUNDS {
         let reply_topic = format!("reply/{round}");
         let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-        // The 1 is the packet ID.
         requester.send_subscribe(1, &[(reply_topic.as_str(), options)]);
         requester.publish(&message("request", QoS::AtMostOnce, b"question"));
         responder.expect_message("request", b"question");
@@ -37,10 +34,8 @@ fn pipelined_request_gets_reply_from_another_node() {
     let base_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(base_dir.path(), 1, 2);
     let mut requester = connect_v5(cluster.address(0), "requester");
-    request_and_reply(
-        &mut requester,
-        &mut connect_v5(cluster.address(1), "responder"),
-    );
+    let mut responder = connect_v5(cluster.address(1), "responder");
+    request_and_reply(&mut requester, &mut responder);
 }
 
 #[test]
@@ -64,8 +59,7 @@ fn pipelined_request_gets_reply_with_persistent_session_on_one_node() {
 fn pubacks_follow_publish_order() {
     let base_dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(base_dir.path(), 1, 2);
-    let mut subscriber = connect_v5(cluster.address(1), "subscriber");
-    subscriber.subscribe_to("remote", QoS::AtLeastOnce);
+    let _subscriber = subscribed(cluster.address(1), "subscriber", "remote");
     let mut publisher = connect_v5(cluster.address(0), "publisher");
     // The topics differ in how soon a publish could be acknowledged: `retained` after a Raft
     // commit, `remote` after a round trip to the other node, and `unmatched` at once.

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use quinn::TransportConfig;
-use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet, Publish};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use rustls_pki_types::CertificateDer;
 
 use crate::support::ca::TestCa;
-use crate::support::client::{Client, message, to_packet_id};
+use crate::support::client::Client;
+use crate::support::mqtt::qos1_packet;
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
 use crate::support::quic::QuicClient;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 fn open(address: SocketAddr, ca: &TestCa) -> Result<QuicClient, String> {
     let tls = ca.client_config_with(&[&rustls::version::TLS13], None, &["mqtt"]);
@@ -44,8 +44,7 @@ fn start_node(base_dir: &Path, ca: &TestCa) -> (Node, SocketAddr) {
         format!("listeners.quic.some.bind={address}"),
     ];
     node.settings.extend(ca.listener_settings("quic.some"));
-    node.start();
-    node.wait_until_member();
+    node.start_as_member();
     (node, address)
 }
 
@@ -63,10 +62,7 @@ fn serves_clients_and_closes_streams_on_shutdown() {
     let (quic, mut control) = connect(address, &ca);
     control.expect_nothing_pending();
     let mut data = quic.client_on_new_stream(Version::V3_1_1);
-    data.send(&Packet::Publish(Publish {
-        packet_id: Some(to_packet_id(7)),
-        ..message("a", QoS::AtLeastOnce, b"x")
-    }));
+    data.send(&qos1_packet(7, "a", b"x"));
     let mut puback = [0; 4];
     data.read_exact(&mut puback);
     assert_eq!(puback, [0x40, 2, 0, 7]);
@@ -88,10 +84,8 @@ fn reloads_certificate_without_dropping_clients() {
     let new_certificate = ca.issue_server_certificate();
     // Send no CONNECT here: it would take over the existing client's session.
     wait_until("the listener presents the new certificate", || {
-        match server_certificate(&open(address, &ca)?) == new_certificate {
-            true => Ok(()),
-            false => Err("it still presents the old certificate".to_owned()),
-        }
+        let is_new = server_certificate(&open(address, &ca)?) == new_certificate;
+        ensure(is_new, "it still presents the old certificate")
     });
     control.expect_nothing_pending();
 }

@@ -1,24 +1,16 @@
 //! Attacks the leader's cluster (UDP) port from unauthenticated clients. During each attack the
-//! cluster must keep committing writes and admitting new cores (Raft members), and the leader's
-//! memory and log output must stay bounded.
-//!
-//! The port speaks QUIC. `PEER_ALPN` selects the protocol between members, and `ADMISSION_ALPN` the
-//! one for nodes that ask to join. `exclusive_cpu` keeps other CPU-heavy tests waiting;
-//! `exclusive_cpu_if_full` does so only in a full-size run (`TEST_FULL=1`).
-//!
-//! An attack is a `JoinSet` of tasks, and dropping the set stops it. `flood_streams` repeatedly
-//! connects, opens a stream and writes the given bytes, followed by zeros until the write fails.
+//! cluster must keep committing writes and admitting new cores, and the leader's memory and log
+//! output must stay bounded.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use quorate_admin::api::{CreateTokenRequest, TokenRole};
+use quorate_admin::api::TokenRole;
 use quorate_model::ids::ClusterId;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::support::block_on_timeout;
 use crate::support::cluster::Cluster;
 use crate::support::load::{exclusive_cpu, exclusive_cpu_if_full};
 use crate::support::node::Node;
@@ -26,7 +18,7 @@ use crate::support::raw_quic::{
     ADMISSION_ALPN, PEER_ALPN, RawQuicClient, flood_streams, open_idle_connections,
     send_random_datagrams, start_half_open_handshakes,
 };
-use crate::support::wait::{WAIT_TIMEOUT, holds_for, wait_until};
+use crate::support::wait::{holds_for, wait_for_text};
 
 /// Minimum time for which an attack runs.
 const MIN_ATTACK_DURATION: Duration = Duration::from_secs(2);
@@ -72,29 +64,25 @@ impl AttackFixture {
         (Ipv4Addr::LOCALHOST, self.cluster.cores[0].transport_port).into()
     }
 
+    fn launch(&self, attack: impl Future<Output = JoinSet<()>>) -> JoinSet<()> {
+        self.runtime.block_on(attack)
+    }
+
     /// Checks that the cluster works during and after the attack, which lasts until the attacked
     /// node has logged every `expected` message.
     #[track_caller]
     fn assert_withstands(mut self, attack: JoinSet<()>, expected: &[&str]) {
         let started_at = Instant::now();
         self.assert_writes_and_admits("core4");
-        wait_until("the attack is logged", || {
+        wait_for_text(expected, || {
             self.assert_memory_bounded();
-            let lines = self.warnings();
-            let is_logged = |text: &&str| lines.iter().any(|line| line.contains(*text));
-            expected
-                .iter()
-                .all(is_logged)
-                .then_some(())
-                .ok_or(format!("expected {expected:?} in {lines:#?}"))
+            Ok(self.warnings().join("\n"))
         });
-        holds_for(
-            MIN_ATTACK_DURATION.saturating_sub(started_at.elapsed()),
-            || {
-                self.assert_all_nodes_write();
-                self.assert_memory_bounded();
-            },
-        );
+        let remaining = MIN_ATTACK_DURATION.saturating_sub(started_at.elapsed());
+        holds_for(remaining, || {
+            self.assert_all_nodes_write();
+            self.assert_memory_bounded();
+        });
         assert!(!attack.is_empty(), "the attack stopped early");
         drop(attack);
         self.assert_writes_and_admits("core5");
@@ -134,14 +122,7 @@ impl AttackFixture {
     #[track_caller]
     fn assert_all_nodes_write(&self) {
         for node in &self.cluster.cores {
-            let request = CreateTokenRequest {
-                role: TokenRole::Replicant,
-                ttl_s: 600,
-            };
-            let client = node.admin_client();
-            let result = block_on_timeout(WAIT_TIMEOUT, client.create_token(request));
-            let result = result.unwrap_or_else(|_| panic!("write on {} timed out", node.name));
-            result.unwrap();
+            node.create_token(TokenRole::Replicant, 600);
         }
     }
 
@@ -161,10 +142,7 @@ impl AttackFixture {
 fn withstands_random_datagrams() {
     let _cpu = exclusive_cpu();
     let fixture = AttackFixture::start();
-    let attack = fixture
-        .runtime
-        .block_on(send_random_datagrams(fixture.target()));
-    // No log message is expected.
+    let attack = fixture.launch(send_random_datagrams(fixture.target()));
     fixture.assert_withstands(attack, &[]);
 }
 
@@ -173,9 +151,7 @@ fn withstands_half_open_handshakes() {
     let _cpu = exclusive_cpu();
     let fixture = AttackFixture::start();
     // Start 300 QUIC handshakes per second, none of which completes.
-    let attack = fixture
-        .runtime
-        .block_on(start_half_open_handshakes(fixture.target(), 300));
+    let attack = fixture.launch(start_half_open_handshakes(fixture.target(), 300));
     fixture.assert_withstands(attack, &["the handshake timed out"]);
 }
 
@@ -183,10 +159,7 @@ fn withstands_half_open_handshakes() {
 fn withstands_idle_connections() {
     let _cpu = exclusive_cpu_if_full();
     let fixture = AttackFixture::start();
-    // Hold 100 connections open without using them.
-    let attack = fixture
-        .runtime
-        .block_on(open_idle_connections(fixture.target(), 100));
+    let attack = fixture.launch(open_idle_connections(fixture.target(), 100));
     fixture.assert_withstands(attack, &[]);
 }
 
@@ -196,7 +169,7 @@ fn withstands_four_gigabyte_frame() {
     let fixture = AttackFixture::start();
     // A valid 8-byte stream preface, then a frame header that declares a length of `u32::MAX`.
     let frame = b"QRST\x01\x01\0\0\xff\xff\xff\xff\x01\0\0\0\0\0\0\0\0\0\0\0";
-    let attack = fixture.runtime.block_on(async {
+    let attack = fixture.launch(async {
         let client = RawQuicClient::anonymous(&[ADMISSION_ALPN]);
         flood_streams(client, fixture.target(), frame.to_vec())
     });
@@ -209,7 +182,7 @@ fn withstands_certificate_from_foreign_ca() {
     let fixture = AttackFixture::start();
     let status = fixture.cluster.cores[0].status().unwrap();
     let cluster_id = u128::from_str_radix(&status.cluster_id.unwrap(), 16).unwrap();
-    let attack = fixture.runtime.block_on(async {
+    let attack = fixture.launch(async {
         // The client's certificate names this cluster, but an unrelated CA has signed it.
         let client = RawQuicClient::with_foreign_ca(ClusterId::new(cluster_id));
         flood_streams(client, fixture.target(), Vec::new())
@@ -223,7 +196,7 @@ fn withstands_wrong_protocols() {
     let _cpu = exclusive_cpu_if_full();
     let fixture = AttackFixture::start();
     let garbage = b"GET / HTTP/1.1\r\n\r\n";
-    let mut attack = fixture.runtime.block_on(async {
+    let mut attack = fixture.launch(async {
         let mut attack = JoinSet::new();
         // Offer no ALPN protocol, an unknown one, and each of the two real ones.
         for protocols in [

@@ -1,32 +1,17 @@
-//! Tests the CLI without a running node: usage errors (exit code 64), help, shell completions and
-//! connection errors (exit code 69).
+//! Tests the CLI without a running node: usage errors, help, shell completions and connection
+//! errors.
 
-use crate::common::{CommandOutput, nonexistent_path, quorate, run, run_to_exit};
+use crate::support::assertions::{EXIT_UNAVAILABLE, EXIT_USAGE, assert_contains, assert_refused};
+use crate::support::command::{CommandOutput, quorate, run, run_to_exit, words};
 
 /// Asserts the exit code, an empty stdout, and that stderr is one `error:` line followed by one
 /// `hint:` line (or none, if `hint` is empty).
 fn assert_error(output: &CommandOutput, code: i32, error: &str, hint: &str) {
-    let lines: Vec<_> = output.stderr.lines().collect();
-    assert_eq!(
-        (output.code, output.stdout.as_str()),
-        (code, ""),
-        "{output:?}"
-    );
-    assert!(
-        lines[0].starts_with("error: ") && lines[0].contains(error),
-        "{output:?}"
-    );
-    assert_eq!(
-        lines.len(),
-        if hint.is_empty() { 1 } else { 2 },
-        "{output:?}"
-    );
-    if !hint.is_empty() {
-        assert!(
-            lines[1].starts_with("hint: ") && lines[1].contains(hint),
-            "{output:?}"
-        );
-    }
+    assert_refused(output, code, &[error], hint);
+    let lines: Vec<_> = output.expect_failure(code).lines().collect();
+    assert!(lines[0].starts_with("error: "), "{output:?}");
+    let expected_count = if hint.is_empty() { 1 } else { 2 };
+    assert_eq!(lines.len(), expected_count, "{output:?}");
 }
 
 #[test]
@@ -52,6 +37,7 @@ fn usage_errors_exit_64_with_a_hint() {
             "the token is empty",
             "quorate token create",
         ),
+        ("completions bahs", "'bahs'", "`bash`"),
         ("token create", "--role", "quorate token create --help"),
         ("token create --role coer", "core, replicant", "`core`"),
         ("token create --role core --ttl 1", "30m, 24h or 7d", ""),
@@ -74,25 +60,17 @@ fn usage_errors_exit_64_with_a_hint() {
             "",
         ),
     ] {
-        let arguments: Vec<_> = command_line.split(' ').collect();
-        assert_error(&run(&arguments), 64, error, hint);
+        assert_error(&run(&words(command_line)), EXIT_USAGE, error, hint);
     }
 }
 
 #[test]
 fn help_succeeds_only_when_requested() {
     for arguments in [&["--help"][..], &["node", "join", "--help"], &["--version"]] {
-        let output = run(arguments);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
+        run(arguments).expect_quiet_success();
     }
     for arguments in [&[][..], &["node"], &["cluster"]] {
-        let output = run(arguments);
-        assert_eq!(
-            (output.code, output.stdout.as_str()),
-            (64, ""),
-            "{output:?}"
-        );
-        assert!(output.stderr.contains("Usage: quorate"), "{output:?}");
+        assert_contains(run(arguments).expect_failure(EXIT_USAGE), "Usage: quorate");
     }
 }
 
@@ -101,15 +79,18 @@ fn help_hides_token_from_environment() {
     let mut command = quorate(&["node", "join", "--help"]);
     command.env("QUORATE_TOKEN", "s3cret");
     let output = run_to_exit(command, "");
-    assert!(output.stdout.contains("QUORATE_TOKEN"), "{output:?}");
+    assert_contains(&output.stdout, "QUORATE_TOKEN");
     assert!(!output.stdout.contains("s3cret"), "{output:?}");
 }
 
 #[test]
 fn commands_fail_when_no_node_is_running() {
     let temp_dir = tempfile::tempdir().unwrap();
-    // A data directory, named `absent`, that does not exist.
-    let dir = nonexistent_path(temp_dir.path());
+    let dir = temp_dir.path().join("absent");
+    let assert_not_running = |command| {
+        let (output, hint) = (run_to_exit(command, ""), "quorate node start");
+        assert_error(&output, EXIT_UNAVAILABLE, "absent/admin.sock", hint);
+    };
     for command_line in [
         "cluster status",
         "cluster status --watch",
@@ -123,33 +104,22 @@ fn commands_fail_when_no_node_is_running() {
         "token create --role core",
         "token revoke t1",
     ] {
-        let mut command = quorate(&command_line.split(' ').collect::<Vec<_>>());
-        command.args(["--dir", &dir]);
-        assert_error(
-            &run_to_exit(command, ""),
-            69,
-            "absent/admin.sock",
-            "quorate node start",
-        );
+        let mut command = quorate(&words(command_line));
+        command.arg("--dir").arg(&dir);
+        assert_not_running(command);
     }
     let mut command = quorate(&["cluster", "status"]);
     command.env("QUORATE_NODE__DATA_DIR", &dir);
-    assert_error(
-        &run_to_exit(command, ""),
-        69,
-        "absent/admin.sock",
-        "quorate node start",
-    );
-    let unreachable_output = run(&["--admin", "http://127.0.0.1:1", "cluster", "status"]);
-    assert_error(&unreachable_output, 69, "http://127.0.0.1:1", "admin.bind");
+    assert_not_running(command);
+    let url = "http://127.0.0.1:1";
+    let output = run(&["--admin", url, "cluster", "status"]);
+    assert_error(&output, EXIT_UNAVAILABLE, url, "admin.bind");
 }
 
 #[test]
 fn completions_are_generated_for_known_shells() {
     for shell in ["bash", "zsh", "fish"] {
         let output = run(&["completions", shell]);
-        assert_eq!((output.code, output.stderr.as_str()), (0, ""), "{output:?}");
-        assert!(output.stdout.contains("force-leave"), "{shell}");
+        assert_contains(output.expect_quiet_success(), "force-leave");
     }
-    assert_error(&run(&["completions", "bahs"]), 64, "'bahs'", "`bash`");
 }

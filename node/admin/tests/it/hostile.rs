@@ -2,7 +2,6 @@
 //! requests from browsers.
 
 use quorate_admin::api::{Code, Problem};
-use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
 use crate::common::{TestServer, http};
@@ -14,11 +13,7 @@ fn parse_problem(response: &http::RawResponse) -> Problem {
 #[tokio::test]
 async fn garbage_only_closes_its_connection() {
     let mut server = TestServer::start().await;
-    let mut noise = vec![0_u8; 4096];
-    noise
-        .iter_mut()
-        .enumerate()
-        .for_each(|(index, byte)| *byte = (index * 7) as u8);
+    let noise: Vec<u8> = (0..4096_usize).map(|index| (index * 7) as u8).collect();
     let long_head = format!("GET /{} HTTP/1.1\r\n", "x".repeat(100_000));
     for bytes in [
         &noise[..],
@@ -55,12 +50,7 @@ async fn oversized_body_is_rejected() {
 #[tokio::test]
 async fn incomplete_headers_time_out() {
     let mut server = TestServer::start().await;
-    let mut stream = TcpStream::connect(server.address).await.unwrap();
-    stream
-        .write_all(b"GET /livez HTTP/1.1\r\nHo")
-        .await
-        .unwrap();
-    let response = http::read_to_end(&mut stream).await;
+    let response = http::send_raw(&server, b"GET /livez HTTP/1.1\r\nHo").await;
     assert!(!response.contains("200 OK"), "{response}");
     server.stop().await;
 }
@@ -138,11 +128,8 @@ async fn retry_after_is_set_only_for_try_again() {
         *server.node.problem.lock().unwrap() = Some(Problem::new(code, "busy"));
         let response = http::get(&server, "/api/v1/clients").await;
         assert_eq!(response.status, 503);
-        assert_eq!(
-            response.head.contains("retry-after: 1"),
-            has_retry_after,
-            "{response:?}"
-        );
+        let is_set = response.head.contains("retry-after: 1");
+        assert_eq!(is_set, has_retry_after, "{response:?}");
     }
     server.stop().await;
 }

@@ -64,13 +64,11 @@ async fn live_socket_or_regular_file_is_not_replaced() {
 async fn unusable_path_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     // Longer than a Unix socket address can hold.
-    let error = AdminSocket::bind(&dir.path().join("x".repeat(108)))
-        .await
-        .unwrap_err();
+    let path = dir.path().join("x".repeat(108));
+    let error = AdminSocket::bind(&path).await.unwrap_err();
     assert!(matches!(error, BindError::PathTooLong(_)), "{error}");
-    let error = AdminSocket::bind(&dir.path().join("none/admin.sock"))
-        .await
-        .unwrap_err();
+    let path = dir.path().join("none/admin.sock");
+    let error = AdminSocket::bind(&path).await.unwrap_err();
     assert!(error.to_string().contains("none/admin.sock"), "{error}");
 }
 

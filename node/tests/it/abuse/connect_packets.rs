@@ -1,19 +1,12 @@
 //! Tests of abusive CONNECT packets: oversized, malformed or incomplete properties, and unusual
 //! client IDs.
-//!
-//! `TargetNode` is the broker process under attack. `assert_serves` checks that it still serves
-//! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
-//! `quick_or_full` picks its second value only with `TEST_FULL=1`.
-//!
-//! `TargetNode::start` takes extra configuration settings. `close_reason` waits for the connection
-//! to close, and returns the reason code of the last CONNACK or DISCONNECT, if there was one.
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
-use crate::support::client::{Client, message};
+use crate::support::client::message;
 use crate::support::load::quick_or_full;
 
 const VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
@@ -44,34 +37,30 @@ fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
 /// Encodes as many minimal user properties as fit in `max_bytes`. Small properties maximise the
 /// parsing work.
 fn user_properties(max_bytes: usize) -> Vec<u8> {
-    let property = [
-        &[USER_PROPERTY][..],
-        &length_prefixed(b"k"),
-        &length_prefixed(b"v"),
-    ]
-    .concat();
+    let property = [USER_PROPERTY, 0, 1, b'k', 0, 1, b'v'];
     property.repeat(max_bytes / property.len())
 }
 
-/// Builds an MQTT 5.0 CONNECT. `property_length` is written as given and need not match
-/// `properties`.
-fn connect_packet(property_length: &[u8], properties: &[u8]) -> Vec<u8> {
-    // After the protocol name: protocol level 5, Clean Start, and a keep-alive of 60 s.
-    let header = [
-        &length_prefixed(b"MQTT")[..],
-        &[5, 2, 0, 60],
-        property_length,
-    ]
-    .concat();
-    // The payload is an arbitrary client ID, and 0x10 is the first byte of a CONNECT.
-    let body = [&header[..], properties, &length_prefixed(b"endless")].concat();
+/// Builds a CONNECT. `properties` must include their length, which need not be valid.
+fn connect_packet(protocol_level: u8, properties: &[u8], client_id: &[u8]) -> Vec<u8> {
+    let protocol_name = if protocol_level == 3 {
+        "MQIsdp"
+    } else {
+        "MQTT"
+    };
+    let mut body = length_prefixed(protocol_name.as_bytes());
+    // Clean Start, and a keep-alive of 60 s.
+    body.extend([protocol_level, 2, 0, 60]);
+    body.extend(properties);
+    body.extend(length_prefixed(client_id));
     [&[0x10][..], &variable_integer(body.len()), &body].concat()
 }
 
 /// Builds a valid CONNECT with up to `max_bytes` of user properties.
 fn connect_with_properties(max_bytes: usize) -> Vec<u8> {
     let properties = user_properties(max_bytes);
-    connect_packet(&variable_integer(properties.len()), &properties)
+    let properties = [variable_integer(properties.len()), properties].concat();
+    connect_packet(5, &properties, b"endless")
 }
 
 #[test]
@@ -83,18 +72,17 @@ fn connect_is_accepted_only_up_to_size_limit() {
             largest_allowed.len() > MAX_CONNECT_BYTES - 200
                 && largest_allowed.len() <= MAX_CONNECT_BYTES
         );
-        let mut client = Client::open(target.mqtt_address, Version::V5);
+        let mut client = target.open(Version::V5);
         client.send_bytes(&largest_allowed);
         client.expect_accepted();
         for oversized_bytes in [MAX_CONNECT_BYTES + 100, 1024 * 1024, 16 * 1024 * 1024] {
-            let mut client = Client::open(target.mqtt_address, Version::V5);
+            let mut client = target.open(Version::V5);
             // The write may fail, because the node can close the connection before it completes.
             let _ = client.try_send_bytes(&connect_with_properties(oversized_bytes));
             assert_eq!(client.close_reason(), None);
         }
     }
-    target.assert_serves();
-    target.assert_growth_below("CONNECT around the size limit", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -109,15 +97,14 @@ fn malformed_property_length_closes_connection() {
     ];
     for property_length in malformed_lengths {
         for _ in 0..quick_or_full(25, 250) {
-            let mut client = Client::open(target.mqtt_address, Version::V5);
-            client.send_bytes(&connect_packet(property_length, &[]));
+            let mut client = target.open(Version::V5);
+            client.send_bytes(&connect_packet(5, property_length, b"endless"));
             // The CONNECT cannot be decoded, so the node closes the connection without a reason
             // code.
             assert_eq!(client.close_reason(), None);
         }
     }
-    target.assert_serves();
-    target.assert_growth_below("malformed property lengths", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }
 
 /// The broker buffers at most 64 MB of incomplete CONNECTs in total. Above that, it closes the
@@ -128,15 +115,11 @@ fn incomplete_connects_stay_within_partial_packet_limit() {
     let mut target = TargetNode::start_cpu_heavy(&[]);
     let packet = connect_with_properties(MAX_CONNECT_BYTES - 100);
     let partial = &packet[..200 * 1024];
-    let streams = target.open_connections(1_000).into_iter();
-    let mut clients: Vec<Client> = streams
-        .map(|stream| Client::from_socket(stream, Version::V5))
-        .collect();
+    let mut clients = target.open_many(1_000);
     for client in &mut clients {
         let _ = client.try_send_bytes(partial);
     }
-    target.assert_serves();
-    target.assert_growth_below("partial CONNECT of 200 KB", BASE_GROWTH_MB + 2 * 64);
+    target.assert_withstood(BASE_GROWTH_MB + 2 * 64);
     drop(clients);
     target.wait_connections_closed();
     target.assert_serves();
@@ -151,14 +134,11 @@ fn check_client_id(
     client_id: &str,
     expected_refusal: Option<u8>,
 ) {
-    let mut client = Client::open(target.mqtt_address, version);
+    let context = format!("{version} {client_id:.20}");
+    let mut client = target.open(version);
     client.send(&Packet::Connect(Connect::new(version, client_id)));
-    if let Some(code) = expected_refusal {
-        assert_eq!(
-            client.close_reason(),
-            Some(code),
-            "{version} {client_id:.20}"
-        );
+    if expected_refusal.is_some() {
+        assert_eq!(client.close_reason(), expected_refusal, "{context}");
         return;
     }
     client.expect_accepted();
@@ -167,19 +147,13 @@ fn check_client_id(
     let mut packet_types = [client.receive().first_byte, client.receive().first_byte];
     packet_types.sort_unstable();
     // PUBLISH and PUBACK, in either order.
-    assert_eq!(packet_types, [0x32, 0x40], "{version} {client_id:.20}");
+    assert_eq!(packet_types, [0x32, 0x40], "{context}");
     // A second connection with the same ID takes over exactly this client.
-    let mut successor = Client::connected(target.mqtt_address, version, client_id);
+    let mut successor = target.connect(version, client_id);
     // 0x8e is Session Taken Over.
     let takeover_code = version.is_v5().then_some(0x8e);
-    assert_eq!(
-        client.close_reason(),
-        takeover_code,
-        "{version} {client_id:.20}"
-    );
-    successor.send(&Packet::PingReq);
-    // 0xd0 is PINGRESP.
-    assert_eq!(successor.receive().first_byte, 0xd0);
+    assert_eq!(client.close_reason(), takeover_code, "{context}");
+    successor.expect_nothing_pending();
 }
 
 #[test]
@@ -188,25 +162,9 @@ fn client_ids_with_special_characters_are_opaque() {
     let longest = "x".repeat(65_535);
     let multi_byte = "é€😀".repeat(100);
     for version in VERSIONS {
-        let mut bystander = Client::connected(target.mqtt_address, version, "bystander");
-        for client_id in [
-            "#",
-            "+",
-            "$SYS",
-            "$SYS/#",
-            "a/b",
-            "/",
-            "$share/g",
-            "é",
-            "€",
-            "😀",
-            "%s%n",
-            "../..",
-            "\u{feff}",
-            "\u{202e}id",
-            " ",
-            &multi_byte,
-        ] {
+        let mut bystander = target.connect(version, "bystander");
+        let special = "# + $SYS $SYS/# a/b / $share/g é € 😀 %s%n ../.. \u{feff} \u{202e}id";
+        for client_id in special.split(' ').chain([" ", multi_byte.as_str()]) {
             check_client_id(&target, version, client_id, None);
         }
         // Client Identifier Not Valid in MQTT 5.0, Identifier Rejected in earlier versions.
@@ -215,11 +173,9 @@ fn client_ids_with_special_characters_are_opaque() {
         check_client_id(&target, version, &longest, Some(invalid_id_code));
         // This ID is reserved: the cluster stores the shared subscription's own session under it.
         check_client_id(&target, version, "$share/g/t", Some(invalid_id_code));
-        bystander.send(&Packet::PingReq);
-        assert_eq!(bystander.receive().first_byte, 0xd0);
+        bystander.expect_nothing_pending();
     }
-    target.assert_serves();
-    target.assert_growth_below("client IDs with special characters", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -227,16 +183,13 @@ fn client_ids_of_64_kb_work_when_allowed() {
     let mut target = TargetNode::start(&["mqtt.max_client_id_bytes=65535"]);
     for version in VERSIONS {
         for first_char in ['x', 'é', '#'] {
-            let mut client_id = String::from(first_char);
-            while client_id.len() < 65_535 {
-                client_id.push('x');
-            }
+            let padding = "x".repeat(65_535 - first_char.len_utf8());
+            let client_id = format!("{first_char}{padding}");
             check_client_id(&target, version, &client_id, None);
         }
     }
-    target.assert_serves();
     // Each client ID is stored in full in the cluster state, the Raft log and the store.
-    target.assert_growth_below("client IDs of 64 KB", 2 * BASE_GROWTH_MB + 6);
+    target.assert_withstood(2 * BASE_GROWTH_MB + 6);
 }
 
 /// These IDs are not valid MQTT strings, so in every protocol version the node closes the
@@ -253,32 +206,13 @@ fn client_id_with_invalid_utf8_closes_connection() {
         b"\xed\xa0\x80",
         b"\xf4\x90\x80\x80",
     ];
-    for (protocol_level, client_id) in [3, 4, 5]
-        .into_iter()
-        .flat_map(|protocol_level| ids.map(|client_id| (protocol_level, client_id)))
-    {
-        let protocol_name: &[u8] = if protocol_level == 3 {
-            b"MQIsdp"
-        } else {
-            b"MQTT"
-        };
-        let properties: &[u8] = if protocol_level == 5 { &[0] } else { &[] };
-        let body = [
-            &length_prefixed(protocol_name)[..],
-            &[protocol_level, 2, 0, 60],
-            properties,
-            &length_prefixed(client_id),
-        ]
-        .concat();
-        let mut client = Client::open(target.mqtt_address, Version::V5);
-        let bytes = [&[0x10][..], &variable_integer(body.len()), &body].concat();
-        client.send_bytes(&bytes);
-        assert_eq!(
-            client.close_reason(),
-            None,
-            "{protocol_level} {client_id:?}"
-        );
+    for level in [3, 4, 5] {
+        let properties: &[u8] = if level == 5 { &[0] } else { &[] };
+        for client_id in ids {
+            let mut client = target.open(Version::V5);
+            client.send_bytes(&connect_packet(level, properties, client_id));
+            assert_eq!(client.close_reason(), None, "{level} {client_id:?}");
+        }
     }
-    target.assert_serves();
-    target.assert_growth_below("client IDs with invalid UTF-8", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }

@@ -1,9 +1,5 @@
 //! Tests of TLS and WebSocket handshakes that stall, never end, or arrive in thousands. The node
 //! must stay within its memory limit and keep serving other clients.
-//!
-//! The limits apply to the growth of the node's peak memory since just before the attack, when
-//! `reset_baseline` is called. `BASE_GROWTH_MB` is the allowance for ordinary overheads.
-//! `quick_or_full` returns its second, larger argument if `TEST_FULL=1` is set.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -21,14 +17,9 @@ use crate::support::load::quick_or_full;
 use crate::support::ports::free_port;
 
 const THREADS: usize = 4;
-
-fn handshake_count() -> usize {
-    quick_or_full(300, 3_000)
-}
-
-fn stalled_connection_count() -> usize {
-    quick_or_full(200, 1_000)
-}
+const UPGRADE_REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n\
+    Connection: Upgrade\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: mqtt\r\n\r\n";
 
 /// A node under test with TLS, WebSocket and secure WebSocket listeners.
 struct Fixture {
@@ -74,24 +65,12 @@ impl Fixture {
 
     /// Asserts that well-behaved clients are served on every listener.
     fn assert_serves(&mut self) {
-        // This covers the plain TCP listener.
         self.target.assert_serves();
         let stream = self.tls_connect(self.tls).unwrap();
         let mut client = Client::from_stream(Box::new(stream), Version::V5);
         client.connect(&Connect::new(Version::V5, "by-tls"));
-        for address in [self.ws, self.wss] {
-            let mut response = [0; 12];
-            if address == self.wss {
-                let mut stream = self.tls_connect(address).unwrap();
-                stream.write_all(&upgrade_request("")).unwrap();
-                stream.read_exact(&mut response).unwrap();
-            } else {
-                let mut stream = tcp_connect(address);
-                stream.write_all(&upgrade_request("")).unwrap();
-                stream.read_exact(&mut response).unwrap();
-            }
-            assert_eq!(&response, b"HTTP/1.1 101");
-        }
+        assert_upgrades(tcp_connect(self.ws));
+        assert_upgrades(self.tls_connect(self.wss).unwrap());
     }
 
     /// Connects and completes the client side of a TLS handshake.
@@ -109,15 +88,8 @@ impl Fixture {
 
     /// Opens connections that send `initial_bytes` and then stall, and checks that the node closes
     /// them and grows by less than `limit_mb`.
-    fn check_stalled(
-        mut self,
-        attack: &str,
-        address: SocketAddr,
-        initial_bytes: &[u8],
-        limit_mb: u64,
-    ) {
-        // `cap_connections` keeps the count within this test's share of the open file limit.
-        let streams: Vec<TcpStream> = (0..cap_connections(stalled_connection_count()))
+    fn check_stalled(mut self, address: SocketAddr, initial_bytes: &[u8], limit_mb: u64) {
+        let streams: Vec<TcpStream> = (0..cap_connections(quick_or_full(200, 1_000)))
             .map(|_| {
                 let mut stream = tcp_connect(address);
                 stream.write_all(initial_bytes).unwrap();
@@ -129,9 +101,16 @@ impl Fixture {
         // connections.
         self.target.wait_connections_closed();
         self.assert_serves();
-        self.target.assert_growth_below(attack, limit_mb);
+        self.target.assert_growth_below(limit_mb);
         drop(streams);
     }
+}
+
+fn assert_upgrades(mut stream: impl Read + Write) {
+    stream.write_all(UPGRADE_REQUEST).unwrap();
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).unwrap();
+    assert_eq!(&response, b"HTTP/1.1 101");
 }
 
 fn new_tls_connection(config: &Arc<ClientConfig>) -> ClientConnection {
@@ -145,22 +124,12 @@ fn client_hello(config: &Arc<ClientConfig>) -> Vec<u8> {
     hello
 }
 
-/// Builds a WebSocket upgrade request with `extra_headers` appended.
-fn upgrade_request(extra_headers: &str) -> Vec<u8> {
-    format!(
-        "GET /mqtt HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
-         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n\
-         Sec-WebSocket-Protocol: mqtt\r\n{extra_headers}\r\n"
-    )
-    .into_bytes()
-}
-
 #[test]
 fn partial_client_hello_times_out() {
     let fixture = Fixture::start("4s");
     let hello = client_hello(&fixture.tls_config);
     let (address, half) = (fixture.tls, &hello[..hello.len() / 2]);
-    fixture.check_stalled("partial ClientHello", address, half, BASE_GROWTH_MB + 16);
+    fixture.check_stalled(address, half, BASE_GROWTH_MB + 16);
 }
 
 /// The node has sent its ServerHello, so it holds the full handshake state while it waits.
@@ -169,20 +138,14 @@ fn handshake_stalled_after_client_hello_times_out() {
     let fixture = Fixture::start("8s");
     let hello = client_hello(&fixture.tls_config);
     let address = fixture.tls;
-    fixture.check_stalled(
-        "stalled after ClientHello",
-        address,
-        &hello,
-        BASE_GROWTH_MB + 48,
-    );
+    fixture.check_stalled(address, &hello, BASE_GROWTH_MB + 48);
 }
 
 #[test]
 fn partial_websocket_upgrade_times_out() {
     let fixture = Fixture::start("4s");
-    let request = upgrade_request("");
-    let (address, half) = (fixture.ws, &request[..request.len() / 2]);
-    fixture.check_stalled("partial upgrade request", address, half, BASE_GROWTH_MB);
+    let (address, half) = (fixture.ws, &UPGRADE_REQUEST[..UPGRADE_REQUEST.len() / 2]);
+    fixture.check_stalled(address, half, BASE_GROWTH_MB);
 }
 
 /// The node rejects 4 MB of HTTP headers. It then briefly reads and discards further input, so that
@@ -191,11 +154,10 @@ fn partial_websocket_upgrade_times_out() {
 fn endless_http_headers_are_rejected() {
     let mut fixture = Fixture::start("4s");
     let header_lines = "X-Endless: and on\r\n".repeat(1_000);
-    let request = upgrade_request("");
     for _ in 0..quick_or_full(10, 50) {
         let mut stream = tcp_connect(fixture.ws);
         // Leave out the blank line that would end the headers.
-        let _ = stream.write_all(&request[..request.len() - 2]);
+        let _ = stream.write_all(&UPGRADE_REQUEST[..UPGRADE_REQUEST.len() - 2]);
         let _ = (0..200).all(|_| stream.write_all(header_lines.as_bytes()).is_ok());
         let mut response = Vec::new();
         // The node may reset the connection while headers are still in transit.
@@ -205,9 +167,7 @@ fn endless_http_headers_are_rejected() {
     }
     fixture.assert_serves();
     fixture.target.wait_connections_closed();
-    fixture
-        .target
-        .assert_growth_below("endless HTTP headers", BASE_GROWTH_MB);
+    fixture.target.assert_growth_below(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -216,13 +176,9 @@ fn thousands_of_tls_handshakes_use_bounded_memory() {
     let shared_fixture = &fixture;
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
-            let address = if thread % 2 == 0 {
-                shared_fixture.tls
-            } else {
-                shared_fixture.wss
-            };
+            let address = [fixture.tls, fixture.wss][thread % 2];
             scope.spawn(move || {
-                for _ in 0..handshake_count() / THREADS {
+                for _ in 0..quick_or_full(300, 3_000) / THREADS {
                     drop(shared_fixture.tls_connect(address).unwrap());
                 }
             });
@@ -230,7 +186,5 @@ fn thousands_of_tls_handshakes_use_bounded_memory() {
     });
     fixture.assert_serves();
     fixture.target.wait_connections_closed();
-    fixture
-        .target
-        .assert_growth_below("TLS handshake flood", BASE_GROWTH_MB);
+    fixture.target.assert_growth_below(BASE_GROWTH_MB);
 }

@@ -1,23 +1,19 @@
 //! Tests of persistent sessions whose clients stay offline while messages accumulate in their
 //! backlog: the backlog quota drops the oldest messages, and operators can find and drop the
 //! largest backlog.
-//!
-//! The messages of all persistent sessions are stored in one shared message log. A session's
-//! backlog is the messages in that log that match its filters and that it has not yet received.
-//!
-//! `TargetNode::start` starts a broker process with extra configuration settings.
 
 use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet};
+use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use super::target_node::TargetNode;
 use crate::support::client::{Client, message};
-use crate::support::wait::wait_until;
+use crate::support::mqtt::connect_with;
+use crate::support::wait::{ensure, wait_for_value, wait_until};
 
 const VERSION: Version = Version::V3_1_1;
 const PUBLISHERS: usize = 3;
@@ -43,35 +39,27 @@ fn operator_can_find_and_drop_largest_backlog() {
     let target = TargetNode::start(&[]);
     // This session is as far behind in the shared message log as `reader`, but no message matches
     // its filter.
-    disconnect(persistent_subscriber(&target, "early", "never"));
-    disconnect(persistent_subscriber(&target, "reader", "news/#"));
+    persistent_subscriber(&target, "early", "never").disconnect();
+    persistent_subscriber(&target, "reader", "news/#").disconnect();
     // A shared subscription with a persistent member is listed as a session of its own, in the
     // state `group`.
     let _member = persistent_subscriber(&target, "worker", "$share/workers/jobs");
-    let mut publisher = Client::connected(target.mqtt_address, VERSION, "publisher");
-    publisher.send(&Packet::Publish(message("news/x", QoS::AtLeastOnce, b"x")));
-    // 0x40 is PUBACK.
-    assert_eq!(publisher.receive().first_byte, 0x40);
-    let list_sessions = |arguments: &[&str]| {
-        let output = target
-            .node
-            .run_cli(&[&["session", "list"], arguments].concat());
-        assert_eq!(output.code, 0, "{output:?}");
+    let mut publisher = target.connect(VERSION, "publisher");
+    publisher.publish(&message("news/x", QoS::AtLeastOnce, b"x"));
+    let list_sessions = |command: &str| {
+        let output = target.node.cli(command);
         // Skip the table header.
-        let rows = output.stdout.lines().skip(1);
+        let rows = output.expect_success().lines().skip(1);
         let ids_and_states =
             rows.map(|row| row.split_whitespace().take(2).collect::<Vec<_>>().join(" "));
         ids_and_states.collect::<Vec<_>>()
     };
     wait_until("the largest backlog is listed first", || {
-        let sessions = list_sessions(&["--by-backlog", "--limit", "1"]);
-        (sessions == ["reader offline"])
-            .then_some(())
-            .ok_or(format!("{sessions:?}"))
+        let sessions = list_sessions("session list --by-backlog --limit 1");
+        ensure(sessions == ["reader offline"], sessions)
     });
-    let drop_output = target.node.run_cli(&["session", "drop", "reader"]);
-    assert_eq!(drop_output.code, 0, "{drop_output:?}");
-    let sessions = list_sessions(&[]);
+    target.node.cli("session drop reader").expect_success();
+    let sessions = list_sessions("session list");
     assert_eq!(
         sessions[..2],
         ["$share/workers/jobs group", "early offline"]
@@ -89,27 +77,20 @@ fn persistent_connect(id: &str) -> Connect<'_> {
 }
 
 fn persistent_subscriber(target: &TargetNode, id: &str, filter: &str) -> Client {
-    let mut client = Client::open(target.mqtt_address, VERSION);
-    client.connect(&persistent_connect(id));
+    let mut client = connect_with(target.mqtt_address, &persistent_connect(id));
     client.subscribe_to(filter, QoS::AtLeastOnce);
     client
-}
-
-/// Sends DISCONNECT and waits for the node to close the connection.
-fn disconnect(mut client: Client) {
-    client.send_bytes(&[0xe0, 0]);
-    assert!(client.try_receive().is_none());
 }
 
 /// Checks that the quota drops the oldest messages first, across several publishers.
 #[track_caller]
 fn check_backlog_quota(quota_setting: &str) {
     let target = TargetNode::start(&[quota_setting]);
-    disconnect(persistent_subscriber(&target, "offline", "news/#"));
+    persistent_subscriber(&target, "offline", "news/#").disconnect();
 
     let publishers = (0..PUBLISHERS).map(|number| {
         let id = format!("publisher-{number}");
-        Client::connected(target.mqtt_address, VERSION, &id)
+        target.connect(VERSION, &id)
     });
     let mut publishers: Vec<Client> = publishers.collect();
     let mut publish = |number: usize| {
@@ -118,24 +99,18 @@ fn check_backlog_quota(quota_setting: &str) {
         thread::sleep(Duration::from_millis(2));
         let payload = format!("{number:>1000}");
         let article = message("news/of/today", QoS::AtLeastOnce, payload.as_bytes());
-        let publisher = &mut publishers[number % PUBLISHERS];
-        publisher.send(&Packet::Publish(article));
-        assert_eq!(publisher.receive().first_byte, 0x40);
+        publishers[number % PUBLISHERS].publish(&article);
     };
     (0..MESSAGES).for_each(&mut publish);
     let expected_drops = (MESSAGES - BACKLOG_LIMIT) as u64;
-    wait_until("the oldest messages are dropped", || {
-        let dropped_total = target.node.metric("quorate_message_log_dropped_total");
-        (dropped_total == expected_drops)
-            .then_some(())
-            .ok_or(dropped_total.to_string())
+    wait_for_value("the number of dropped messages", expected_drops, || {
+        target.node.metric("quorate_message_log_dropped_total")
     });
 
-    let mut resumed = Client::open(target.mqtt_address, VERSION);
-    resumed.send(&Packet::Connect(persistent_connect("offline")));
-    let connack = resumed.receive();
-    // CONNACK with Session Present set.
-    assert_eq!((connack.first_byte, &connack.body[..]), (0x20, &[1, 0][..]));
+    let mut resumed = target.open(VERSION);
+    let connack = resumed.connect(&persistent_connect("offline"));
+    // Session Present is set.
+    assert_eq!(connack.body, [1, 0]);
     // Publish one more message. Before the reconnect, it would have pushed another one out of the
     // full backlog.
     publish(MESSAGES);
@@ -143,10 +118,7 @@ fn check_backlog_quota(quota_setting: &str) {
     // among the first `BACKLOG_LIMIT + 1` messages received.
     let received_numbers = (0..=BACKLOG_LIMIT).map(|_| {
         let received = resumed.receive();
-        let Packet::Publish(publish) = received.packet() else {
-            panic!("expected a PUBLISH, got {received:?}");
-        };
-        let number = std::str::from_utf8(publish.payload).unwrap();
+        let number = std::str::from_utf8(received.as_publish().payload).unwrap();
         number.trim_start().parse().unwrap()
     });
     let received_numbers: BTreeSet<usize> = received_numbers.collect();

@@ -1,10 +1,6 @@
 //! Tests of clients that declare a large packet length but send only the start of the packet. The
 //! node's memory use must depend on the bytes received, not on the declared length.
 //!
-//! `TargetNode` is the broker process under attack. `assert_serves` checks that it still serves
-//! well-behaved clients, and `assert_growth_below` bounds the growth of its peak memory in MB.
-//! `BASE_GROWTH_MB` is the growth allowed for any test.
-//!
 //! Packets are identified by their first byte: 0x10 is CONNECT, 0x30 PUBLISH, 0xc0 PINGREQ, 0xd0
 //! PINGRESP and 0xe0 DISCONNECT.
 
@@ -14,6 +10,7 @@ use quorate_mqtt::version::Version;
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
 use crate::support::client::{Client, encode_packet};
 use crate::support::load::quick_or_full;
+use crate::support::wait::{ensure, wait_until};
 
 /// The number of bytes sent of each packet.
 const SENT_BYTES: usize = 4 * 1024;
@@ -24,7 +21,6 @@ const QUOTA_EXCEEDED: u8 = 0x97;
 /// The encoded Remaining Length of a packet just within the 1 MB size limit.
 const REMAINING_LENGTH_1_MB: [u8; 3] = [0xfb, 0xff, 0x3f];
 
-/// The number of attacking connections. The larger number applies if `TEST_FULL=1` is set.
 fn connection_count() -> usize {
     quick_or_full(500, 5_000)
 }
@@ -39,10 +35,7 @@ fn partial_packet(first_byte: u8, remaining_length: &[u8], body_start: &[u8]) ->
 /// Connects `count` clients. All CONNECTs are sent before any CONNACK is awaited, so that the
 /// cluster can commit them in batches.
 fn connect_clients(target: &TargetNode, count: usize) -> Vec<Client> {
-    let streams = target.open_connections(count).into_iter();
-    let mut clients: Vec<Client> = streams
-        .map(|stream| Client::from_socket(stream, Version::V5))
-        .collect();
+    let mut clients = target.open_many(count);
     for (client, number) in clients.iter_mut().zip(0..) {
         let id = format!("partial-{number}");
         client.send(&Packet::Connect(Connect::new(Version::V5, &id)));
@@ -56,26 +49,19 @@ fn connect_clients(target: &TargetNode, count: usize) -> Vec<Client> {
 #[test]
 fn connect_declaring_256_mb_is_rejected() {
     let mut target = TargetNode::start(&[]);
-    let connect = encode_packet(
-        Version::V5,
-        &Packet::Connect(Connect::new(Version::V5, "c")),
-    );
+    let connect = Packet::Connect(Connect::new(Version::V5, "c"));
+    let connect = encode_packet(Version::V5, &connect);
     // Keep the body of a valid CONNECT, but replace its 2-byte fixed header.
     let bytes = partial_packet(0x10, &MAX_REMAINING_LENGTH, &connect[2..]);
-    let streams = target.open_connections(connection_count());
-    let clients = streams.into_iter().map(|stream| {
-        let mut client = Client::from_socket(stream, Version::V5);
+    let mut clients = target.open_many(connection_count());
+    for client in &mut clients {
         // The write may fail, because the node can close the connection after the fixed header.
         let _ = client.try_send_bytes(&bytes);
-        client
-    });
-    let mut clients: Vec<Client> = clients.collect();
+    }
     for client in &mut clients {
-        // The node closes the connection without sending a reason code.
         assert_eq!(client.close_reason(), None);
     }
-    target.assert_serves();
-    target.assert_growth_below("CONNECT declaring 256 MB", 64);
+    target.assert_withstood(64);
 }
 
 /// The node buffers none of the oversized packet. Each connected client still costs about 4 KB, for
@@ -93,8 +79,7 @@ fn publish_declaring_256_mb_is_rejected() {
     for client in &mut clients {
         assert_eq!(client.close_reason(), Some(PACKET_TOO_LARGE));
     }
-    target.assert_serves();
-    target.assert_growth_below("PUBLISH declaring 256 MB", BASE_GROWTH_MB + 20);
+    target.assert_withstood(BASE_GROWTH_MB + 20);
 }
 
 /// A partial packet of an allowed size takes up at most twice as much memory as the bytes received.
@@ -109,10 +94,7 @@ fn partial_publish_costs_only_the_bytes_received() {
     }
     target.assert_serves();
     let sent_mb = (clients.len() * SENT_BYTES) as u64 / (1024 * 1024);
-    target.assert_growth_below(
-        "partial PUBLISH declaring 1 MB",
-        BASE_GROWTH_MB + 20 + 2 * sent_mb,
-    );
+    target.assert_growth_below(BASE_GROWTH_MB + 20 + 2 * sent_mb);
     drop(clients);
     target.wait_connections_closed();
     target.assert_serves();
@@ -135,7 +117,10 @@ fn partial_packet_limit_disconnects_largest_holders() {
     // Wait until the node has read enough to disconnect the excess clients. A packet completed
     // before then would free its buffer, and so let more than `max_clients` clients survive.
     let max_clients = LIMIT_MB as usize * 1024 / SENT_KB;
-    target.wait_clients_at_most(max_clients);
+    wait_until("excess clients are disconnected", || {
+        let connected = target.node.metric("quorate_clients") as usize;
+        ensure(connected <= max_clients, connected)
+    });
     // The remaining clients complete their packet and send a PINGREQ, which must be answered.
     // The packet is a 4-byte fixed header plus the length encoded in `REMAINING_LENGTH_1_MB`.
     let mut remainder = vec![0; 4 + 0xf_fffb - bytes.len()];
@@ -160,9 +145,5 @@ fn partial_packet_limit_disconnects_largest_holders() {
         (1..=max_clients).contains(&served_count),
         "{served_count} clients were served"
     );
-    target.assert_serves();
-    target.assert_growth_below(
-        "60 partial packets of 900 KB",
-        BASE_GROWTH_MB + 2 * LIMIT_MB,
-    );
+    target.assert_withstood(BASE_GROWTH_MB + 2 * LIMIT_MB);
 }

@@ -1,11 +1,5 @@
 //! Tests of clients that never read from their socket. The node must apply backpressure or limit
 //! their queues instead of buffering without bound.
-//!
-//! `TargetNode` is the node under attack. `start_cpu_heavy` waits until no other CPU-heavy test is
-//! running, then starts the node with a list of extra settings. `assert_serves` checks that it
-//! still serves well-behaved clients, and `assert_growth_below` checks that its peak memory has
-//! grown by less than a limit in MB. `BASE_GROWTH_MB` is the part of each limit that covers
-//! ordinary overheads.
 
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -77,7 +71,7 @@ fn check_non_reading_publisher(qos: QoS) {
     assert!(sent < FLOOD_MB * MB, "the node never stopped reading");
     target.assert_serves();
     target.wait_connections_closed();
-    target.assert_growth_below("a publisher that never reads", BASE_GROWTH_MB);
+    target.assert_growth_below(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -113,8 +107,7 @@ fn check_non_reading_subscribers(qos: QoS) {
             client
         })
         .collect();
-    let mut publisher = Client::connected(target.mqtt_address, Version::V3_1_1, "publisher");
-    // The larger number of messages applies if `TEST_FULL=1` is set.
+    let mut publisher = target.connect(Version::V3_1_1, "publisher");
     for _ in 0..quick_or_full(10_000, 30_000) / BATCH_SIZE {
         let mut bytes = Vec::new();
         for number in 1..=BATCH_SIZE {
@@ -125,30 +118,16 @@ fn check_non_reading_subscribers(qos: QoS) {
         // The PINGRESP shows that the node has read the whole batch.
         bytes.extend(encode_packet(Version::V3_1_1, &Packet::PingReq));
         publisher.send_bytes(&bytes);
-        let expected_acks = if qos == QoS::AtMostOnce {
-            0
-        } else {
-            BATCH_SIZE
-        };
-        // Read the acknowledgements and one more packet, the PINGRESP.
-        let received: Vec<u8> = (0..=expected_acks)
-            .map(|_| publisher.receive().first_byte)
-            .collect();
-        // 0x40 is PUBACK.
-        let puback_count = received
-            .iter()
-            .filter(|first_byte| **first_byte == 0x40)
-            .count();
+        let expected_acks = BATCH_SIZE * usize::from(qos != QoS::AtMostOnce);
+        // Read the PUBACKs (first byte 0x40) and one more packet, the PINGRESP.
+        let first_bytes = (0..=expected_acks).map(|_| publisher.receive().first_byte);
+        let puback_count = first_bytes.filter(|byte| *byte == 0x40).count();
         assert_eq!(puback_count, expected_acks);
     }
     target.assert_serves();
     // The 1 MB queue, plus a margin for what it excludes, such as messages in flight.
     let mb_per_subscriber = 3;
-    let attack = format!("{SUBSCRIBERS} subscribers that never read, {qos:?}");
-    target.assert_growth_below(
-        &attack,
-        BASE_GROWTH_MB + SUBSCRIBERS as u64 * mb_per_subscriber,
-    );
+    target.assert_growth_below(BASE_GROWTH_MB + SUBSCRIBERS as u64 * mb_per_subscriber);
     drop(subscribers);
     drop(publisher);
     target.wait_connections_closed();
@@ -174,14 +153,14 @@ fn topic_alias_amplification_uses_bounded_memory() {
     let mut subscribers: Vec<_> = (0..8)
         .map(|number| {
             let client_id = format!("subscriber-{number}");
-            let mut subscriber = Client::connected(target.mqtt_address, Version::V5, &client_id);
+            let mut subscriber = target.connect(Version::V5, &client_id);
             subscriber.subscribe_to(&long_topic, QoS::AtMostOnce);
             subscriber
         })
         .collect();
     // A QoS 0 PUBLISH, without and with the retain flag.
     for first_byte in [0x30, 0x31] {
-        let mut client = Client::connected(target.mqtt_address, Version::V5, "publisher");
+        let mut client = target.connect(Version::V5, "publisher");
         let define_alias = Publish {
             topic_alias: NonZeroU16::new(1),
             ..message(&long_topic, QoS::AtMostOnce, b"")
@@ -190,12 +169,10 @@ fn topic_alias_amplification_uses_bounded_memory() {
         // An empty PUBLISH that carries only topic alias 1.
         let bytes = [first_byte, 6, 0, 0, 3, 0x23, 0, 1].repeat(quick_or_full(4_000, 20_000));
         client.send_bytes(&bytes);
-        client.send(&Packet::PingReq);
-        // 0xd0 is PINGRESP.
-        assert_eq!(client.receive().first_byte, 0xd0);
+        client.expect_nothing_pending();
     }
     target.assert_serves();
     subscribers.clear();
     // Without a bound, 4,000 copies of the topic alone would take 250 MB.
-    target.assert_growth_below("topic alias amplification", BASE_GROWTH_MB + 80);
+    target.assert_growth_below(BASE_GROWTH_MB + 80);
 }

@@ -4,15 +4,14 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
-use crate::support::client::{Client, message, tcp_connect};
+use crate::support::client::{Client, message};
 use crate::support::load::{CpuGuard, exclusive_cpu, exclusive_cpu_if_full, quick_or_full};
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 /// The memory growth allowed whenever many clients connect and disconnect: it covers the node's
 /// on-disk store, its Raft log and memory that the allocator retains.
@@ -79,50 +78,35 @@ impl TargetNode {
             self.node.log_tail()
         );
         for version in [Version::V3_1_1, Version::V5] {
-            let mut subscriber = Client::connected(self.mqtt_address, version, "good-subscriber");
+            let mut subscriber = self.connect(version, "good-subscriber");
             subscriber.subscribe_to("good/+", QoS::AtLeastOnce);
-            let mut publisher = Client::connected(self.mqtt_address, version, "good-publisher");
-            publisher.send(&Packet::Publish(message(
-                "good/one",
-                QoS::AtLeastOnce,
-                b"x",
-            )));
-            // 0x40 is PUBACK.
-            assert_eq!(publisher.receive().first_byte, 0x40);
-            let received = subscriber.receive();
-            match received.packet() {
-                Packet::Publish(publish) => assert_eq!(
-                    (publish.topic, publish.payload, publish.qos),
-                    ("good/one", &b"x"[..], QoS::AtLeastOnce)
-                ),
-                other => panic!("expected a PUBLISH, got {other:?}"),
-            }
+            let mut publisher = self.connect(version, "good-publisher");
+            publisher.publish(&message("good/one", QoS::AtLeastOnce, b"x"));
+            let received = subscriber.expect_message("good/one", b"x");
+            assert_eq!(received.as_publish().qos, QoS::AtLeastOnce);
         }
     }
 
-    /// Asserts that peak memory has grown by less than `limit_mb` since the baseline, and that
-    /// the log has only a few warnings. `attack` names the attack in the output.
+    /// Asserts that the node still serves clients, and that its memory and log are within bounds.
     #[track_caller]
-    pub(crate) fn assert_growth_below(&self, attack: &str, limit_mb: u64) {
-        let growth_kb = self.node.peak_rss_kb().saturating_sub(self.baseline_rss_kb);
-        println!(
-            "{attack}: grew by {growth_kb} KB, limit {} KB",
-            limit_mb * 1024
-        );
-        assert!(
-            growth_kb < limit_mb * 1024,
-            "{attack}: memory grew by {growth_kb} KB from a baseline of {} KB; the limit is \
-             {limit_mb} MB",
-            self.baseline_rss_kb
-        );
+    pub(crate) fn assert_withstood(&mut self, limit_mb: u64) {
+        self.assert_serves();
+        self.assert_growth_below(limit_mb);
+    }
+
+    /// Asserts that peak memory has grown by less than `limit_mb` since the baseline, and that
+    /// the log has only a few warnings.
+    #[track_caller]
+    pub(crate) fn assert_growth_below(&self, limit_mb: u64) {
+        let baseline_kb = self.baseline_rss_kb;
+        let growth_kb = self.node.peak_rss_kb().saturating_sub(baseline_kb);
+        let report = format!("grew by {growth_kb} KB from {baseline_kb} KB; limit {limit_mb} MB");
+        println!("{report}");
+        assert!(growth_kb < limit_mb * 1024, "{report}");
         let log = self.node.full_log();
         let is_warning = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
         let warnings = log.lines().filter(is_warning).count();
-        assert!(
-            warnings <= MAX_LOG_WARNINGS,
-            "{attack}: {warnings} warnings and errors in the log:\n{}",
-            self.node.log_tail()
-        );
+        assert!(warnings <= MAX_LOG_WARNINGS, "{}", self.node.log_tail());
     }
 
     /// Waits until the node has closed the attackers' connections.
@@ -131,35 +115,23 @@ impl TargetNode {
         wait_until("the attackers' connections are closed", || {
             let (open_files, baseline) = (self.node.open_files(), self.baseline_open_files);
             // Allow for the files that the store opens and closes.
-            let is_at_baseline = open_files <= baseline + 16;
-            is_at_baseline
-                .then_some(())
-                .ok_or(format!("{open_files} open files, baseline {baseline}"))
+            ensure(open_files <= baseline + 16, (open_files, baseline))
         });
     }
 
-    /// Waits until at most `max` clients are connected.
+    pub(crate) fn open(&self, version: Version) -> Client {
+        Client::open(self.mqtt_address, version)
+    }
+
     #[track_caller]
-    pub(crate) fn wait_clients_at_most(&self, max: usize) {
-        wait_until("excess clients are disconnected", || {
-            let metrics = self.node.http_get("/metrics").ok_or("no response")?;
-            let mut lines = metrics.lines();
-            let count = lines.find_map(|line| line.strip_prefix("quorate_clients "));
-            let count: usize = count
-                .and_then(|count| count.parse().ok())
-                .ok_or("quorate_clients metric is missing")?;
-            let is_done = count <= max;
-            is_done
-                .then_some(())
-                .ok_or(format!("{count} clients connected"))
-        });
+    pub(crate) fn connect(&self, version: Version, client_id: &str) -> Client {
+        Client::connected(self.mqtt_address, version, client_id)
     }
 
-    /// Opens up to `wanted` TCP connections to the MQTT listener.
-    pub(crate) fn open_connections(&self, wanted: usize) -> Vec<std::net::TcpStream> {
-        (0..cap_connections(wanted))
-            .map(|_| tcp_connect(self.mqtt_address))
-            .collect()
+    /// Opens up to `wanted` MQTT 5.0 connections without sending CONNECT.
+    pub(crate) fn open_many(&self, wanted: usize) -> Vec<Client> {
+        let count = cap_connections(wanted);
+        (0..count).map(|_| self.open(Version::V5)).collect()
     }
 }
 

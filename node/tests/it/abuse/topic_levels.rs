@@ -1,22 +1,17 @@
 //! Tests of topics and filters with as many levels as MQTT can encode: a string holds at most
 //! 65,535 bytes, and so at most 65,536 levels. The node must reject them cheaply.
-//!
-//! `TargetNode` is the node under attack, started with a list of extra settings. `assert_serves`
-//! checks that it still serves well-behaved clients, and `assert_growth_below` bounds the growth of
-//! its peak memory. `BASE_GROWTH_MB` is the growth allowed for any test. `Client::close_reason`
-//! returns the reason code of the CONNACK or DISCONNECT sent before the close, if there was one.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, LastWill, Packet, Publish, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::version::Version;
 
 use super::target_node::{BASE_GROWTH_MB, TargetNode};
-use crate::support::client::{Client, message};
+use crate::support::client::message;
 use crate::support::load::quick_or_full;
+use crate::support::mqtt::{ALL_QOS, last_will};
 
 const VERSIONS: [Version; 2] = [Version::V3_1_1, Version::V5];
 
-/// How often each attack is repeated. The larger number applies if `TEST_FULL=1` is set.
 fn repetitions() -> usize {
     quick_or_full(3, 50)
 }
@@ -30,19 +25,18 @@ fn publish_with_too_many_levels_is_rejected() {
     let mut target = TargetNode::start(&[]);
     let topic = deepest_topic();
     for _ in 0..repetitions() {
-        for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+        for qos in ALL_QOS {
             for retain in [false, true] {
                 let publish = Publish {
                     retain,
                     ..message(&topic, qos, b"x")
                 };
-                let mut v3_client =
-                    Client::connected(target.mqtt_address, Version::V3_1_1, "v3-client");
+                let mut v3_client = target.connect(Version::V3_1_1, "v3-client");
                 v3_client.send(&Packet::Publish(publish.clone()));
                 // MQTT 3.1.1 cannot report the error, so the connection closes without a reason
                 // code.
                 assert_eq!(v3_client.close_reason(), None);
-                let mut client = Client::connected(target.mqtt_address, Version::V5, "client");
+                let mut client = target.connect(Version::V5, "client");
                 client.send(&Packet::Publish(publish));
                 // 0x90 is Topic Name Invalid. At QoS 0 it comes in a DISCONNECT; otherwise it
                 // follows the packet ID in the PUBACK or PUBREC.
@@ -54,8 +48,7 @@ fn publish_with_too_many_levels_is_rejected() {
             }
         }
     }
-    target.assert_serves();
-    target.assert_growth_below("messages of 65,536 levels", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -71,7 +64,7 @@ fn filter_with_too_many_levels_is_rejected() {
     ];
     for filter in (0..repetitions()).flat_map(|_| &filters) {
         for version in VERSIONS {
-            let mut client = Client::connected(target.mqtt_address, version, "client");
+            let mut client = target.connect(version, "client");
             let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
             client.send_subscribe(1, &[(filter.as_str(), options), ("good", options)]);
             let suback = client.receive();
@@ -84,8 +77,7 @@ fn filter_with_too_many_levels_is_rejected() {
             );
         }
     }
-    target.assert_serves();
-    target.assert_growth_below("filters of 65,536 levels", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }
 
 #[test]
@@ -94,22 +86,14 @@ fn will_with_too_many_levels_is_rejected() {
     let topic = deepest_topic();
     for version in (0..repetitions()).flat_map(|_| VERSIONS) {
         let connect = Connect {
-            will: Some(LastWill {
-                topic: &topic,
-                payload: b"x",
-                qos: QoS::AtLeastOnce,
-                retain: true,
-                delay_s: 0,
-                properties: Default::default(),
-            }),
+            will: Some(last_will(&topic, true)),
             ..Connect::new(version, "client")
         };
-        let mut client = Client::open(target.mqtt_address, version);
+        let mut client = target.open(version);
         client.send(&Packet::Connect(connect));
         // MQTT 5.0 reports Topic Name Invalid. MQTT 3.1.1 has no return code for this.
         let refusal_code = version.is_v5().then_some(0x90);
         assert_eq!(client.close_reason(), refusal_code);
     }
-    target.assert_serves();
-    target.assert_growth_below("wills of 65,536 levels", BASE_GROWTH_MB);
+    target.assert_withstood(BASE_GROWTH_MB);
 }

@@ -19,7 +19,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use super::page_path;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 /// A code block of the page, with its directives.
 #[derive(Debug)]
@@ -70,13 +70,10 @@ impl Terminal {
     fn interrupt(mut self) {
         kill_process_group(self.process_group(), Signal::INT).unwrap();
         self.0.wait().unwrap();
-        wait_until(
-            "the interrupted commands have exited",
-            || match test_kill_process_group(self.process_group()) {
-                Ok(()) => Err("a process is still running".to_owned()),
-                Err(_) => Ok(()),
-            },
-        );
+        wait_until("the interrupted commands have exited", || {
+            let is_empty = test_kill_process_group(self.process_group()).is_err();
+            ensure(is_empty, "a process is still running")
+        });
     }
 }
 

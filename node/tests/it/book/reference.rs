@@ -9,10 +9,10 @@ use std::fs;
 use serde_json::Value;
 
 use super::page_path;
-use crate::common::run;
 use crate::support::cluster::Cluster;
+use crate::support::command::run;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::wait_for_text;
 
 const REGENERATE: &str = "QUORATE_WRITE_GOLDEN=1 cargo test --workspace book::reference";
 
@@ -35,9 +35,7 @@ fn check_page(name: &str, content: &str) {
 
 /// Runs `quorate` with `arguments` and returns its standard output.
 fn stdout_of(arguments: &[&str]) -> String {
-    let output = run(arguments);
-    assert_eq!(output.code, 0, "{arguments:?}: {}", output.stderr);
-    output.stdout
+    run(arguments).expect_success().to_owned()
 }
 
 /// Returns the response body of a GET request to the node's admin port.
@@ -65,7 +63,6 @@ fn configuration_page_is_up_to_date() {
     let mut page = CONFIGURATION_INTRODUCTION.to_owned();
     // The comment lines since the last blank line, header or key.
     let mut comment = String::new();
-    // `single` selects the example for a single node.
     for line in stdout_of(&["config", "example", "single"]).lines() {
         // Most keys are commented out, so strip the `#` from keys and descriptions alike.
         let line = line.trim_start_matches('#').trim();
@@ -151,20 +148,12 @@ struct MetricDescription {
 
 /// Returns the node's metrics as soon as they contain `expected`.
 fn wait_for_metrics(node: &Node, expected: &str) -> String {
-    wait_until(&format!("the metrics contain {expected}"), || {
-        let text = response_body(node, "/metrics");
-        if text.contains(expected) {
-            Ok(text)
-        } else {
-            Err(text)
-        }
-    })
+    wait_for_text(&[expected], || Ok(response_body(node, "/metrics")))
 }
 
 #[test]
 fn metrics_page_is_up_to_date() {
     let dir = tempfile::tempdir().unwrap();
-    // One node of each role: a core (Raft member) and a replicant, which serves MQTT clients.
     let cluster = Cluster::start(dir.path(), 1, 1);
     // Some metrics appear only once their component has started: wait for the per-shard metrics of
     // the core's message log, and for those of the replicant's MQTT broker.

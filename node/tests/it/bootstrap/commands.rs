@@ -1,36 +1,25 @@
 //! Tests the exact output and exit code of the membership commands on a node that has not joined a
-//! cluster. They cover each combination of discovery strategy (how a node finds the cores) and
-//! role: core (runs Raft), replicant (serves MQTT clients) or both.
-//!
-//! Exit codes follow `sysexits.h`: 64 usage, 69 unavailable, 77 not allowed, 78 configuration.
+//! cluster, for each combination of discovery strategy and roles.
 
-use crate::common::CommandOutput;
+use super::{new_core, wait_for_discovery};
+use crate::support::assertions::{
+    EXIT_CONFIG, EXIT_NOT_ALLOWED, EXIT_UNAVAILABLE, EXIT_USAGE, assert_standalone,
+};
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
-/// The commands that `check_commands` runs for each role, in the order of its `expected` arrays.
-const COMMANDS: [&str; 6] = [
-    "node join",
-    "node leave",
-    "cluster force-leave gone@127.0.0.1",
-    "token list",
-    "cluster discovery disable",
-    "cluster discovery enable",
-];
-
+const FORCE_LEAVE: &str = "cluster force-leave gone@127.0.0.1";
 const MISSING_CORE_ERROR: &str = "error: missing --core: the core to join\n\
     hint: use `quorate node join --core NAME@HOST[:PORT]`, where NAME@HOST is a core listed by \
     `quorate cluster status` on the cluster to join\n";
 
 /// Configures a node that cannot find a cluster: its discovery settings all point to unused ports.
 fn isolated_node(dir: &std::path::Path, role: &str, strategy: &str) -> Node {
-    let mut node = Node::new(dir, &format!("{}-{strategy}", role.replace(',', "-")));
+    let name = format!("{}-{strategy}", role.replace(',', "-"));
     let unused_port = free_port();
-    node.settings = vec![
+    let mut node = new_core(dir, &name).with([
         format!("node.roles={role}"),
-        // The cookie is a shared secret that lets nodes join without a token.
-        "node.cookie=a secret of all these nodes".to_owned(),
         format!("cluster.discovery_strategy={strategy}"),
         format!("cluster.static.seeds=core1@127.0.0.1:{unused_port}"),
         "cluster.dns.name=cores.test".to_owned(),
@@ -39,23 +28,32 @@ fn isolated_node(dir: &std::path::Path, role: &str, strategy: &str) -> Node {
         format!("cluster.mcast.ports={}", free_port()),
         format!("cluster.etcd.server=http://127.0.0.1:{unused_port}"),
         format!("cluster.k8s.apiserver=http://127.0.0.1:{unused_port}"),
-    ];
+    ]);
     if role != "core" {
-        let port = free_port();
-        node.settings
-            .push(format!("listeners.tcp.default.bind=127.0.0.1:{port}"));
+        node.listen_mqtt();
     }
     node
 }
 
-/// Returns the exit code with stdout on success, or with stderr on failure.
-fn code_and_output(output: &CommandOutput) -> (i32, &str) {
-    let text = if output.code == 0 {
+/// Expects `code`, with `text` on stdout if that is 0 and on stderr otherwise.
+#[track_caller]
+fn check(node: &Node, command: &str, code: i32, text: &str) {
+    let output = node.cli(command);
+    let actual = if code == 0 {
         &output.stdout
     } else {
         &output.stderr
     };
-    (output.code, text.as_str())
+    let context = format!("{}: {command}: {output:?}", node.name);
+    assert_eq!((output.code, actual.as_str()), (code, text), "{context}");
+}
+
+fn check_discovery_switch(node: &Node) {
+    let disabled = "discovery disabled: this node no longer searches for cores or advertises \
+        itself, even after a restart\n";
+    check(node, "cluster discovery disable", 0, disabled);
+    let enabled = "discovery enabled: this node searches for cores when it needs them\n";
+    check(node, "cluster discovery enable", 0, enabled);
 }
 
 #[test]
@@ -86,155 +84,84 @@ fn commands_with_k8s_discovery() {
 /// Runs the commands on a node of each role while its discovery with `strategy` finds no cores.
 fn check_commands(strategy: &str) {
     let dir = tempfile::tempdir().unwrap();
-    let disabled_message = "discovery disabled: this node no longer searches for cores or advertises \
-        itself, even after a restart\n";
-    let enabled_message = "discovery enabled: this node searches for cores when it needs them\n";
-    let no_cluster_error = "error: this node is not in a cluster\n";
-    let no_cluster_error_with_hint = "error: this node is not in a cluster\n\
-        hint: run `quorate node join --core NAME@HOST` or `quorate node init`\n";
-    let core_only_error = "error: this node is a replicant; this operation requires a core\n\
-        hint: run the command on a core, or select one with --admin URL\n";
+    let start = |role| {
+        let mut node = isolated_node(dir.path(), role, strategy);
+        node.start();
+        wait_until("the node responds", || node.status());
+        check(&node, "node join", EXIT_USAGE, MISSING_CORE_ERROR);
+        node
+    };
     for role in ["core", "core,replicant"] {
-        let mut core = isolated_node(dir.path(), role, strategy);
-        core.start();
-        wait_until("the node responds", || core.status());
-        let expected = [
-            (64, MISSING_CORE_ERROR),
-            (77, no_cluster_error),
-            (77, no_cluster_error),
-            (77, no_cluster_error_with_hint),
-            (0, disabled_message),
-            (0, enabled_message),
-        ];
-        for (command, expected) in COMMANDS.into_iter().zip(expected) {
-            let output = core.run_cli(&command.split(' ').collect::<Vec<_>>());
-            assert_eq!(
-                code_and_output(&output),
-                expected,
-                "{role}, {strategy}: {command}"
-            );
-        }
+        let core = start(role);
+        let error = "error: this node is not in a cluster\n";
+        check(&core, "node leave", EXIT_NOT_ALLOWED, error);
+        check(&core, FORCE_LEAVE, EXIT_NOT_ALLOWED, error);
+        let error = "error: this node is not in a cluster\n\
+            hint: run `quorate node join --core NAME@HOST` or `quorate node init`\n";
+        check(&core, "token list", EXIT_NOT_ALLOWED, error);
+        check_discovery_switch(&core);
         let unused_address = format!("127.0.0.1:{}", free_port());
-        let join_output =
-            core.run_cli(&["node", "join", "--core", &format!("core1@{unused_address}")]);
-        let unreachable_error = format!(
+        let join = format!("node join --core core1@{unused_address}");
+        let error = format!(
             "error: cannot join through {unused_address}: no node responded: {unused_address}: \
              connection timed out\n\
              hint: check that a core is running there and that its transport port (UDP) is \
              reachable\n"
         );
-        assert_eq!(
-            code_and_output(&join_output),
-            (69, unreachable_error.as_str()),
-            "{role}, {strategy}"
-        );
+        check(&core, &join, EXIT_UNAVAILABLE, &error);
     }
-    let mut replicant = isolated_node(dir.path(), "replicant", strategy);
-    replicant.start();
-    wait_until("the node responds", || replicant.status());
-    let leave_error = format!(
+
+    let replicant = start("replicant");
+    let error = format!(
         "error: a replicant leaves by being stopped; its clients reconnect to other nodes\n\
          hint: stop this process; to remove it immediately, run on a core: quorate cluster \
          force-leave {}\n",
         replicant.name
     );
-    let expected = [
-        (64, MISSING_CORE_ERROR),
-        (77, leave_error.as_str()),
-        (77, core_only_error),
-        (77, core_only_error),
-        (0, disabled_message),
-        (0, enabled_message),
-    ];
-    for (command, expected) in COMMANDS.into_iter().zip(expected) {
-        let output = replicant.run_cli(&command.split(' ').collect::<Vec<_>>());
-        assert_eq!(
-            code_and_output(&output),
-            expected,
-            "replicant, {strategy}: {command}"
-        );
-    }
-    let join_output = replicant.run_cli(&["node", "join", "--core", "core1@127.0.0.1"]);
-    assert_eq!(
-        code_and_output(&join_output),
-        (
-            78,
-            "error: this node is a replicant; replicants join through discovery and cannot be \
-             joined manually\n\
-             hint: set cluster.discovery_strategy; see docs/guides/discovery.md\n"
-        )
-    );
-    let init_output = replicant.run_cli(&["node", "init"]);
-    assert_eq!(
-        code_and_output(&init_output),
-        (
-            77,
-            "error: a replicant cannot create a cluster\n\
-             hint: start a node with the core role, and point this replicant at it\n"
-        )
-    );
+    check(&replicant, "node leave", EXIT_NOT_ALLOWED, &error);
+    let error = "error: this node is a replicant; this operation requires a core\n\
+        hint: run the command on a core, or select one with --admin URL\n";
+    check(&replicant, FORCE_LEAVE, EXIT_NOT_ALLOWED, error);
+    check(&replicant, "token list", EXIT_NOT_ALLOWED, error);
+    check_discovery_switch(&replicant);
+    let join = "node join --core core1@127.0.0.1";
+    let error = "error: this node is a replicant; replicants join through discovery and cannot be \
+        joined manually\n\
+        hint: set cluster.discovery_strategy; see docs/guides/discovery.md\n";
+    check(&replicant, join, EXIT_CONFIG, error);
+    let error = "error: a replicant cannot create a cluster\n\
+        hint: start a node with the core role, and point this replicant at it\n";
+    check(&replicant, "node init", EXIT_NOT_ALLOWED, error);
 }
 
 /// `manual` means no discovery: a replicant refuses to start, and a core forms a cluster of one.
 #[test]
 fn commands_with_manual_discovery() {
     let dir = tempfile::tempdir().unwrap();
-    let replicant = isolated_node(dir.path(), "replicant", "manual");
-    let output = replicant.start_expecting_failure();
-    assert_eq!(
-        code_and_output(&output),
-        (
-            78,
-            "error: cluster.discovery_strategy: a replicant needs discovery to find cores; \
-             `manual` works only for cores (--set cluster.discovery_strategy)\n\
-             hint: set cluster.discovery_strategy to \"static\" and list cores in \
-             cluster.static.seeds\n"
-        )
-    );
-    let mut core = isolated_node(dir.path(), "core", "manual");
-    core.start();
-    core.wait_until_member();
-    let unknown_node_error = "error: there is no node gone@127.0.0.1 in the cluster\n\
+    let output = isolated_node(dir.path(), "replicant", "manual").start_expecting_failure();
+    let error = "error: cluster.discovery_strategy: a replicant needs discovery to find cores; \
+        `manual` works only for cores (--set cluster.discovery_strategy)\n\
+        hint: set cluster.discovery_strategy to \"static\" and list cores in \
+        cluster.static.seeds\n";
+    assert_eq!((output.code, output.stderr.as_str()), (EXIT_CONFIG, error));
+
+    let core = isolated_node(dir.path(), "core", "manual").started();
+    check(&core, "node join", EXIT_USAGE, MISSING_CORE_ERROR);
+    let error = "error: this is the last core; removing it would lose the cluster state\n\
+        hint: join another core first or, to delete the cluster, stop this node and \
+        remove its data directory\n";
+    check(&core, "node leave", EXIT_NOT_ALLOWED, error);
+    let error = "error: there is no node gone@127.0.0.1 in the cluster\n\
         hint: check which nodes are up: quorate cluster status\n";
-    for (command, expected) in [
-        ("node join", (64, MISSING_CORE_ERROR)),
-        (
-            "node leave",
-            (
-                77,
-                "error: this is the last core; removing it would lose the cluster state\n\
-                 hint: join another core first or, to delete the cluster, stop this node and \
-                 remove its data directory\n",
-            ),
-        ),
-        (
-            "cluster force-leave gone@127.0.0.1",
-            (64, unknown_node_error),
-        ),
-        (
-            "node init",
-            (
-                77,
-                "error: this node is already in cluster quorate\n\
-                 hint: check which nodes are up: quorate cluster status\n",
-            ),
-        ),
-    ] {
-        let output = core.run_cli(&command.split(' ').collect::<Vec<_>>());
-        assert_eq!(code_and_output(&output), expected, "manual: {command}");
-    }
-    for command in ["disable", "enable"] {
-        let output = core.run_cli(&["cluster", "discovery", command]);
-        assert_eq!(
-            code_and_output(&output),
-            (
-                78,
-                "error: discovery is not configured: cluster.discovery_strategy is \"manual\"\n\
-                 hint: change cluster.discovery_strategy and restart; see \
-                 docs/guides/discovery.md\n"
-            )
-        );
-    }
+    check(&core, FORCE_LEAVE, EXIT_USAGE, error);
+    let error = "error: this node is already in cluster quorate\n\
+        hint: check which nodes are up: quorate cluster status\n";
+    check(&core, "node init", EXIT_NOT_ALLOWED, error);
+    let error = "error: discovery is not configured: cluster.discovery_strategy is \"manual\"\n\
+        hint: change cluster.discovery_strategy and restart; see docs/guides/discovery.md\n";
+    check(&core, "cluster discovery disable", EXIT_CONFIG, error);
+    check(&core, "cluster discovery enable", EXIT_CONFIG, error);
+    assert_standalone(&core);
 }
 
 /// `node init`, which creates a cluster, and `node join` work on a core that is still running
@@ -248,25 +175,19 @@ fn manual_init_and_join_override_discovery() {
         core.start();
         wait_until("the node responds", || core.status());
     }
-    wait_until("discovery has run", || {
-        let status = first.run_cli(&["cluster", "discovery", "status"]).stdout;
-        status
-            .contains("connection timed out")
-            .then_some(())
-            .ok_or(status)
-    });
-    let init_output = first.run_cli(&["node", "init"]);
-    assert_eq!(init_output.code, 0, "{init_output:?}");
+    wait_for_discovery(&first, &["connection timed out"]);
+    first.cli("node init").expect_success();
     wait_until("the node is healthy", || {
-        let health = first.run_cli(&["node", "health"]);
+        let health = first.cli("node health");
         let is_ready = health.code == 0 && health.stdout.contains("[+] discovery: ");
-        is_ready.then_some(()).ok_or(format!("{health:?}"))
+        ensure(is_ready, health)
     });
     // The second core has no cluster yet, so it is not ready, but it passes the liveness check.
-    let health = second.run_cli(&["node", "health"]);
-    assert_eq!(health.code, 69, "{health:?}");
-    assert_eq!(second.run_cli(&["node", "health", "--live"]).code, 0);
-    let join_output = second.run_cli(&["node", "join", "--core", &first.core_address()]);
-    assert_eq!(join_output.code, 0, "{join_output:?}");
+    let health = second.cli("node health");
+    assert_eq!(health.code, EXIT_UNAVAILABLE, "{health:?}");
+    assert_eq!(second.cli("node health --live").code, 0);
+    second
+        .run_cli(&["node", "join", "--core", &first.core_address()])
+        .expect_success();
     assert_eq!(first.wait_until_member().nodes.len(), 2);
 }

@@ -1,6 +1,5 @@
-//! Fixture that starts three cores (Raft members) and three replicants (which serve MQTT clients)
-//! at once, in random order, and checks that they form exactly one cluster with a given discovery
-//! strategy.
+//! Fixture that starts three cores and three replicants at once, in random order, and checks that
+//! they form exactly one cluster with a given discovery strategy.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -9,14 +8,13 @@ use std::time::{Duration, Instant};
 use quorate_admin::api::{ClusterStatus, NodeState};
 
 use super::lan::{Host, Lan};
+use super::new_core;
 use crate::support::node::Node;
 use crate::support::ports::free_port;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_for_value, wait_until};
 
 const CORES: usize = 3;
 const REPLICANTS: usize = 3;
-/// The shared secret with which the nodes admit each other to the cluster.
-const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
 
 type FormedHook<'a> = Box<dyn Fn(&[Node]) + 'a>;
 
@@ -132,10 +130,8 @@ impl<'a> ConcurrentStart<'a> {
         let cluster_name = format!("{}{round}", self.strategy);
         let mut nodes: Vec<Node> = (0..self.nodes.len())
             .map(|number| {
-                let mut node = self.configure_node(dir.path(), number);
-                node.settings.push(format!("cluster.name={cluster_name}"));
-                node.settings.extend_from_slice(settings);
-                node
+                let node = self.configure_node(dir.path(), number).with(settings);
+                node.with([format!("cluster.name={cluster_name}")])
             })
             .collect();
         let mut order: Vec<usize> = (0..nodes.len()).collect();
@@ -178,13 +174,11 @@ impl<'a> ConcurrentStart<'a> {
         let dir = tempfile::tempdir().unwrap();
         // Configures node `number`, but at the address of node `location_index`.
         let node_at = |number: usize, location_index: usize| {
-            let mut node = self.configure_node(dir.path(), number);
             let NodeLocation { host, port, .. } = &self.nodes[location_index];
-            node.settings.push(format!("transport.bind={host}:{port}"));
-            node.settings
-                .push(format!("transport.advertise={host}:{port}"));
-            node.settings.extend_from_slice(settings);
-            node
+            let addresses =
+                ["bind", "advertise"].map(|key| format!("transport.{key}={host}:{port}"));
+            let node = self.configure_node(dir.path(), number);
+            node.with(addresses).with(settings)
         };
         // In order: the cluster's only core, the replicant, and a second core that will join.
         // Discovery lists only the first `CORES` addresses, so it does not list the second core's.
@@ -192,60 +186,44 @@ impl<'a> ConcurrentStart<'a> {
         nodes[0].start();
         wait_until("the first core responds", || nodes[0].status());
         // `node init` makes the core form a cluster alone, without waiting for the others.
-        let init_output = nodes[0].run_cli(&["node", "init"]);
-        assert_eq!(init_output.code, 0, "{init_output:?}");
+        nodes[0].cli("node init").expect_success();
         for node in &mut nodes[1..] {
             node.start();
         }
-        wait_until("all three nodes are members", || {
-            let count = nodes[0].status()?.nodes.len();
-            (count == 3).then_some(()).ok_or(format!("{count} nodes"))
-        });
+        wait_for_value("the member count", Ok(3), || nodes[0].member_count());
     }
 
     /// Configures, but does not start, the node with index `number` in `self.nodes`.
     fn configure_node(&self, dir: &std::path::Path, number: usize) -> Node {
         let location = &self.nodes[number];
+        let NodeLocation { host, port, .. } = location;
         let (short_name, _) = location.name.split_once('@').unwrap();
-        let mut node = Node::new(dir, short_name);
+        let mut node = if number < CORES {
+            new_core(dir, short_name).with([
+                format!("cluster.bootstrap_expect={CORES}"),
+                // Replicants leave the interface unset, so the operating system chooses theirs.
+                format!("cluster.mcast.iface={host}"),
+            ])
+        } else {
+            let listener = format!("listeners.tcp.default.bind={host}:{}", free_port());
+            new_core(dir, short_name).with(["node.roles=replicant", listener.as_str()])
+        };
         node.name.clone_from(&location.name);
         node.namespace.clone_from(&location.namespace);
-        node.settings = vec![
-            COOKIE_SETTING.to_owned(),
-            format!("cluster.discovery_strategy={}", self.strategy),
-            format!("transport.bind={}:{}", location.host, location.port),
-        ];
         if self.strategy == "static" {
             // Cover the case in which a node advertises an address (`localhost`) other than the one
             // in the configured list of cores (`127.0.0.1`).
-            node.settings
-                .push(format!("transport.advertise=localhost:{}", location.port));
+            node = node.with([format!("transport.advertise=localhost:{port}")]);
         }
-        node.settings.extend(match number {
-            core if core < CORES => vec![
-                "node.roles=core".to_owned(),
-                // The cores form a cluster once this many have found each other.
-                format!("cluster.bootstrap_expect={CORES}"),
-                // Used only by multicast discovery. Replicants leave the interface unset, so the
-                // operating system chooses theirs.
-                format!("cluster.mcast.iface={}", location.host),
-            ],
-            _ => vec![
-                "node.roles=replicant".to_owned(),
-                format!(
-                    "listeners.tcp.default.bind={}:{}",
-                    location.host,
-                    free_port()
-                ),
-            ],
-        });
-        node
+        node.with([
+            format!("cluster.discovery_strategy={}", self.strategy),
+            format!("transport.bind={host}:{port}"),
+        ])
     }
 }
 
 /// Checks that `status` lists `count` nodes, all of them up, and that every core is a voter.
 fn check_fully_formed(status: &ClusterStatus, count: usize) -> Result<(), String> {
-    // `Leader` and `Follower` are the healthy states of a core, and `Ready` that of a replicant.
     let is_up = |state| {
         matches!(
             state,
@@ -255,7 +233,5 @@ fn check_fully_formed(status: &ClusterStatus, count: usize) -> Result<(), String
     let is_complete = status.nodes.len() == count
         && status.quorum.voters as usize == CORES
         && status.nodes.iter().all(|node| is_up(node.state));
-    is_complete
-        .then_some(())
-        .ok_or_else(|| format!("{status:?}"))
+    ensure(is_complete, status)
 }

@@ -1,15 +1,8 @@
 //! Bootstrap tests: new nodes start at the same time, in any order, and must form exactly one
-//! cluster of cores (Raft members) and replicants (which only replicate its state). This file has a
-//! test for each discovery strategy, that is, each way of finding the cores' addresses.
+//! cluster. This file has a test for each discovery strategy.
 //!
 //! - `concurrent_start`, `lan`: fixtures that start the nodes and simulate a network.
 //! - `bad_seeds`, `commands`, `leaving`, `multicast`: further tests of discovery.
-//!
-//! A `ConcurrentStart` is created with the name of a strategy. Its `run` starts three cores and
-//! three replicants with the given settings and waits for the cluster to form. That is one *round*;
-//! the `ROUNDS` environment variable repeats it with new nodes. With `new`, the nodes share an IP
-//! address and use different ports. With `on_one_port`, each has its own loopback address and all
-//! use the same port.
 //!
 //! Tests that need external servers or root are ignored by default; `.ci/full discovery` runs them.
 //! To measure how long bootstrap takes:
@@ -25,15 +18,57 @@ mod lan;
 mod leaving;
 mod multicast;
 
+use std::path::Path;
+
 use concurrent_start::{ConcurrentStart, NodeLocation};
 use lan::Lan;
 use quorate_test_support::servers::api_server::{ApiServer, endpoint_slice};
-use quorate_test_support::servers::etcd_cluster::{EtcdCluster, TlsFiles};
+use quorate_test_support::servers::etcd_cluster::EtcdCluster;
 use quorate_test_support::servers::name_server::NameServer;
 
+use crate::support::assertions::assert_contains;
 use crate::support::ca::TestCa;
+use crate::support::command::words;
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_for_text, wait_until};
+
+const COOKIE_SETTING: &str = "node.cookie=a secret of all these nodes";
+
+/// Configures a core that has the cookie. Without discovery, it forms a cluster of its own.
+fn new_core(dir: &Path, name: &str) -> Node {
+    Node::new(dir, name).with([COOKIE_SETTING])
+}
+
+fn new_replicant(dir: &Path, name: &str) -> Node {
+    let mut node = new_core(dir, name).with(["node.roles=replicant"]);
+    node.listen_mqtt();
+    node
+}
+
+fn static_discovery(seeds: &[String]) -> [String; 2] {
+    [
+        "cluster.discovery_strategy=static".to_owned(),
+        format!("cluster.static.seeds={}", seeds.join(",")),
+    ]
+}
+
+/// Waits until the discovery status of `node` contains all of `parts`, and returns it.
+#[track_caller]
+fn wait_for_discovery(node: &Node, parts: &[&str]) -> String {
+    wait_for_text(parts, || Ok(node.cli("cluster discovery status").stdout))
+}
+
+/// Serves an A record for each core, and returns the settings with which nodes find them.
+fn serve_a_records(fixture: &ConcurrentStart<'_>) -> (NameServer, [String; 3]) {
+    let record = |core: NodeLocation| format!("cores A {}\n", core.host);
+    let server = NameServer::start(&fixture.cores().map(record).collect::<String>());
+    let settings = [
+        "cluster.dns.name=cores.test".to_owned(),
+        format!("cluster.dns.servers={}", server.address()),
+        format!("cluster.dns.port={}", fixture.port()),
+    ];
+    (server, settings)
+}
 
 #[test]
 fn cluster_forms_from_static_seeds() {
@@ -49,15 +84,8 @@ fn cluster_forms_from_static_seeds() {
 #[ignore = "needs bind9"]
 fn cluster_forms_from_dns_a_records() {
     let fixture = ConcurrentStart::on_one_port("dns");
-    let records = fixture
-        .cores()
-        .map(|core| format!("cores A {}\n", core.host));
-    let server = NameServer::start(&records.collect::<String>());
-    fixture.run(&[
-        "cluster.dns.name=cores.test".to_owned(),
-        format!("cluster.dns.servers={}", server.address()),
-        format!("cluster.dns.port={}", fixture.port()),
-    ]);
+    let (_server, settings) = serve_a_records(&fixture);
+    fixture.run(&settings);
 }
 
 /// The DNS name resolves to three addresses, but only one leads to a core. The fixture puts a
@@ -66,14 +94,8 @@ fn cluster_forms_from_dns_a_records() {
 #[ignore = "needs bind9"]
 fn node_joins_despite_stale_dns_records() {
     let fixture = ConcurrentStart::on_one_port("dns");
-    let cores: Vec<NodeLocation> = fixture.cores().collect();
-    let records = cores.iter().map(|core| format!("cores A {}\n", core.host));
-    let server = NameServer::start(&records.collect::<String>());
-    fixture.join_despite_stale_addresses(&[
-        "cluster.dns.name=cores.test".to_owned(),
-        format!("cluster.dns.servers={}", server.address()),
-        format!("cluster.dns.port={}", fixture.port()),
-    ]);
+    let (_server, settings) = serve_a_records(&fixture);
+    fixture.join_despite_stale_addresses(&settings);
 }
 
 #[test]
@@ -81,35 +103,19 @@ fn node_joins_despite_stale_dns_records() {
 fn replicant_joins_via_dns_aaaa_record() {
     let dir = tempfile::tempdir().unwrap();
     let server = NameServer::start("cores AAAA ::1\n");
-    let start_on_ipv6 = |name: &str, settings: &[String]| {
-        let mut node = Node::new(dir.path(), name);
+    let start_on_ipv6 = |node: Node| {
         let port = node.transport_port;
-        node.settings = vec![
-            // The cookie is a shared secret that lets nodes join the cluster.
-            "node.cookie=a secret of all these nodes".to_owned(),
-            format!("transport.bind=[::1]:{port}"),
-            format!("transport.advertise=[::1]:{port}"),
-        ];
-        node.settings.extend_from_slice(settings);
-        node.start();
-        node.wait_until_member();
-        node
+        let settings = ["bind", "advertise"].map(|key| format!("transport.{key}=[::1]:{port}"));
+        node.with(settings).started()
     };
-    // Without a discovery strategy, the core forms a cluster of one.
-    let core = start_on_ipv6("core1", &["node.roles=core".to_owned()]);
-    let mqtt_port = crate::support::ports::free_port();
-    start_on_ipv6(
-        "rep1",
-        &[
-            "node.roles=replicant".to_owned(),
-            format!("listeners.tcp.default.bind=127.0.0.1:{mqtt_port}"),
-            "cluster.discovery_strategy=dns".to_owned(),
-            "cluster.dns.name=cores.test".to_owned(),
-            "cluster.dns.record_type=aaaa".to_owned(),
-            format!("cluster.dns.servers={}", server.address()),
-            format!("cluster.dns.port={}", core.transport_port),
-        ],
-    );
+    let core = start_on_ipv6(new_core(dir.path(), "core1"));
+    start_on_ipv6(new_replicant(dir.path(), "rep1").with([
+        "cluster.discovery_strategy=dns".to_owned(),
+        "cluster.dns.name=cores.test".to_owned(),
+        "cluster.dns.record_type=aaaa".to_owned(),
+        format!("cluster.dns.servers={}", server.address()),
+        format!("cluster.dns.port={}", core.transport_port),
+    ]));
 }
 
 #[test]
@@ -135,17 +141,8 @@ fn cluster_forms_from_etcd_keys() {
     let [ca, cert, key] = test_ca.files();
     let settings = [("ca", &ca), ("cert", &cert), ("key", &key)]
         .map(|(name, file)| format!("cluster.etcd.{name}={}", file.display()));
-    // A single etcd server that requires client certificates.
-    let server = EtcdCluster::start(
-        1,
-        Some(TlsFiles {
-            ca,
-            cert,
-            key,
-            requires_client_cert: true,
-        }),
-    );
-    let etcdctl = |command: &str| server.etcdctl(&command.split(' ').collect::<Vec<_>>());
+    let server = EtcdCluster::start_with_tls(&test_ca, true);
+    let etcdctl = |command: &str| server.etcdctl(&words(command));
     for command in [
         "user add root:hush",
         "user grant-role root root",
@@ -165,17 +162,16 @@ fn cluster_forms_from_etcd_keys() {
             // Each core registers a key under the prefix, with an etcd lease of `node_ttl`.
             let list_keys = || etcdctl("--user root:hush get --prefix iot/quorate/ --keys-only");
             let keys = list_keys();
-            assert!(keys.contains("/cores/core1@127.0.0.1"), "{keys}");
+            assert_contains(&keys, "/cores/core1@127.0.0.1");
             let leases = etcdctl("--user root:hush lease list");
             let (_, lease) = leases.trim_end().rsplit_once('\n').unwrap();
             let lease_info = etcdctl(&format!("--user root:hush lease timetolive {lease}"));
-            assert!(lease_info.contains("TTL(7s)"), "{lease_info}");
-            let leave_output = nodes[0].run_cli(&["node", "leave"]);
-            assert_eq!(leave_output.code, 0, "{leave_output:?}");
+            assert_contains(&lease_info, "TTL(7s)");
+            nodes[0].cli("node leave").expect_success();
             wait_until("the departed core's key is deleted", || {
                 let keys = list_keys();
                 let is_deleted = !keys.contains("/cores/core1@127.0.0.1");
-                is_deleted.then_some(()).ok_or(keys)
+                ensure(is_deleted, keys)
             });
         })
         .run(&settings.collect::<Vec<_>>());
@@ -183,7 +179,6 @@ fn cluster_forms_from_etcd_keys() {
 
 #[test]
 fn cluster_forms_from_kubernetes_service() {
-    // A fake Kubernetes API server, whose responses are set through `state()`.
     let server = ApiServer::start();
     let fixture = ConcurrentStart::on_one_port("k8s");
     let cores: Vec<NodeLocation> = fixture.cores().collect();

@@ -1,5 +1,5 @@
-//! Tests of multicast discovery: waiting for `cluster.bootstrap_expect` cores (Raft members) before
-//! forming a cluster, and how far queries travel depending on the TTL and loopback settings.
+//! Tests of multicast discovery: waiting for `cluster.bootstrap_expect` cores before forming a
+//! cluster, and how far queries travel depending on the TTL and loopback settings.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,25 +9,19 @@ use quorate_admin::api::Phase;
 use quorate_model::timing::Timing;
 
 use super::lan::Lan;
+use super::{new_core, wait_for_discovery};
+use crate::support::assertions::{EXIT_NOT_ALLOWED, assert_refused};
 use crate::support::node::{FAST_TIMING, Node};
 use crate::support::ports::free_port;
-use crate::support::wait::{holds_for, wait_until};
+use crate::support::wait::{ensure, holds_for, wait_for_value, wait_until};
 
 /// Configures, but does not start, a core that uses multicast discovery on the interface `address`.
 fn multicast_core(dir: &Path, name: &str, address: &str, settings: &[String]) -> Node {
-    let mut core = Node::new(dir, name);
+    let mut core = new_core(dir, name).with([FAST_TIMING, "cluster.discovery_strategy=mcast"]);
     core.name = format!("{name}@{address}");
-    core.settings = vec![
-        "node.roles=core".to_owned(),
-        FAST_TIMING.to_owned(),
-        // The cookie is a shared secret that admits nodes to the cluster.
-        "node.cookie=a secret of all these nodes".to_owned(),
-        "cluster.discovery_strategy=mcast".to_owned(),
-        format!("cluster.mcast.iface={address}"),
-        format!("transport.bind={address}:{}", core.transport_port),
-    ];
-    core.settings.extend_from_slice(settings);
-    core
+    let bind = format!("transport.bind={address}:{}", core.transport_port);
+    core.with([bind, format!("cluster.mcast.iface={address}")])
+        .with(settings)
 }
 
 #[test]
@@ -44,33 +38,22 @@ fn cores_wait_until_expected_count_is_reached() {
     let mut cores = ["core1", "core2", "core3"]
         .map(|name| multicast_core(dir.path(), name, "127.0.0.1", &settings));
     cores[..2].iter_mut().for_each(Node::start);
-    wait_until("two of the three cores are found", || {
-        let status = cores[0].run_cli(&["cluster", "discovery", "status"]).stdout;
-        let is_waiting = status.contains("found 2 of 3 cores");
-        is_waiting.then_some(()).ok_or(status)
-    });
+    wait_for_discovery(&cores[0], &["found 2 of 3 cores"]);
     // A cluster forms once the set of discovered cores has been stable for `bootstrap_settle`. Wait
     // longer than that, to show that two cores are not enough: both stay `Idle` (in no cluster).
     holds_for(3 * Timing::FAST.bootstrap_settle, || {
         for core in &cores[..2] {
-            assert_eq!(core.status().unwrap().this_node.phase, Phase::Idle);
+            assert_eq!(core.phase(), Ok(Phase::Idle));
         }
     });
-    // Joining a core that is itself still waiting fails with exit code 77 (not allowed), and does
-    // not prevent the cluster from forming later.
+    // Joining a core that is itself still waiting fails, and does not prevent the cluster from
+    // forming later.
     let join_output = cores[1].run_cli(&["node", "join", "--core", &cores[0].core_address()]);
     let refusal = "refused this node: it is not in a cluster yet and is waiting for one to form";
-    assert!(
-        join_output.code == 77 && join_output.stderr.contains(refusal),
-        "{join_output:?}"
-    );
+    assert_refused(&join_output, EXIT_NOT_ALLOWED, &[refusal], "");
     cores[2].start();
-    wait_until("the three cores form a cluster", || {
-        let status = cores[2].status()?;
-        let voters = status.quorum.voters;
-        (voters == 3)
-            .then_some(())
-            .ok_or_else(|| format!("{status:?}"))
+    wait_for_value("the voter count", Ok(3), || {
+        cores[2].status().map(|status| status.quorum.voters)
     });
 }
 
@@ -78,7 +61,6 @@ fn cores_wait_until_expected_count_is_reached() {
 #[ignore = "needs root and iproute2"]
 fn ttl_and_loop_settings_limit_query_range() {
     let dir = tempfile::tempdir().unwrap();
-    // Two hosts, simulated by network namespaces.
     let lan = Lan::new(2);
     let start_on_host = |host_index: usize, name: &str, settings: &[String]| {
         let mut core = multicast_core(dir.path(), name, &lan.hosts[host_index].address, settings);
@@ -103,17 +85,14 @@ fn ttl_and_loop_settings_limit_query_range() {
         let mut querier = start_on_host(0, &format!("querier{ttl}{loopback}"), &settings);
         let expected: BTreeSet<&str> = expected.iter().map(|node| node.name.as_str()).collect();
         let discovered_cores = || {
-            let status = querier.run_cli(&["cluster", "discovery", "status"]).stdout;
+            let status = querier.cli("cluster discovery status").stdout;
             let others = [&same_host, &other_host].map(|node| node.name.as_str());
             let discovered = others.into_iter().filter(|name| status.contains(name));
             discovered.collect::<BTreeSet<_>>()
         };
         wait_until("the cores in range are discovered", || {
             let discovered = discovered_cores();
-            discovered
-                .is_superset(&expected)
-                .then_some(())
-                .ok_or(format!("{discovered:?}"))
+            ensure(discovered.is_superset(&expected), discovered)
         });
         // Allow several more queries, to show that no other core responds.
         std::thread::sleep(Duration::from_secs(4));

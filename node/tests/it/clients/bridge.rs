@@ -1,9 +1,5 @@
 //! Tests of two-way MQTT bridges between another broker and a Quorate cluster. A bridge must
 //! preserve QoS and the retain flag, and must not receive its own messages back.
-//!
-//! Each test starts a `Cluster` of one Raft node and two nodes that serve MQTT clients, at
-//! `cluster.address(0)` and `cluster.address(1)`. A test client's `expect_and_ack` asserts the
-//! topic and payload of the next message, and `expect_nothing_pending` that no packet is waiting.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,6 +12,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
+use crate::support::mqtt::{ALL_QOS, connect_with, retained_message};
 use crate::support::ports::free_port;
 use crate::support::wait::wait_for_listener;
 
@@ -85,13 +82,6 @@ impl BridgeSide {
     }
 }
 
-fn retained_message<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
-    Publish {
-        retain: true,
-        ..message(topic, QoS::AtLeastOnce, payload)
-    }
-}
-
 /// Bridges mosquitto to a cluster, with `options` appended to the bridge configuration, and checks
 /// that each message reaches both sides exactly once.
 fn check_two_way_bridge(options: &str) {
@@ -109,7 +99,7 @@ fn check_two_way_bridge(options: &str) {
     probe.expect_and_ack("data/ready", b"ready");
 
     let mut sides = [mosquitto.address, cluster.address(1)].map(BridgeSide::connect);
-    for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
+    for qos in ALL_QOS {
         for retain in [false, true] {
             // Directions alternate, so a looped copy would arrive before the next message and fail
             // `expect_and_ack`.
@@ -151,15 +141,14 @@ fn bridge_keeps_no_local_and_retain_as_published_on_another_node() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(dir.path(), 1, 2);
     let connect = |node| {
-        let mut bridge = Client::open(cluster.address(node), Version::V3_1_1);
-        bridge.connect(&Connect {
+        let connect = Connect {
             // Sets the top bit of the protocol level, which marks the client as another broker. All
             // its subscriptions then have the No Local and Retain As Published options.
             is_bridge: true,
             clean_start: false,
             ..Connect::new(Version::V3_1_1, "edge")
-        });
-        bridge
+        };
+        connect_with(cluster.address(node), &connect)
     };
     let mut other = connect_v5(cluster.address(0), "other");
     let mut bridge = connect(0);

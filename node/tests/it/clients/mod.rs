@@ -6,6 +6,9 @@
 //! - `rumqtt`, `mosquitto`, `paho_mqttjs`: the scenarios for each client.
 //! - `bridge`: MQTT bridges from another broker.
 //!
+//! To show that a message is not delivered, a scenario publishes an `end` marker and checks what
+//! precedes it.
+//!
 //! rumqttc runs with the regular test suite. Tests that need external programs are ignored by
 //! default; `.ci/run clients` installs the programs and runs them.
 

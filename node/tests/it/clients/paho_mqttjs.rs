@@ -7,9 +7,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::matrix::{Scenario, Transport, Version};
+use super::matrix::{Transport, Version, scenarios};
 use super::shared_cluster::SharedCluster;
-use crate::common::run_to_exit;
+use crate::support::command::run_to_exit;
 
 /// Resolves `relative_path` in `CLIENTS_DIR`, where `.ci/run clients` installs the libraries.
 fn installed_path(relative_path: &str) -> PathBuf {
@@ -43,28 +43,24 @@ fn run_scenarios(new_command: fn() -> Command, transport: Transport) {
     let cluster = SharedCluster::get_or_start();
     let mut failures = Vec::new();
     for version in Version::ALL {
-        let scenarios = Scenario::for_version(version);
-        let names = scenarios.iter().map(|scenario| scenario.name());
+        let names = scenarios(version);
+        let ports = cluster.ports(transport);
         let mut command = new_command();
         command
             .args(["--transport", transport.name()])
             .args(["--version", version.name()])
-            .args(
-                cluster
-                    .ports(transport)
-                    .map(|port| format!("--port={port}")),
-            )
+            .args(ports.map(|port| format!("--port={port}")))
             .arg("--ca")
             .arg(cluster.ca_path())
-            .args(names.clone());
-        // The program gets an empty standard input.
+            .args(&names);
         let output = run_to_exit(command, "");
         let label = format!("over {} in {}", transport.name(), version.name());
         println!("{label}:\n{}{}", output.stdout, output.stderr);
         let stdout_lines: Vec<_> = output.stdout.lines().collect();
         // A zero exit code is not enough: the program must report each scenario as passed.
-        let not_passed =
-            names.filter(|name| !stdout_lines.contains(&format!("ok {name}").as_str()));
+        let not_passed = names
+            .iter()
+            .filter(|name| !stdout_lines.contains(&format!("ok {name}").as_str()));
         failures.extend(not_passed.map(|name| format!("{name} {label}")));
         if output.code != 0 {
             failures.push(format!("non-zero exit code {label}"));

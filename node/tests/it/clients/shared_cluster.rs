@@ -1,6 +1,5 @@
-//! The cluster shared by the third-party client tests of one process: a core (Raft member) that
-//! also serves clients, and a replicant (which only serves clients), each with TCP, TLS, WebSocket
-//! and secure WebSocket listeners.
+//! The cluster shared by the third-party client tests of one process: a core that also serves
+//! clients, and a replicant, each with TCP, TLS, WebSocket and secure WebSocket listeners.
 //!
 //! Publishers and subscribers connect to different nodes, so the tests also cover forwarding.
 
@@ -21,7 +20,7 @@ pub(crate) struct SharedCluster {
     // Declared before `_dir`, so that the nodes stop before their directory is removed.
     _nodes: [Node; 2],
     _dir: TempDir,
-    ca: TestCa,
+    pub(crate) ca: TestCa,
 }
 
 /// The listener ports of one node, in the order of `Transport::ALL`.
@@ -47,8 +46,7 @@ impl SharedCluster {
         let mut core = Node::new(dir.path(), "core");
         // Replacing the settings restores the default roles, so the node also serves clients.
         core.settings = listener_settings(&ca, &ports[0]);
-        core.start();
-        core.wait_until_member();
+        core.start_as_member();
         let token = core.create_token(TokenRole::Replicant, 600);
         let mut replicant = Node::replicant(dir.path(), "replicant", &core.core_address(), &token);
         replicant.settings.extend(listener_settings(&ca, &ports[1]));
@@ -70,10 +68,7 @@ impl SharedCluster {
     /// reconnects to the same node, and IDs ending in `-publisher` and `-subscriber` land on
     /// different nodes.
     pub(crate) fn ports(&self, transport: Transport) -> [u16; 2] {
-        let index = Transport::ALL
-            .iter()
-            .position(|candidate| *candidate == transport);
-        self.ports.map(|ports| ports[index.unwrap()])
+        self.ports.map(|ports| ports[transport as usize])
     }
 
     /// The path of the CA certificate that signed the listeners' certificate.

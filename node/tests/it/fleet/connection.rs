@@ -102,7 +102,6 @@ impl Connection {
     /// method is cancel safe.
     pub(super) async fn receive(&mut self) -> io::Result<Packet<'_>> {
         let (first_byte, body_bytes) = loop {
-            // `usize::MAX` is the maximum packet size: there is no limit.
             let split = frame::split(&self.input[self.consumed..], usize::MAX).unwrap();
             if let Split::Complete { frame, bytes } = split {
                 // `bytes` is the length of the whole packet, including its fixed header.

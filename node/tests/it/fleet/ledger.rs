@@ -1,6 +1,5 @@
-//! Records when each message of a fleet test (a load test with thousands of MQTT devices) is
-//! acknowledged to its publisher and delivered to its subscriber, and checks that the messages of a
-//! topic are delivered in order. Topics and messages are identified by index.
+//! Records when each message of a fleet test is acknowledged to its publisher and delivered to its
+//! subscriber, and checks that the messages of a topic are delivered in order.
 
 use std::time::Instant;
 
@@ -12,7 +11,7 @@ struct Message {
     delivered_at: Option<Instant>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     /// Messages registered with [`Ledger::plan`], whether or not they have been published yet.
     pub(super) planned: usize,

@@ -1,16 +1,9 @@
 //! Large-scale scenarios: a fleet of thousands of MQTT devices with persistent sessions
 //! disconnects, fails over or catches up, against a cluster of processes with default settings.
 //!
-//! The cluster has three cores (Raft members) and three replicants, which copy the cluster state
-//! from an upstream core and serve the clients for as long as the leader renews their lease.
-//! Devices start on the `PRIMARY` replicant and fail over to `STANDBY`. A *probe* checks that new
-//! clients are still served. After `require_stability`, the test fails on an election, on the lease
-//! expiry of a running replicant, or if a replicant falls so far behind that it needs a snapshot.
-//!
-//! `scenario` drives the cluster, `workload` runs the clients over `connection`, and `ledger`
-//! checks delivery. Topics are numbered, and each matches one filter of one session.
-//! `Scenario::publish` takes the topic number of each message and a rate per second, and publishes
-//! in the background. `resume` reconnects the devices to a replicant, spread over the given time.
+//! The cluster has three cores and three replicants. Devices start on the `PRIMARY` replicant and
+//! fail over to `STANDBY`. `scenario` drives the cluster, `workload` runs the clients over
+//! `connection`, and `ledger` checks delivery.
 //!
 //! Run these one at a time against a release build:
 //!

@@ -1,17 +1,11 @@
-//! Drives a fleet test, in which thousands of MQTT devices with persistent sessions disconnect,
-//! fail over or catch up. From the test thread, it starts a cluster of cores (Raft members) and
-//! replicants (the nodes that serve MQTT clients), kills nodes and fails if progress stalls.
-//!
-//! The `Workload` runs the clients: the subscribing devices, the publishers, and probes, which
-//! check that new clients are still served. Its `ledger` records when each message is acknowledged
-//! and delivered. The leader marks a replicant down when its lease, a periodically renewed
-//! permission to serve, expires.
+//! Drives a fleet test from the test thread: starts the cluster, kills nodes, and fails if progress
+//! stalls.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
@@ -58,9 +52,13 @@ impl Scenario {
     /// Starts three cores and three replicants with default settings. `fleet.sessions` is the
     /// number of devices.
     pub(super) fn start(fleet: Fleet) -> Self {
-        raise_file_limit(fleet.sessions + SPARE_FILE_DESCRIPTORS);
+        let needed = (fleet.sessions + SPARE_FILE_DESCRIPTORS) as u64;
+        let limit = getrlimit(Resource::Nofile).maximum;
+        assert!(
+            limit.is_none_or(|limit| limit >= needed),
+            "{needed} open files are needed: raise `ulimit -Hn` or lower FLEET_SESSIONS"
+        );
         let base_dir = tempfile::tempdir().unwrap();
-        // Three cores and no replicants yet.
         let mut cluster = Cluster::start(base_dir.path(), 3, 0);
         for name in ["ingress", "standby", "primary"] {
             let mut replicant = cluster.new_replicant(base_dir.path(), name);
@@ -324,17 +322,11 @@ impl Scenario {
     }
 
     fn report_progress(&self, phase: &str) {
-        let Counts {
-            planned,
-            acked,
-            delivered,
-            duplicates,
-        } = self.counts();
+        let counts = self.counts();
         let nodes = self.cluster.cores.iter().chain(self.replicants());
         let cpu: Vec<String> = nodes.map(format_cpu_time).collect();
         self.log(&format!(
-            "{phase}: connected={} acked={acked}/{planned} delivered={delivered} \
-             duplicates={duplicates} | CPU seconds: {}",
+            "{phase}: connected={} {counts:?} | CPU seconds: {}",
             self.connected(),
             cpu.join(" "),
         ));
@@ -370,14 +362,4 @@ fn membership_key(name: &str) -> String {
 fn format_cpu_time(node: &Node) -> String {
     let (name, _) = node.name.split_once('@').unwrap();
     format!("{name}={:.1}", node.cpu_time().as_secs_f64())
-}
-
-fn raise_file_limit(needed: usize) {
-    let mut limit = getrlimit(Resource::Nofile);
-    assert!(
-        limit.maximum.is_none_or(|maximum| maximum >= needed as u64),
-        "{needed} open files are needed: raise `ulimit -Hn` or lower FLEET_SESSIONS"
-    );
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).unwrap();
 }

@@ -41,18 +41,15 @@ impl RawQuicClient {
         Self::new(builder.with_no_client_auth(), protocols)
     }
 
-    /// A client whose certificate claims to be a core (Raft member) of `cluster`, but is signed by
-    /// an unrelated CA.
+    /// A client with a certificate for a core of `cluster`, signed by an unrelated CA.
     pub(crate) fn with_foreign_ca(cluster: ClusterId) -> Self {
         let now = now();
-        // 1 is the CA's serial number, as for the first CA of a real cluster.
         let ca = CertificateAuthority::generate(cluster, 1, now).unwrap();
         let key = NodeKey::generate().unwrap();
         let identity = PeerIdentity {
             roles: Roles::Core,
             subject: Subject::Node {
                 cluster,
-                // An arbitrary ID.
                 node: NodeId::new(77),
             },
         };

@@ -1,6 +1,5 @@
-//! An in-process QUIC endpoint that identifies itself as a replicant (a node that is not a Raft
-//! member). Only cores (the Raft members) admit new nodes, so tests use it as an invalid join
-//! target.
+//! An in-process QUIC endpoint that identifies itself as a replicant. Only cores admit new nodes,
+//! so tests use it as an invalid join target.
 
 use std::sync::Arc;
 use std::time::Duration;

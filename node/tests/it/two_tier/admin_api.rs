@@ -1,5 +1,5 @@
 //! Admin API scenario: an operator can list, inspect, kick and ban the clients of the whole cluster
-//! through any node, whether it is a core (Raft member) or a replicant (which serves the clients).
+//! through any node.
 
 use quorate_admin::api::BanRequest;
 use quorate_admin::{AdminClient, PageRequest};
@@ -10,7 +10,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5};
 use crate::support::cluster::Cluster;
-use crate::support::wait::wait_until;
+use crate::support::wait::wait_for_value;
 
 /// Connects the client `op/N` to replicant N, checks the listings of a core and of a replicant, and
 /// then kicks and bans clients through a node that does not serve them. Needs three replicants.
@@ -32,8 +32,7 @@ pub(crate) fn manage_clients_from_any_node(cluster: &Cluster) {
     runtime.block_on(ban_and_unban(&admin, cluster, &mut clients));
 }
 
-/// Checks the paginated listings of clients and routes that `admin` returns. A route is a topic
-/// filter with the nodes that have subscribers for it.
+/// Checks the paginated listings of clients and routes that `admin` returns.
 async fn check_listings(admin: &AdminClient, cluster: &Cluster) {
     let node_name = |replicant: usize| cluster.replicants[replicant].name.clone();
     // `from` is the key to start at; a page's `next` is the `from` of the following page.
@@ -49,10 +48,7 @@ async fn check_listings(admin: &AdminClient, cluster: &Cluster) {
     let listed: Vec<_> = listed.collect();
     assert_eq!(listed, [("op/0", &node_name(0)), ("op/1", &node_name(1))]);
     assert_eq!(page.next.as_deref(), Some("op/2"));
-    let session = page.clients[1]
-        .session
-        .as_ref()
-        .expect("the client's node should report its session");
+    let session = page.clients[1].session.as_ref().unwrap();
     assert!(session.connected && session.subscriptions == 1, "{page:?}");
     let info = admin.show_client("op/2").await.unwrap();
     assert_eq!(info.session.unwrap().filters, ["op/#"]);
@@ -60,11 +56,8 @@ async fn check_listings(admin: &AdminClient, cluster: &Cluster) {
     assert!(admin.show_client("op/").await.is_err());
     let request = page_request("op/", 9);
     let page = admin.match_routes("op/a/x", &request).await.unwrap();
-    let routes = page.routes;
-    let routes: Vec<_> = routes
-        .into_iter()
-        .map(|route| (route.filter, route.nodes))
-        .collect();
+    let routes = page.routes.into_iter();
+    let routes: Vec<_> = routes.map(|route| (route.filter, route.nodes)).collect();
     let expected = [("op/#", node_name(2)), ("op/+/x", node_name(1))];
     let expected = expected.map(|(filter, node)| (filter.to_owned(), vec![node]));
     assert_eq!(routes, expected);
@@ -89,12 +82,7 @@ async fn ban_and_unban(admin: &AdminClient, cluster: &Cluster, clients: &mut [Cl
     admin.unban(&subject).await.unwrap();
     // Removing a ban that no longer exists is an error.
     assert!(admin.unban(&subject).await.is_err());
-    wait_until("the ban is lifted everywhere", || {
-        let mut client = Client::open(cluster.address(2), Version::V5);
-        client.send(&Packet::Connect(connect.clone()));
-        match client.receive().packet() {
-            Packet::ConnAck(connack) if connack.reason == ReasonCode::Success => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+    wait_for_value("the reason code after the ban is lifted", 0, || {
+        Client::open(cluster.address(2), Version::V5).try_connect(&connect)
     });
 }

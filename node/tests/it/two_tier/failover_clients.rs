@@ -60,7 +60,16 @@ fn connection_lost() -> io::Error {
     io::ErrorKind::ConnectionAborted.into()
 }
 
-impl Reconnector<'_> {
+impl<'a> Reconnector<'a> {
+    fn new(client_id: String, nodes: &'a [SocketAddr]) -> Self {
+        Self {
+            client_id,
+            nodes,
+            node_index: 0,
+            has_session: false,
+        }
+    }
+
     /// Tries the nodes in turn until one accepts the connection.
     fn connect(&mut self) -> Client {
         let start = Instant::now();
@@ -118,12 +127,7 @@ pub(crate) fn publish_sequence(
     count: u32,
     interval: Duration,
 ) {
-    let mut reconnector = Reconnector {
-        client_id: format!("failover-{name}-{}", qos as u8),
-        nodes,
-        node_index: 0,
-        has_session: false,
-    };
+    let mut reconnector = Reconnector::new(format!("failover-{name}-{}", qos as u8), nodes);
     let topic = format!("{name}/{}", qos as u8);
     let mut in_flight: VecDeque<InFlightMessage> = VecDeque::new();
     let (mut next_number, mut last_packet_id) = (0, 0_u16);
@@ -134,7 +138,6 @@ pub(crate) fn publish_sequence(
         let mut connection = reconnector.connect();
         let mut run_connection = || {
             for pending in &in_flight {
-                // Retransmit with the DUP flag set.
                 pending.send(&mut connection, &topic, qos, true)?;
             }
             while next_number <= count || !in_flight.is_empty() {
@@ -281,22 +284,14 @@ impl<'a> Subscriber<'a> {
         nodes: &'a [SocketAddr],
         is_complete: fn(&ReceivedNumbers) -> bool,
     ) -> Self {
-        let mut reconnector = Reconnector {
-            client_id: id,
-            nodes,
-            node_index: 0,
-            has_session: false,
-        };
+        let mut reconnector = Reconnector::new(id, nodes);
         let mut connection = reconnector.connect();
         let options = SubscriptionOptions::from_qos(QoS::ExactlyOnce);
         connection.send_subscribe(1, &[(filter, options)]);
         let response = connection.receive_within(SCENARIO_TIMEOUT);
         let response = response.ok().flatten().expect("no response to SUBSCRIBE");
-        assert!(
-            matches!(response.packet(), Packet::SubAck(_)),
-            "{:?}",
-            response.packet()
-        );
+        let packet = response.packet();
+        assert!(matches!(packet, Packet::SubAck(_)), "{packet:?}");
         Self {
             reconnector,
             connection,

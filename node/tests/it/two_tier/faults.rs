@@ -1,16 +1,6 @@
-//! Fault scenarios for a cluster of three cores (Raft members) and three replicants (which serve
-//! the clients): what clients see when nodes crash, pause or lose their disk.
-//!
-//! Each replicant copies the cluster state from one core, its upstream. That state includes the
-//! routes, which say which nodes have subscribers for a topic filter. A replicant serves under a
-//! lease that it renews through the cores, and is marked down when the lease expires.
-//!
-//! Most scenarios run inside `under_traffic`, which checks that messages between the replicants
-//! still arrive once and in order. `cluster.address(n)` is the MQTT address of replicant `n`, and
-//! `connect_v5` takes an address and a client ID. A client's `publish` waits for the
-//! acknowledgement, whereas `send` only writes the packet.
+//! Fault scenarios for a cluster of three cores and three replicants: what clients see when nodes
+//! crash, pause or lose their disk.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,27 +8,27 @@ use std::time::{Duration, Instant};
 
 use quorate_admin::PageRequest;
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::routing::ALL_QOS;
+use super::routing::expect_distinct_messages;
 use super::shim::Shim;
-use crate::support::block_on_timeout;
-use crate::support::client::{Client, connect_v5, message, to_packet_id};
+use crate::support::assertions::assert_contains;
+use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
-use crate::support::wait::{WAIT_TIMEOUT, wait_until};
+use crate::support::mqtt::{
+    ALL_QOS, connect_with, last_will, qos1_packet, receive_payload, subscribed,
+};
+use crate::support::node::Node;
+use crate::support::wait::{WAIT_TIMEOUT, block_on_timeout, ensure, wait_for_value, wait_until};
 
+const SNAPSHOTS: &str = "quorate_replicant_snapshots_total";
 /// The number of messages sent to a paused node.
 const FLOOD_MESSAGES: u16 = 160;
 /// The number of messages sent to a shared subscription that loses one of its two members.
 const SHARED_MESSAGES: u16 = 20;
-
-/// The delay between two messages of one publisher: the shorter one only with `TEST_FULL=1`.
-fn publish_interval() -> Duration {
-    quick_or_full(Duration::from_millis(200), Duration::from_millis(20))
-}
 
 /// The longest times that any client waited during a fault.
 #[derive(Debug, Default)]
@@ -109,7 +99,7 @@ fn publish_until_stopped(
         publisher.publish(&message(topic, qos, &sent.to_be_bytes()));
         max_wait = max_wait.max(start.elapsed());
         sent += 1;
-        std::thread::sleep(publish_interval());
+        std::thread::sleep(Duration::from_millis(quick_or_full(200, 20)));
     }
     publisher.publish(&message(topic, qos, b"end"));
     (sent, max_wait)
@@ -136,7 +126,7 @@ fn receive_until_end(mut subscriber: Client) -> (u32, Duration) {
 /// Kills the core that `choose_core` selects. No client is disconnected, publishing continues, and
 /// the replicants that had it as their upstream switch to another core without needing a snapshot.
 pub(crate) fn core_crash(cluster: &mut Cluster, choose_core: impl FnOnce(&mut Cluster) -> usize) {
-    let snapshots_before = snapshot_counts(cluster);
+    let snapshots_before = replicant_metrics(cluster, SNAPSHOTS);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let victim = choose_core(cluster);
         let affected = replicants_with_upstream(cluster, victim);
@@ -145,8 +135,7 @@ pub(crate) fn core_crash(cluster: &mut Cluster, choose_core: impl FnOnce(&mut Cl
         let start = Instant::now();
         // Connecting and subscribing write to the cluster state, which gives the affected
         // replicants something new to replicate.
-        let mut subscriber = connect_v5(cluster.address(0), "first");
-        subscriber.subscribe_to("first", QoS::AtLeastOnce);
+        let _subscriber = subscribed(cluster.address(0), "first", "first");
         wait_replication_resumed(cluster, &affected, &revisions_before);
         let elapsed = start.elapsed();
         println!(
@@ -156,8 +145,7 @@ pub(crate) fn core_crash(cluster: &mut Cluster, choose_core: impl FnOnce(&mut Cl
         // New subscriptions are delayed by at most one election.
         let start = Instant::now();
         for node in 0..cluster.replicants.len() {
-            let mut new_client = connect_v5(cluster.address(node), &format!("late{node}"));
-            new_client.subscribe_to("late", QoS::AtLeastOnce);
+            let _new_client = subscribed(cluster.address(node), &format!("late{node}"), "late");
         }
         let elapsed = start.elapsed();
         println!("with the core down, three clients connected and subscribed within {elapsed:?}");
@@ -165,7 +153,7 @@ pub(crate) fn core_crash(cluster: &mut Cluster, choose_core: impl FnOnce(&mut Cl
         cluster.wait_healthy();
     });
     println!("a core was killed: {max_waits:?}");
-    assert_eq!(snapshots_before, snapshot_counts(cluster));
+    assert_eq!(snapshots_before, replicant_metrics(cluster, SNAPSHOTS));
 }
 
 /// Returns the indexes of the replicants that replicate from `core`.
@@ -193,13 +181,9 @@ pub(crate) fn upstream_of_first_replicant(cluster: &mut Cluster) -> usize {
 fn wait_replication_resumed(cluster: &Cluster, replicants: &[usize], revisions_before: &[u64]) {
     wait_until("replication resumes", || {
         let revisions = applied_revisions(cluster, replicants);
-        let all_advanced = revisions
-            .iter()
-            .zip(revisions_before)
-            .all(|(current, previous)| current > previous);
-        all_advanced
-            .then_some(())
-            .ok_or(format!("{revisions_before:?} {revisions:?}"))
+        let mut pairs = revisions.iter().zip(revisions_before);
+        let all_advanced = pairs.all(|(current, previous)| current > previous);
+        ensure(all_advanced, (revisions_before, &revisions))
     });
 }
 
@@ -211,32 +195,26 @@ fn applied_revisions(cluster: &Cluster, replicants: &[usize]) -> Vec<u64> {
 
 /// Kills and restarts all cores. Publishing continues, and no replicant needs a snapshot.
 pub(crate) fn all_cores_crash(cluster: &mut Cluster) {
-    let snapshots_before = snapshot_counts(cluster);
+    let snapshots_before = replicant_metrics(cluster, SNAPSHOTS);
     let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
         let revisions_before = applied_revisions(cluster, &[0, 1, 2]);
-        for core in &mut cluster.cores {
-            core.kill();
-        }
-        for core in cluster.cores.iter_mut().rev() {
-            core.start();
-        }
+        cluster.cores.iter_mut().for_each(Node::kill);
+        cluster.cores.iter_mut().rev().for_each(Node::start);
         cluster.wait_healthy();
         let start = Instant::now();
         cluster.replicants[0].wait_ready();
         // Write to the cluster state, so that the replicants have something new to replicate.
-        let mut new_client = connect_v5(cluster.address(0), "later");
-        new_client.subscribe_to("later", QoS::AtLeastOnce);
+        let _new_client = subscribed(cluster.address(0), "later", "later");
         wait_replication_resumed(cluster, &[0, 1, 2], &revisions_before);
         let elapsed = start.elapsed();
         println!("all replicants resumed replication within {elapsed:?}");
     });
     println!("all cores were killed: {max_waits:?}");
-    assert_eq!(snapshots_before, snapshot_counts(cluster));
+    assert_eq!(snapshots_before, replicant_metrics(cluster, SNAPSHOTS));
 }
 
 /// Injects I/O errors into one core. It logs the error and exits, and clients are unaffected.
 pub(crate) fn disk_failure(cluster: &mut Cluster) {
-    // The shim is an `LD_PRELOAD` library that makes the process's disk I/O fail on demand.
     let shim = Shim::new();
     let victim = cluster.follower_index();
     let core = &mut cluster.cores[victim];
@@ -251,12 +229,11 @@ pub(crate) fn disk_failure(cluster: &mut Cluster) {
         let max_waits = under_traffic(cluster, &[0, 1, 2], |cluster| {
             shim.set_fault(fault);
             // Connecting and subscribing append to the Raft log, so the core writes to its disk.
-            let mut new_client = connect_v5(cluster.address(0), "during-fault");
-            new_client.subscribe_to("during-fault", QoS::AtLeastOnce);
+            let _new_client = subscribed(cluster.address(0), "during-fault", "during-fault");
             let core = &mut cluster.cores[victim];
             core.wait_for_exit();
             let log = core.log_tail();
-            assert!(log.contains(expected_error), "{log}");
+            assert_contains(&log, expected_error);
             shim.set_fault("none");
             core.start();
             cluster.wait_healthy();
@@ -285,10 +262,8 @@ pub(crate) fn quorum_loss(cluster: &mut Cluster) {
         wait_fenced(cluster);
         let elapsed = start.elapsed();
         println!("without a quorum, nodes kept serving for {elapsed:?}");
-        let mut publish = message("held", QoS::AtLeastOnce, b"!");
-        publish.packet_id = Some(to_packet_id(1));
-        blocked_client.send(&Packet::Publish(publish));
-        // The PUBACK is withheld: this sends a PINGREQ and expects the PINGRESP as the next packet.
+        blocked_client.send(&qos1_packet(1, "held", b"!"));
+        // The PUBACK is withheld.
         blocked_client.expect_nothing_pending();
         let mut newcomer = Client::open(cluster.address(0), Version::V5);
         newcomer.send(&Packet::Connect(Connect::new(Version::V5, "newcomer")));
@@ -298,7 +273,6 @@ pub(crate) fn quorum_loss(cluster: &mut Cluster) {
         // A SUBACK is withheld too. Subscribe last, because a pending SUBSCRIBE would delay the
         // client's later publishes.
         let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-        // 2 is the packet ID.
         blocked_client.send_subscribe(2, &[("later", options)]);
         blocked_client.expect_nothing_pending();
         for victim in victims {
@@ -308,27 +282,24 @@ pub(crate) fn quorum_loss(cluster: &mut Cluster) {
         for replicant in &cluster.replicants {
             replicant.wait_ready();
         }
-        let responses = [blocked_client.receive(), blocked_client.receive()];
-        let has_response = |predicate: fn(&Packet<'_>) -> bool| {
-            responses
-                .iter()
-                .any(|response| predicate(&response.packet()))
-        };
-        assert!(has_response(|packet| matches!(packet, Packet::PubAck(_))));
-        assert!(has_response(|packet| matches!(packet, Packet::SubAck(_))));
+        let mut first_bytes = [(); 2].map(|()| blocked_client.receive().first_byte);
+        first_bytes.sort_unstable();
+        // The PUBACK and the SUBACK, in either order.
+        assert_eq!(first_bytes, [0x40, 0x90]);
     });
     println!("two of three cores were killed: {max_waits:?}");
 }
 
+/// The value of a metric on each replicant.
+pub(crate) fn replicant_metrics(cluster: &Cluster, name: &str) -> Vec<u64> {
+    let replicants = cluster.replicants.iter();
+    replicants.map(|replicant| replicant.metric(name)).collect()
+}
+
 /// Waits until every replicant is fenced: its lease has run out and it reports itself not ready.
 pub(crate) fn wait_fenced(cluster: &Cluster) {
-    wait_until("the replicants are fenced", || {
-        let replicants = cluster.replicants.iter();
-        let ready_flags = replicants.map(|replicant| replicant.metric("quorate_replicant_ready"));
-        let ready_count = ready_flags.sum::<u64>();
-        (ready_count == 0)
-            .then_some(())
-            .ok_or(format!("{ready_count} still ready"))
+    wait_for_value("readiness", vec![0; cluster.replicants.len()], || {
+        replicant_metrics(cluster, "quorate_replicant_ready")
     });
     for replicant in &cluster.replicants {
         let response = replicant
@@ -338,19 +309,11 @@ pub(crate) fn wait_fenced(cluster: &Cluster) {
     }
 }
 
-/// Returns how many snapshots of the cluster state each replicant has installed.
-fn snapshot_counts(cluster: &Cluster) -> Vec<u64> {
-    let replicants = cluster.replicants.iter();
-    let counts = replicants.map(|replicant| replicant.metric("quorate_replicant_snapshots_total"));
-    counts.collect()
-}
-
 /// Pauses a replicant. A SUBACK normally waits until every node has the new route, but gives up on
 /// the paused node after 250 ms. Publishers to the paused node's clients get backpressure; other
 /// publishers are unaffected.
 pub(crate) fn replicant_pause(cluster: &Cluster) {
-    let mut paused_subscriber = connect_v5(cluster.address(2), "slow");
-    paused_subscriber.subscribe_to("slow", QoS::AtLeastOnce);
+    let mut paused_subscriber = subscribed(cluster.address(2), "slow", "slow");
     let mut flood_publisher = connect_v5(cluster.address(0), "flood");
     cluster.replicants[2].pause();
     let flood_thread = std::thread::spawn(move || {
@@ -358,9 +321,7 @@ pub(crate) fn replicant_pause(cluster: &Cluster) {
         // socket buffers can hold.
         let payload = vec![0; 40 * 1024 * 1024 / usize::from(FLOOD_MESSAGES)];
         for number in 1..=FLOOD_MESSAGES {
-            let mut publish = message("slow", QoS::AtLeastOnce, &payload);
-            publish.packet_id = Some(to_packet_id(number));
-            flood_publisher.send(&Packet::Publish(publish));
+            flood_publisher.send(&qos1_packet(number, "slow", &payload));
         }
         flood_publisher
     });
@@ -373,29 +334,21 @@ pub(crate) fn replicant_pause(cluster: &Cluster) {
         [0, 1].map(|node| connect_v5(cluster.address(node), &format!("publisher{node}")));
     for number in 0..quick_or_full(16, FLOOD_MESSAGES) {
         let publisher = &mut publishers[usize::from(number) % 2];
-        publisher.publish(&message(
-            "unaffected",
-            QoS::AtLeastOnce,
-            &number.to_be_bytes(),
-        ));
-        let received = subscriber.receive();
-        assert_eq!(received.as_publish().payload, number.to_be_bytes());
-        subscriber.acknowledge(&received.as_publish());
+        let payload = number.to_be_bytes();
+        publisher.publish(&message("unaffected", QoS::AtLeastOnce, &payload));
+        subscriber.expect_and_ack("unaffected", &payload);
     }
     // Marking the paused node down would have unblocked the flood. The flood is still blocked, so
     // the other clients did not have to wait for that node's lease to expire.
     assert!(!flood_thread.is_finished());
     cluster.replicants[2].resume();
     for _ in 0..FLOOD_MESSAGES {
-        let received = paused_subscriber.receive();
-        paused_subscriber.acknowledge(&received.as_publish());
+        receive_payload(&mut paused_subscriber);
     }
     let mut flood_publisher = flood_thread.join().unwrap();
     for _ in 0..FLOOD_MESSAGES {
-        assert!(matches!(
-            flood_publisher.receive().packet(),
-            Packet::PubAck(_)
-        ));
+        let received = flood_publisher.receive();
+        assert!(matches!(received.packet(), Packet::PubAck(_)));
     }
     cluster.replicants[2].wait_ready();
 }
@@ -404,70 +357,34 @@ pub(crate) fn replicant_pause(cluster: &Cluster) {
 fn connect_with_will(address: SocketAddr, id: &str) -> Client {
     let topic = format!("will/{id}");
     let mut connect = Connect::new(Version::V5, id);
-    connect.will = Some(LastWill {
-        topic: &topic,
-        payload: b"gone",
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        delay_s: 0,
-        properties: Default::default(),
-    });
-    let mut client = Client::open(address, Version::V5);
-    client.connect(&connect);
-    client
-}
-
-fn expect_will(will_watcher: &mut Client, topic: &str) {
-    let received = will_watcher.receive();
-    let publish = received.as_publish();
-    assert_eq!((publish.topic, publish.payload), (topic, &b"gone"[..]));
-    will_watcher.acknowledge(&publish);
-}
-
-/// Asserts that `member`, the surviving subscriber of a shared subscription, receives every
-/// message, including those first assigned to the subscriber whose node was killed.
-fn expect_all_shared_messages(member: &mut Client) {
-    let mut payloads = BTreeSet::new();
-    for _ in 0..SHARED_MESSAGES {
-        let received = member.receive();
-        let publish = received.as_publish();
-        payloads.insert(publish.payload.to_vec());
-        member.acknowledge(&publish);
-    }
-    assert_eq!(payloads.len(), usize::from(SHARED_MESSAGES));
-    member.expect_nothing_pending();
+    connect.will = Some(last_will(&topic, false));
+    connect_with(address, &connect)
 }
 
 /// Kills a replicant. Publishers to its clients wait until the cluster marks it down; other
 /// publishers do not. Its clients can reconnect elsewhere, and each of their wills is published
 /// once.
 pub(crate) fn replicant_crash(cluster: &mut Cluster) {
-    let mut victim_subscriber = connect_v5(cluster.address(2), "victim");
-    victim_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
-    let mut will_watcher = connect_v5(cluster.address(0), "will-watcher");
-    will_watcher.subscribe_to("will/#", QoS::AtLeastOnce);
+    let _victim_subscriber = subscribed(cluster.address(2), "victim", "to/victim");
+    let mut will_watcher = subscribed(cluster.address(0), "will-watcher", "will/#");
     let will_clients =
         ["returns", "stays away"].map(|id| connect_with_will(cluster.address(2), id));
-    let mut members =
-        [0, 2].map(|node| connect_v5(cluster.address(node), &format!("member{node}")));
-    for member in &mut members {
-        member.subscribe_to("$share/group/work", QoS::AtLeastOnce);
-    }
+    let mut members = [0, 2].map(|node| {
+        let id = format!("member{node}");
+        subscribed(cluster.address(node), &id, "$share/group/work")
+    });
     let mut work_publisher = connect_v5(cluster.address(1), "work-publisher");
     let max_waits = under_traffic(cluster, &[0, 1], |cluster| {
         // Pause the node before killing it, so that its subscriber is assigned a share of the
         // `work` messages but acknowledges none.
         cluster.replicants[2].pause();
         for number in 1..=SHARED_MESSAGES {
-            let payload = number.to_be_bytes();
-            let mut publish = message("work", QoS::AtLeastOnce, &payload);
-            publish.packet_id = Some(to_packet_id(number));
-            work_publisher.send(&Packet::Publish(publish));
+            work_publisher.send(&qos1_packet(number, "work", &number.to_be_bytes()));
         }
         cluster.replicants[2].kill();
         // When a client reconnects elsewhere, the will of its previous connection is published.
         let reconnected = connect_with_will(cluster.address(1), "returns");
-        expect_will(&mut will_watcher, "will/returns");
+        will_watcher.expect_and_ack("will/returns", b"gone");
         reconnected.disconnect();
         let mut publisher = connect_v5(cluster.address(0), "waits");
         let start = Instant::now();
@@ -484,15 +401,15 @@ pub(crate) fn replicant_crash(cluster: &mut Cluster) {
         };
         let routes = block_on_timeout(WAIT_TIMEOUT, admin.match_routes("to/victim", &page_request));
         assert_eq!(routes.unwrap().unwrap().routes, []);
-        let mut moved_subscriber = connect_v5(cluster.address(1), "victim");
-        moved_subscriber.subscribe_to("to/victim", QoS::AtLeastOnce);
+        let mut moved_subscriber = subscribed(cluster.address(1), "victim", "to/victim");
         // Connect after the SUBACK, so that replicant 0 has the new route: a CONNACK waits until
         // the node has applied everything committed before the CONNECT.
         let mut publisher = connect_v5(cluster.address(0), "again");
         publisher.publish(&message("to/victim", QoS::AtLeastOnce, b"again"));
         assert_eq!(moved_subscriber.receive().as_publish().payload, b"again");
-        expect_will(&mut will_watcher, "will/stays away");
-        expect_all_shared_messages(&mut members[0]);
+        will_watcher.expect_and_ack("will/stays away", b"gone");
+        // This includes the messages first assigned to the member whose node was killed.
+        expect_distinct_messages(&mut members[0], SHARED_MESSAGES);
     });
     drop(will_clients);
     println!("a replicant was killed: {max_waits:?}");
@@ -507,12 +424,8 @@ pub(crate) fn replicant_crash(cluster: &mut Cluster) {
     wait_until("the replicant is listed exactly once", || {
         let status = cluster.cores[0].status()?;
         let name = &cluster.replicants[2].name;
-        let count = status
-            .nodes
-            .iter()
-            .filter(|node| node.name == *name)
-            .count();
-        (count == 1).then_some(()).ok_or(format!("{status:?}"))
+        let listings = status.nodes.iter().filter(|node| node.name == *name);
+        ensure(listings.count() == 1, &status)
     });
     // The restarts must not publish any will again.
     will_watcher.expect_nothing_pending();

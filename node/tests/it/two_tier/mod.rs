@@ -1,16 +1,9 @@
-//! Tests of two-tier clusters, in which cores (the Raft members) hold the replicated state and
-//! replicants serve MQTT clients. Every node is a real process, subjected to crashes, pauses and
-//! partitions. A replicant that cannot renew its lease (its time-limited permission to serve) with
-//! the cores is *fenced*: it stops acknowledging messages.
+//! Tests of clusters of cores and replicants under crashes, pauses and partitions.
 //!
 //! - `failover_clients`, `udp_proxy`: the clients and network under test.
 //! - `shim`: an `LD_PRELOAD` library that injects disk faults.
-//! - `routing`, `sessions`, `faults`, `partitions`, `admin_api`: scenarios that this file runs.
-//! - `rejected_replicants`, `shared_strategies`: self-contained tests.
-//!
-//! The `sessions` scenarios take a name for their topics and client IDs. Their `check_*` functions
-//! also take an optional interval at which subscribers reconnect, and a closure that injects the
-//! fault. `quick_or_full` picks a size for a quick or a full test run.
+//! - `routing`, `sessions`, `faults`, `admin_api`: scenarios that this file runs.
+//! - `partitions`, `rejected_replicants`, `shared_strategies`: self-contained tests.
 
 mod admin_api;
 mod failover_clients;
@@ -27,11 +20,11 @@ mod udp_proxy;
 
 use std::time::Duration;
 
-use partitions::Partition;
 use quorate_faults::LoopDisk;
 
 use crate::support::cluster::Cluster;
 use crate::support::load::{exclusive_cpu_if_full, quick_or_full};
+use crate::support::node::Node;
 
 /// Indexes of the replicants that the session scenarios connect their clients to.
 const SUBSCRIBER_NODE: usize = 0;
@@ -73,7 +66,6 @@ fn traffic_survives_a_core_crash() {
     with_cluster(|cluster| {
         faults::core_crash(cluster, |cluster| cluster.follower_index());
         faults::core_crash(cluster, |cluster| cluster.leader_index());
-        // A replicant's upstream is the core from which it replicates the state.
         faults::core_crash(cluster, faults::upstream_of_first_replicant);
     });
 }
@@ -100,23 +92,17 @@ fn traffic_survives_a_replicant_crash() {
 
 #[test]
 fn paused_replicant_blocks_only_its_publishers() {
-    with_cluster(|cluster| {
-        faults::replicant_pause(cluster);
-    });
+    with_cluster(|cluster| faults::replicant_pause(cluster));
 }
 
 #[test]
 fn sessions_survive_a_crash_of_the_subscriber_node() {
-    with_cluster(|cluster| {
-        sessions::replicant_crash(cluster, "subscriber", SUBSCRIBER_NODE);
-    });
+    with_cluster(|cluster| sessions::replicant_crash(cluster, "subscriber", SUBSCRIBER_NODE));
 }
 
 #[test]
 fn sessions_survive_a_crash_of_the_publisher_node() {
-    with_cluster(|cluster| {
-        sessions::replicant_crash(cluster, "publisher", PUBLISHER_NODE);
-    });
+    with_cluster(|cluster| sessions::replicant_crash(cluster, "publisher", PUBLISHER_NODE));
 }
 
 #[test]
@@ -132,9 +118,7 @@ fn sessions_survive_a_core_crash() {
 
 #[test]
 fn sessions_survive_quorum_loss() {
-    with_cluster(|cluster| {
-        sessions::core_crash(cluster, "majority", &[0, 1]);
-    });
+    with_cluster(|cluster| sessions::core_crash(cluster, "majority", &[0, 1]));
 }
 
 #[test]
@@ -153,14 +137,9 @@ fn sessions_survive_a_paused_replicant() {
 #[test]
 fn sessions_and_shared_subscriptions_follow_reconnecting_clients() {
     with_cluster(|cluster| {
-        let reconnect_interval = Some(Duration::from_millis(200));
-        sessions::check_session(cluster, "reconnecting", reconnect_interval, |_| {});
-        sessions::check_shared_subscription(
-            cluster,
-            "reconnecting-group",
-            reconnect_interval,
-            |_| {},
-        );
+        let interval = Some(Duration::from_millis(200));
+        sessions::check_session(cluster, "reconnecting", interval, |_| {});
+        sessions::check_shared_subscription(cluster, "reconnecting-group", interval, |_| {});
     });
 }
 
@@ -204,40 +183,6 @@ fn sessions_survive_cluster_power_loss() {
         let name = format!("power{round}");
         sessions::full_cluster_crash(&mut cluster, &name, Some(&mut disk));
     }
-    cluster
-        .replicants
-        .iter_mut()
-        .for_each(|replicant| replicant.kill());
-    cluster.cores.iter_mut().for_each(|core| core.kill());
-}
-
-#[test]
-fn isolated_replicant_is_fenced_and_redirects_its_clients() {
-    let dir = tempfile::tempdir().unwrap();
-    partitions::partitioned_replicant_is_fenced(dir.path(), Partition::FromAllNodes);
-}
-
-#[test]
-fn replicant_cut_off_from_cores_is_fenced_and_redirects_its_clients() {
-    let dir = tempfile::tempdir().unwrap();
-    partitions::partitioned_replicant_is_fenced(dir.path(), Partition::FromCores);
-}
-
-#[test]
-fn replicant_redirects_clients_only_when_fully_isolated() {
-    let dir = tempfile::tempdir().unwrap();
-    partitions::replicant_redirects_only_when_fully_isolated(dir.path());
-}
-
-#[test]
-fn replicant_keeps_serving_with_fencing_disabled() {
-    let dir = tempfile::tempdir().unwrap();
-    partitions::replicant_serves_without_lease(dir.path());
-}
-
-#[test]
-fn core_relays_messages_between_partitioned_replicants() {
-    let _cpu_guard = exclusive_cpu_if_full();
-    let dir = tempfile::tempdir().unwrap();
-    partitions::core_relays_across_broken_link(dir.path());
+    cluster.replicants.iter_mut().for_each(Node::kill);
+    cluster.cores.iter_mut().for_each(Node::kill);
 }

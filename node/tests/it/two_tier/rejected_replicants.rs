@@ -1,10 +1,5 @@
-//! Tests of replicants (nodes that serve clients but are not Raft members) that cannot join a
-//! cluster, because of missing settings, wrong credentials or an incompatible protocol version.
-//! Each must report why.
-//!
-//! A replicant joins by contacting a core (a Raft member), whose address it finds through
-//! discovery, and presenting a credential. One such credential is a join token, which is valid for
-//! one cluster and one role, core or replicant.
+//! Tests of replicants that cannot join a cluster, because of missing settings, wrong credentials
+//! or an incompatible protocol version. Each must report why.
 
 use std::path::Path;
 
@@ -12,26 +7,20 @@ use quorate_admin::api::TokenRole;
 
 use crate::support::assertions::{EXIT_CONFIG, assert_refused};
 use crate::support::node::Node;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 #[test]
 fn replicant_without_discovery_fails_to_start() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(dir.path(), "rep1");
-    node.settings = vec!["node.roles=replicant".to_owned()];
+    let node = Node::new(dir.path(), "rep1").with(["node.roles=replicant"]);
     let output = node.start_expecting_failure();
-    // The default strategy, `manual`, disables discovery. The last argument of `assert_refused` is
-    // the hint that must accompany the error.
-    let expected_error = [
+    // The default strategy, `manual`, disables discovery.
+    let error = [
         "cluster.discovery_strategy",
         "`manual` works only for cores",
     ];
-    assert_refused(
-        &output,
-        EXIT_CONFIG,
-        &expected_error,
-        "set cluster.discovery_strategy",
-    );
+    let hint = "set cluster.discovery_strategy";
+    assert_refused(&output, EXIT_CONFIG, &error, hint);
     assert!(!node.dir.exists(), "{}", node.dir.display());
 }
 
@@ -40,22 +29,15 @@ fn replicant_without_discovery_fails_to_start() {
 #[test]
 fn replicant_without_token_or_cookie_fails_to_start() {
     let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(dir.path(), "rep1");
-    node.settings = [
+    let node = Node::new(dir.path(), "rep1").with([
         "node.roles=replicant",
         "cluster.discovery_strategy=static",
         "cluster.static.seeds=core1@127.0.0.1",
-    ]
-    .map(str::to_owned)
-    .to_vec();
+    ]);
     let output = node.start_expecting_failure();
-    let expected_error = ["node.token", "needs a join token or the cluster's cookie"];
-    assert_refused(
-        &output,
-        EXIT_CONFIG,
-        &expected_error,
-        "quorate token create --role replicant",
-    );
+    let error = ["node.token", "needs a join token or the cluster's cookie"];
+    let hint = "quorate token create --role replicant";
+    assert_refused(&output, EXIT_CONFIG, &error, hint);
 }
 
 /// A rejected replicant keeps retrying but logs the reason only once, and never becomes a member.
@@ -95,16 +77,13 @@ fn replicant_with_wrong_token_or_cluster_name_is_rejected() {
     let replicants: Vec<Node> = replicants.collect();
     wait_until("the core has rejected several attempts", || {
         let rejections = core.metric("quorate_peer_rejections_total");
-        (rejections > 2).then_some(()).ok_or(rejections.to_string())
+        ensure(rejections > 2, rejections)
     });
     for (node, (_, _, reason)) in replicants.iter().zip(cases) {
-        wait_until("the replicant logs why it was rejected", || {
-            let log = node.full_log();
-            log.contains(reason).then_some(()).ok_or(log)
-        });
+        node.wait_for_log(reason);
         assert_eq!(node.full_log().matches(reason).count(), 1);
     }
-    assert_eq!(core.status().unwrap().nodes.len(), 1);
+    assert_eq!(core.member_count(), Ok(1));
 }
 
 /// With an incompatible protocol version, a new replicant is not admitted and an existing member
@@ -119,7 +98,7 @@ fn replicant_with_incompatible_protocol_is_rejected() {
     let mut member = new_replicant("rep1");
     member.start();
     wait_until("the member is ready", || {
-        is_ready(&member).then_some(()).ok_or(member.log_tail())
+        ensure(is_ready(&member), member.log_tail())
     });
     member.terminate();
     for mut node in [member, new_replicant("rep2")] {
@@ -128,20 +107,17 @@ fn replicant_with_incompatible_protocol_is_rejected() {
         // Debug builds take their node-to-node protocol version from this variable.
         node.environment = vec![("SPEAK_QUORATE_PROTOCOL", "7".to_owned())];
         node.start();
-        wait_until("the replicant logs the version mismatch", || {
-            let log = node.full_log();
-            log.contains(VERSION_ERROR).then_some(()).ok_or(log)
-        });
+        node.wait_for_log(VERSION_ERROR);
         wait_until("the core has rejected several attempts", || {
             let rejections = rejection_count() - rejections_before;
-            (rejections > 2).then_some(()).ok_or(rejections.to_string())
+            ensure(rejections > 2, rejections)
         });
         assert!(!is_ready(&node));
     }
     // For each replicant, the core logs the first rejection and at most one repeat.
     let log_count = core.full_log().matches(VERSION_ERROR).count();
     assert!((2..=4).contains(&log_count), "{}", core.full_log());
-    assert_eq!(core.status().unwrap().nodes.len(), 2);
+    assert_eq!(core.member_count(), Ok(2));
 }
 
 /// Creates a join token for replicants that is valid for ten minutes.

@@ -1,31 +1,31 @@
 //! Message routing scenarios: clients connected to different nodes of a cluster must behave as if
-//! they were connected to a single broker.
-//!
-//! A `Cluster` consists of cores (Raft members) and replicants, the nodes that serve MQTT
-//! clients. The scenarios need three replicants; `cluster.address(n)` is the MQTT address of
-//! replicant `n`. `Client::publish` waits for the acknowledgement of a QoS 1 or 2 message.
+//! they were connected to a single broker. The scenarios need three replicants.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
+use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
-use crate::support::wait::wait_until;
+use crate::support::mqtt::{
+    ALL_QOS, connect_with, qos1_packet, receive_payload, retained_message, subscribed,
+};
+use crate::support::wait::{ensure, wait_until};
 
-pub(crate) const ALL_QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-
-/// The number of messages per node pair and QoS: the larger one only with `TEST_FULL=1`.
-fn message_count() -> u32 {
-    quick_or_full(20, 200)
+/// Expects `count` messages with distinct payloads, and no more.
+pub(crate) fn expect_distinct_messages(client: &mut Client, count: u16) {
+    let payloads: BTreeSet<_> = (0..count).map(|_| receive_payload(client)).collect();
+    assert_eq!(payloads.len(), usize::from(count));
+    client.expect_nothing_pending();
 }
 
 pub(crate) fn delivery_between_every_node_pair(cluster: &Cluster) {
+    let message_count = quick_or_full(20_u32, 200);
     let node_count = cluster.replicants.len();
     for to in 0..node_count {
         for from in 0..node_count {
@@ -34,15 +34,12 @@ pub(crate) fn delivery_between_every_node_pair(cluster: &Cluster) {
                 let mut subscriber = connect_v5(cluster.address(to), &format!("s-{topic}"));
                 subscriber.subscribe_to(&topic, qos);
                 let mut publisher = connect_v5(cluster.address(from), &format!("p-{topic}"));
-                for number in 0..message_count() {
+                for number in 0..message_count {
                     publisher.publish(&message(&topic, qos, &number.to_be_bytes()));
                 }
-                for number in 0..message_count() {
-                    let received = subscriber.receive();
-                    let publish = received.as_publish();
-                    let actual = (publish.payload, publish.qos, publish.topic);
-                    assert_eq!(actual, (&number.to_be_bytes()[..], qos, &topic[..]));
-                    subscriber.acknowledge(&publish);
+                for number in 0..message_count {
+                    let received = subscriber.expect_and_ack(&topic, &number.to_be_bytes());
+                    assert_eq!(received.as_publish().qos, qos);
                 }
             }
         }
@@ -55,16 +52,9 @@ pub(crate) fn subscription_is_visible_after_suback(cluster: &Cluster, total_roun
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
             scope.spawn(move || {
-                let (subscriber_node, publisher_node) =
-                    (number as usize % 3, (number as usize + 1) % 3);
-                let mut subscriber = connect_v5(
-                    cluster.address(subscriber_node),
-                    &format!("subscriber{number}"),
-                );
-                let mut publisher = connect_v5(
-                    cluster.address(publisher_node),
-                    &format!("publisher{number}"),
-                );
+                let address = |offset: u32| cluster.address((number + offset) as usize % 3);
+                let mut subscriber = connect_v5(address(0), &format!("subscriber{number}"));
+                let mut publisher = connect_v5(address(1), &format!("publisher{number}"));
                 for round in 0..total_rounds / CLIENTS {
                     let topic = format!("seen/{number}/{round}");
                     subscriber.subscribe_to(&topic, QoS::AtMostOnce);
@@ -79,11 +69,7 @@ pub(crate) fn subscription_is_visible_after_suback(cluster: &Cluster, total_roun
 
 pub(crate) fn puback_reports_no_matching_subscribers(cluster: &Cluster) {
     let mut publisher = connect_v5(cluster.address(0), "no-match");
-    publisher.send(&Packet::Publish(message(
-        "unsubscribed",
-        QoS::AtLeastOnce,
-        b"?",
-    )));
+    publisher.send(&qos1_packet(1, "unsubscribed", b"?"));
     match publisher.receive().packet() {
         Packet::PubAck(ack) => assert_eq!(ack.reason, ReasonCode::NoMatchingSubscribers),
         other => panic!("expected a PUBACK, got {other:?}"),
@@ -92,14 +78,11 @@ pub(crate) fn puback_reports_no_matching_subscribers(cluster: &Cluster) {
 
 pub(crate) fn retained_message_is_visible_on_every_node(cluster: &Cluster) {
     let mut publisher = connect_v5(cluster.address(0), "retainer");
-    let mut retained = message("retained/here", QoS::AtLeastOnce, b"first");
-    retained.retain = true;
-    publisher.publish(&retained);
-    retained.payload = b"last";
-    publisher.publish(&retained);
+    publisher.publish(&retained_message("retained/here", b"first"));
+    publisher.publish(&retained_message("retained/here", b"last"));
     for node in 0..cluster.replicants.len() {
-        let mut late_subscriber = connect_v5(cluster.address(node), &format!("late{node}"));
-        late_subscriber.subscribe_to("retained/#", QoS::AtLeastOnce);
+        let mut late_subscriber =
+            subscribed(cluster.address(node), &format!("late{node}"), "retained/#");
         let received = late_subscriber.receive();
         let publish = received.as_publish();
         assert_eq!((publish.payload, publish.retain), (&b"last"[..], true));
@@ -112,9 +95,8 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
     let node_count = cluster.replicants.len();
     let mut members: Vec<Client> = (0..node_count)
         .map(|node| {
-            let mut member = connect_v5(cluster.address(node), &format!("member{node}"));
-            member.subscribe_to("$share/g/work/+", QoS::AtLeastOnce);
-            member
+            let id = format!("member{node}");
+            subscribed(cluster.address(node), &id, "$share/g/work/+")
         })
         .collect();
     let mut publishers: Vec<Client> = (0..node_count)
@@ -139,7 +121,7 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
             }
         }
         let count: usize = received_by_member.iter().map(Vec::len).sum();
-        (count >= TOTAL).then_some(()).ok_or(count.to_string())
+        ensure(count >= TOTAL, count)
     });
     // Members are chosen at random, so each gets a substantial share.
     for numbers in &received_by_member {
@@ -160,17 +142,15 @@ pub(crate) fn shared_subscription_delivers_once(cluster: &Cluster) {
 /// not acknowledged are redelivered to a member on another node.
 pub(crate) fn shared_subscription_skips_offline_members(cluster: &Cluster) {
     const TOTAL: u16 = 60;
-    let mut members =
-        [0, 1].map(|node| connect_v5(cluster.address(node), &format!("worker{node}")));
-    for member in &mut members {
-        member.subscribe_to("$share/workers/job", QoS::AtLeastOnce);
-    }
-    let mut offline_member = Client::open(cluster.address(2), Version::V5);
-    offline_member.connect(&Connect {
+    let filter = "$share/workers/job";
+    let members =
+        [0, 1].map(|node| subscribed(cluster.address(node), &format!("worker{node}"), filter));
+    let connect = Connect {
         session_expiry_s: Some(600),
         ..Connect::new(Version::V5, "offline")
-    });
-    offline_member.subscribe_to("$share/workers/job", QoS::AtLeastOnce);
+    };
+    let mut offline_member = connect_with(cluster.address(2), &connect);
+    offline_member.subscribe_to(filter, QoS::AtLeastOnce);
     offline_member.disconnect();
     for node in [1, 2] {
         let mut publisher = connect_v5(cluster.address(node), "producer");
@@ -182,15 +162,7 @@ pub(crate) fn shared_subscription_skips_offline_members(cluster: &Cluster) {
     let [mut remaining_member, departing_member] = members;
     // This member leaves without having acknowledged anything.
     departing_member.disconnect();
-    let mut payloads = BTreeSet::new();
-    for _ in 0..TOTAL {
-        let received = remaining_member.receive();
-        let publish = received.as_publish();
-        payloads.insert(publish.payload.to_vec());
-        remaining_member.acknowledge(&publish);
-    }
-    assert_eq!(payloads.len(), usize::from(TOTAL));
-    remaining_member.expect_nothing_pending();
+    expect_distinct_messages(&mut remaining_member, TOTAL);
 }
 
 /// When a node shuts down, the messages that its group members have not acknowledged are
@@ -198,14 +170,12 @@ pub(crate) fn shared_subscription_skips_offline_members(cluster: &Cluster) {
 pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut Cluster) {
     const TOTAL: u16 = 300;
     const DEPARTING_MEMBERS: usize = 6;
-    let mut remaining_member = connect_v5(cluster.address(0), "stays");
-    remaining_member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
+    let mut remaining_member = subscribed(cluster.address(0), "stays", "$share/tasks/task");
     // Connect several members, so that they are likely to be spread over the node's broker threads.
     let departing_members: Vec<Client> = (0..DEPARTING_MEMBERS)
         .map(|number| {
-            let mut member = connect_v5(cluster.address(2), &format!("departing{number}"));
-            member.subscribe_to("$share/tasks/task", QoS::AtLeastOnce);
-            member
+            let id = format!("departing{number}");
+            subscribed(cluster.address(2), &id, "$share/tasks/task")
         })
         .collect();
     let mut publisher = connect_v5(cluster.address(1), "producer");
@@ -228,10 +198,7 @@ pub(crate) fn shared_subscription_redelivers_on_node_shutdown(cluster: &mut Clus
     drain_thread.join().unwrap();
     let mut payloads = BTreeSet::new();
     while payloads.len() < usize::from(TOTAL) {
-        let received = remaining_member.receive();
-        let publish = received.as_publish();
-        payloads.insert(publish.payload.to_vec());
-        remaining_member.acknowledge(&publish);
+        payloads.insert(receive_payload(&mut remaining_member));
     }
     // Restart the node, because scenarios share the cluster.
     cluster.replicants[2].start();
@@ -244,24 +211,16 @@ pub(crate) fn takeover_across_nodes(cluster: &Cluster) {
         let id = format!("mover{number}");
         let mut old_connection = connect_v5(cluster.address(number % 3), &id);
         let mut new_connection = connect_v5(cluster.address((number + 1) % 3), &id);
-        match old_connection.receive().packet() {
-            Packet::Disconnect(disconnect) => {
-                assert_eq!(disconnect.reason, ReasonCode::SessionTakenOver);
-            }
-            other => panic!("expected a DISCONNECT, got {other:?}"),
-        }
-        assert!(old_connection.try_receive().is_none());
+        old_connection.expect_disconnect(ReasonCode::SessionTakenOver);
         new_connection.subscribe_to("mine", QoS::AtMostOnce);
     }
 }
 
 /// An MQTT 3.1.1 subscriber receives a message from an MQTT 5.0 publisher on another node.
 pub(crate) fn delivery_from_v5_to_v3(cluster: &Cluster) {
-    let mut v3_subscriber = Client::open(cluster.address(0), Version::V3_1_1);
-    v3_subscriber.connect(&Connect::new(Version::V3_1_1, "old"));
-    v3_subscriber.subscribe(&[("old/#", SubscriptionOptions::from_qos(QoS::ExactlyOnce))]);
+    let mut v3_subscriber = Client::connected(cluster.address(0), Version::V3_1_1, "old");
+    v3_subscriber.subscribe_to("old/#", QoS::ExactlyOnce);
     let mut publisher = connect_v5(cluster.address(2), "new");
     publisher.publish(&message("old/topic", QoS::ExactlyOnce, b"hi"));
-    let received = v3_subscriber.receive();
-    v3_subscriber.acknowledge(&received.as_publish());
+    v3_subscriber.expect_and_ack("old/topic", b"hi");
 }

@@ -1,15 +1,12 @@
-//! Persistent session scenarios for a cluster of three cores (Raft members) and three replicants
-//! (which serve the clients). Whatever fails, a session resumes on another node and receives every
-//! acknowledged message in order, and QoS 2 messages exactly once.
-//!
-//! Each publisher sends consecutive numbers followed by `END_MARKER`. `ReceivedNumbers` holds what
-//! has arrived from the QoS 1 publisher (index 0) and the QoS 2 publisher (index 1).
-//! `quick_or_full` picks a value for a quick or a full test run.
+//! Persistent session scenarios for a cluster of three cores and three replicants. Whatever fails,
+//! a session resumes on another node and receives every acknowledged message in order, and QoS 2
+//! messages exactly once.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::thread::Scope;
+use std::time::Duration;
 
 use quorate_faults::LoopDisk;
 use quorate_model::retained::QoS;
@@ -17,18 +14,31 @@ use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use super::failover_clients::{
-    END_MARKER, ReceivedNumbers, SCENARIO_TIMEOUT, Subscriber, SubscriberReport, publish_sequence,
+    END_MARKER, ReceivedNumbers, SCENARIO_TIMEOUT, Subscriber, publish_sequence,
 };
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
 use crate::support::load::quick_or_full;
-use crate::support::wait::wait_until;
+use crate::support::mqtt::connect_with;
+use crate::support::wait::{ensure, poll_until, wait_until};
 
 /// Messages per publisher in the slower scenarios: repeated power loss and shared subscriptions.
 const REDUCED_MESSAGE_COUNT: u32 = 2_000;
 
-fn publish_interval() -> Duration {
-    quick_or_full(Duration::from_millis(20), Duration::from_millis(2))
+/// Starts a QoS 1 publisher on the second replicant and a QoS 2 publisher on the third.
+fn spawn_publishers<'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    name: &'scope str,
+    orders: &'scope [Vec<SocketAddr>; 3],
+    count: u32,
+) {
+    let interval = Duration::from_millis(quick_or_full(20, 2));
+    for (nodes, qos) in [
+        (&orders[1], QoS::AtLeastOnce),
+        (&orders[2], QoS::ExactlyOnce),
+    ] {
+        scope.spawn(move || publish_sequence(name, nodes, qos, count, interval));
+    }
 }
 
 /// The number of messages that each of the two publishers sends.
@@ -45,7 +55,7 @@ fn wait_for_traffic(numbers: &Mutex<ReceivedNumbers>) {
     wait_until("messages of both publishers arrive", || {
         let counts = numbers.lock().unwrap().each_ref().map(Vec::len);
         let is_flowing = counts.iter().all(|count| *count >= quick_or_full(20, 500));
-        is_flowing.then_some(()).ok_or(format!("{counts:?}"))
+        ensure(is_flowing, counts)
     });
 }
 
@@ -81,44 +91,19 @@ fn check_session_with_count(
     reconnect_interval: Option<Duration>,
     fault: impl FnOnce(&mut Cluster),
 ) {
-    let [subscriber_nodes, qos1_nodes, qos2_nodes] = failover_orders(cluster);
+    let orders = failover_orders(cluster);
     let report = std::thread::scope(|scope| {
-        let subscriber = Subscriber::new(name, &subscriber_nodes);
+        let subscriber = Subscriber::new(name, &orders[0]);
         let numbers = subscriber.numbers();
         let subscriber_thread = scope.spawn(move || subscriber.receive_all(reconnect_interval));
-        scope.spawn(|| {
-            publish_sequence(
-                name,
-                &qos1_nodes,
-                QoS::AtLeastOnce,
-                count,
-                publish_interval(),
-            );
-        });
-        scope.spawn(|| {
-            publish_sequence(
-                name,
-                &qos2_nodes,
-                QoS::ExactlyOnce,
-                count,
-                publish_interval(),
-            );
-        });
+        spawn_publishers(scope, name, &orders, count);
         wait_for_traffic(&numbers);
         fault(cluster);
         subscriber_thread.join().unwrap()
     });
-    let SubscriberReport {
-        numbers,
-        max_resume_delay,
-        connections,
-    } = report;
-    let [at_least_once, exactly_once] = std::mem::take(&mut *numbers.lock().unwrap());
-    let expected = || (0..count).chain([END_MARKER]);
-    assert!(
-        exactly_once.iter().copied().eq(expected()),
-        "{exactly_once:?}"
-    );
+    let [at_least_once, exactly_once] = std::mem::take(&mut *report.numbers.lock().unwrap());
+    let expected: Vec<u32> = (0..count).chain([END_MARKER]).collect();
+    assert_eq!(exactly_once, expected);
     let mut first_deliveries = Vec::new();
     for number in at_least_once {
         // QoS 1 allows duplicates, so only the first delivery of each message counts.
@@ -126,10 +111,8 @@ fn check_session_with_count(
             first_deliveries.push(number);
         }
     }
-    assert!(
-        first_deliveries.iter().copied().eq(expected()),
-        "{first_deliveries:?}"
-    );
+    assert_eq!(first_deliveries, expected);
+    let (connections, max_resume_delay) = (report.connections, report.max_resume_delay);
     println!(
         "{name}: {connections} connections, at most {max_resume_delay:?} from CONNACK to message"
     );
@@ -151,25 +134,7 @@ pub(crate) fn check_shared_subscription(
             let member = Subscriber::shared_member(name, nodes, &numbers, group_received_all);
             scope.spawn(move || member.receive_all(reconnect_interval));
         }
-        let [_, qos1_nodes, qos2_nodes] = &orders;
-        scope.spawn(|| {
-            publish_sequence(
-                name,
-                qos1_nodes,
-                QoS::AtLeastOnce,
-                shared_message_count(),
-                publish_interval(),
-            );
-        });
-        scope.spawn(|| {
-            publish_sequence(
-                name,
-                qos2_nodes,
-                QoS::ExactlyOnce,
-                shared_message_count(),
-                publish_interval(),
-            );
-        });
+        spawn_publishers(scope, name, &orders, shared_message_count());
         wait_for_traffic(&numbers);
         fault(cluster);
     });
@@ -203,26 +168,15 @@ pub(crate) fn stalled_member_does_not_block_group(cluster: &Cluster) {
     let member = Subscriber::shared_member(name, &node, &numbers, has_all);
     std::thread::scope(|scope| {
         scope.spawn(move || member.receive_all(None));
-        scope.spawn(|| {
-            publish_sequence(
-                name,
-                &node,
-                QoS::AtLeastOnce,
-                REDUCED_MESSAGE_COUNT,
-                Duration::ZERO,
-            );
-        });
+        let count = REDUCED_MESSAGE_COUNT;
+        scope.spawn(move || publish_sequence(name, &node, QoS::AtLeastOnce, count, Duration::ZERO));
         // The stalled member holds only its in-flight messages, so at least 90% must reach the
         // other.
-        let start = Instant::now();
-        while numbers.lock().unwrap()[0].len() < REDUCED_MESSAGE_COUNT as usize * 9 / 10 {
+        let interval = Duration::from_millis(50);
+        poll_until("most messages arrive", SCENARIO_TIMEOUT, interval, || {
             let received = numbers.lock().unwrap()[0].len();
-            assert!(
-                start.elapsed() < SCENARIO_TIMEOUT,
-                "timed out with {received} received"
-            );
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            ensure(received >= count as usize * 9 / 10, received)
+        });
         drop(stalled_member);
     });
 }
@@ -287,7 +241,7 @@ pub(crate) fn replicant_pause(cluster: &mut Cluster) {
             let is_down = history
                 .iter()
                 .any(|entry| entry.event.starts_with(&format!("{name} went down")));
-            is_down.then_some(()).ok_or(format!("{history:?}"))
+            ensure(is_down, history)
         });
         cluster.replicants[0].resume();
     });
@@ -295,11 +249,9 @@ pub(crate) fn replicant_pause(cluster: &mut Cluster) {
 }
 
 fn connect_persistent(node: SocketAddr, id: &str) -> Client {
-    let mut client = Client::open(node, Version::V5);
     let mut connect = Connect::new(Version::V5, id);
     (connect.clean_start, connect.session_expiry_s) = (false, Some(60));
-    client.connect(&connect);
-    client
+    connect_with(node, &connect)
 }
 
 /// Short-lived publishers on different nodes publish one after another, like a shell loop. An
@@ -309,10 +261,8 @@ pub(crate) fn offline_session_keeps_order_across_publishers(cluster: &Cluster) {
     subscriber.subscribe_to("loop", QoS::AtLeastOnce);
     subscriber.disconnect();
     for number in 0..24_u8 {
-        let mut publisher = connect_v5(
-            cluster.address(usize::from(number) % 3),
-            &format!("p{number}"),
-        );
+        let address = cluster.address(usize::from(number) % 3);
+        let mut publisher = connect_v5(address, &format!("p{number}"));
         publisher.publish(&message("loop", QoS::AtLeastOnce, &[number]));
         publisher.disconnect();
     }

@@ -1,9 +1,6 @@
 //! Tests of the hash and sticky shared subscription strategies, with publishers and group members
 //! on different nodes. Each strategy must consistently pick the same member, whichever node a
 //! message is published on.
-//!
-//! The cluster has one core (a Raft member, which stores the state) and `NODES` replicants, which
-//! serve the MQTT clients.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,7 +11,7 @@ use quorate_mqtt::version::Version;
 
 use crate::support::client::{Client, connect_v5, message};
 use crate::support::cluster::Cluster;
-use crate::support::wait::wait_until;
+use crate::support::wait::{ensure, wait_until};
 
 const NODES: usize = 3;
 /// The members of the shared subscription: two on each of two nodes. If the broker used the same
@@ -41,13 +38,11 @@ fn sticky_uses_one_member() {
 /// are used in total. Covers both clean and persistent sessions.
 fn check_strategy(strategy: &str, expected_members: usize) {
     let dir = tempfile::tempdir().unwrap();
-    // Start one core and no replicants yet, because they need an extra setting.
     let mut cluster = Cluster::start(dir.path(), 1, 0);
     for node in 0..NODES {
-        let mut replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
+        let replicant = cluster.new_replicant(dir.path(), &format!("rep{node}"));
         let setting = format!("mqtt.shared_subscription_strategy={strategy}");
-        replicant.settings.push(setting);
-        cluster.add_replicant(replicant);
+        cluster.add_replicant(replicant.with([setting]));
     }
     // For clean sessions, nodes forward messages directly. For persistent ones, messages go through
     // the message log, a replicated store on the core that the members' nodes read.
@@ -62,12 +57,8 @@ fn check_strategy(strategy: &str, expected_members: usize) {
             client.subscribe_to(&format!("$share/g/{prefix}/#"), QoS::AtLeastOnce);
             // `receive_all` polls the members in turn, so a read must not block for long.
             let read_timeout = Some(Duration::from_millis(20));
-            client
-                .socket
-                .as_ref()
-                .unwrap()
-                .set_read_timeout(read_timeout)
-                .unwrap();
+            let socket = client.socket.as_ref().unwrap();
+            socket.set_read_timeout(read_timeout).unwrap();
             client
         });
         // Retry, because the member chosen for a publisher may change until both nodes have started
@@ -77,10 +68,8 @@ fn check_strategy(strategy: &str, expected_members: usize) {
             publish_from_every_node(&cluster, prefix);
             let pairs = receive_all(&mut members);
             let used_members: BTreeSet<usize> = pairs.iter().map(|(_, member)| *member).collect();
-            match (pairs.len(), used_members.len()) == (PUBLISHERS, expected_members) {
-                true => Ok(()),
-                false => Err(format!("{pairs:?}")),
-            }
+            let counts = (pairs.len(), used_members.len());
+            ensure(counts == (PUBLISHERS, expected_members), pairs)
         });
     }
 }
@@ -110,10 +99,7 @@ fn receive_all(members: &mut [Client]) -> BTreeSet<(String, usize)> {
                 member.acknowledge(&publish);
             }
         }
-        match pairs.len() >= NODES * PUBLISHERS {
-            true => Ok(()),
-            false => Err(format!("received {}", pairs.len())),
-        }
+        ensure(pairs.len() >= NODES * PUBLISHERS, pairs.len())
     });
     pairs.into_iter().collect()
 }

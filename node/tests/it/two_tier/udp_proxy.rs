@@ -11,35 +11,38 @@ use std::thread;
 pub(crate) struct UdpProxy {
     /// The address that other nodes dial instead of the node's own.
     pub(crate) address: SocketAddr,
+    gate: Arc<Gate>,
+}
+
+struct Gate {
+    listen_socket: UdpSocket,
     /// Whether datagrams sent to the node are forwarded rather than dropped.
-    pass_requests: Arc<AtomicBool>,
-    /// Whether datagrams sent back by the node are forwarded rather than dropped.
-    pass_responses: Arc<AtomicBool>,
+    pass_requests: AtomicBool,
+    pass_responses: AtomicBool,
 }
 
 impl UdpProxy {
     /// Starts a proxy to `port` on the loopback interface, with both directions open.
     pub(crate) fn start(port: u16) -> Self {
-        let listen_socket = Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap());
+        let gate = Arc::new(Gate {
+            listen_socket: UdpSocket::bind("127.0.0.1:0").unwrap(),
+            pass_requests: AtomicBool::new(true),
+            pass_responses: AtomicBool::new(true),
+        });
         let proxy = Self {
-            address: listen_socket.local_addr().unwrap(),
-            pass_requests: Arc::new(AtomicBool::new(true)),
-            pass_responses: Arc::new(AtomicBool::new(true)),
+            address: gate.listen_socket.local_addr().unwrap(),
+            gate: Arc::clone(&gate),
         };
-        let (pass_requests, pass_responses) = (
-            Arc::clone(&proxy.pass_requests),
-            Arc::clone(&proxy.pass_responses),
-        );
         thread::spawn(move || {
             // One socket to the node per sender, so that each response can be returned to the right
             // sender.
             let mut upstreams = BTreeMap::<SocketAddr, Arc<UdpSocket>>::new();
             let mut datagram = vec![0; 1 << 16];
-            while let Ok((length, sender)) = listen_socket.recv_from(&mut datagram) {
-                let upstream = upstreams.entry(sender).or_insert_with(|| {
-                    open_upstream(port, sender, &listen_socket, &pass_responses)
-                });
-                if pass_requests.load(Ordering::Relaxed) {
+            while let Ok((length, sender)) = gate.listen_socket.recv_from(&mut datagram) {
+                let upstream = upstreams
+                    .entry(sender)
+                    .or_insert_with(|| open_upstream(port, sender, Arc::clone(&gate)));
+                if gate.pass_requests.load(Ordering::Relaxed) {
                     // Ignore errors: to the sender, a stopped node simply does not respond.
                     let _ = upstream.send(&datagram[..length]);
                 }
@@ -49,36 +52,27 @@ impl UdpProxy {
     }
 
     /// Sets whether datagrams reach the node, and whether its responses are passed back.
-    pub(crate) fn set_passing(&self, pass_requests: bool, pass_responses: bool) {
-        self.pass_requests.store(pass_requests, Ordering::Relaxed);
-        self.pass_responses.store(pass_responses, Ordering::Relaxed);
+    pub(crate) fn set_passing(&self, requests: bool, responses: bool) {
+        self.gate.pass_requests.store(requests, Ordering::Relaxed);
+        self.gate.pass_responses.store(responses, Ordering::Relaxed);
     }
 }
 
 /// Opens the socket that forwards `sender`'s datagrams to the node, and spawns a thread that passes
 /// the responses back.
-fn open_upstream(
-    port: u16,
-    sender: SocketAddr,
-    listen_socket: &Arc<UdpSocket>,
-    pass_responses: &Arc<AtomicBool>,
-) -> Arc<UdpSocket> {
+fn open_upstream(port: u16, sender: SocketAddr, gate: Arc<Gate>) -> Arc<UdpSocket> {
     let upstream = UdpSocket::bind("127.0.0.1:0").unwrap();
     upstream.connect(("127.0.0.1", port)).unwrap();
     let upstream = Arc::new(upstream);
-    let (response_socket, listen_socket, pass_responses) = (
-        Arc::clone(&upstream),
-        Arc::clone(listen_socket),
-        Arc::clone(pass_responses),
-    );
+    let response_socket = Arc::clone(&upstream);
     thread::spawn(move || {
         let mut datagram = vec![0; 1 << 16];
         loop {
             // An error only means that the node is currently down.
             if let Ok(length) = response_socket.recv(&mut datagram)
-                && pass_responses.load(Ordering::Relaxed)
+                && gate.pass_responses.load(Ordering::Relaxed)
             {
-                let _ = listen_socket.send_to(&datagram[..length], sender);
+                let _ = gate.listen_socket.send_to(&datagram[..length], sender);
             }
         }
     });

@@ -23,22 +23,15 @@ pub(crate) struct RawResponse {
 }
 
 pub(crate) async fn get(server: &TestServer, path: &str) -> RawResponse {
-    send(
-        server,
-        &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n"),
-    )
-    .await
+    let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n");
+    send(server, &head).await
 }
 
 /// Sends a request without a body. `head` must omit the final blank line; `Connection: close` is
 /// appended.
 pub(crate) async fn send(server: &TestServer, head: &str) -> RawResponse {
-    let text = send_raw(
-        server,
-        format!("{head}Connection: close\r\n\r\n").as_bytes(),
-    )
-    .await;
-    parse(&text)
+    let request = format!("{head}Connection: close\r\n\r\n");
+    parse(&send_raw(server, request.as_bytes()).await)
 }
 
 pub(crate) fn parse(text: &str) -> RawResponse {
@@ -56,10 +49,6 @@ pub(crate) async fn send_raw(server: &TestServer, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     // The server may close the connection before everything is written.
     let _ = stream.write_all(bytes).await;
-    read_to_end(&mut stream).await
-}
-
-pub(crate) async fn read_to_end(stream: &mut TcpStream) -> String {
     let mut response = Vec::new();
     let result = timeout(READ_TIMEOUT, stream.read_to_end(&mut response)).await;
     // Only the timeout is a failure. A read error, such as a reset, counts as the server closing.

@@ -1,20 +1,20 @@
 //! Interoperability tests with `mosquitto_pub` and `mosquitto_sub`, one process per client. Debian
 //! builds them without WebSocket support, so only TCP and TLS are covered.
 //!
-//! `publisher` and `subscriber` wrap the two programs; `both_versions` and `only_v5` hold the
-//! scenarios.
+//! Among their options, `-q` sets the QoS, `-r` the RETAIN flag, and `-D PACKET NAME VALUE` a
+//! property. `-c` requests a persistent session, and `-x` sets its expiry interval in seconds.
 
 mod both_versions;
 mod only_v5;
-mod publisher;
 mod subscriber;
 
-use std::panic;
-use std::process::Command;
-use std::sync::Arc;
+use std::io::Write;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::process::{Command, Stdio};
 
-use crate::clients::matrix::{Scenario, Transport, Version};
-use crate::clients::shared_cluster::SharedCluster;
+use subscriber::Subscriber;
+
+use crate::clients::matrix::{Run, Transport, Version};
 
 #[test]
 #[ignore = "needs mosquitto_pub and mosquitto_sub"]
@@ -28,118 +28,98 @@ fn mosquitto_over_tls() {
     run_scenarios(Transport::Tls);
 }
 
-/// Runs every supported scenario over `transport` in both protocol versions.
 fn run_scenarios(transport: Transport) {
-    let cluster = SharedCluster::get_or_start();
     let mut failed = Vec::new();
-    for version in Version::ALL {
-        for scenario in Scenario::for_version(version) {
-            let connector = Connector {
-                cluster: Arc::clone(&cluster),
-                transport,
-                version,
-            };
-            let label = format!(
-                "{} over {} in {}",
-                scenario.name(),
-                transport.name(),
-                version.name()
-            );
-            match skip_reason(scenario) {
-                Some(reason) => println!("skipped {label}: {reason}"),
-                None if panic::catch_unwind(panic::AssertUnwindSafe(|| {
-                    run_scenario(scenario, &connector)
-                }))
-                .is_ok() =>
-                {
-                    println!("ok {label}");
-                }
-                None => failed.push(label),
-            }
+    for run in Run::all("mosquitto", transport) {
+        let result = catch_unwind(AssertUnwindSafe(|| run_scenario(&run)));
+        if result.is_err() {
+            failed.push(run.prefix);
         }
     }
     assert_eq!(failed, Vec::<String>::new());
 }
 
-/// Starts mosquitto clients with a given transport and protocol version.
-struct Connector {
-    cluster: Arc<SharedCluster>,
-    transport: Transport,
-    version: Version,
-}
-
-impl Connector {
-    /// Builds the command line for `program`, which is `mosquitto_pub` or `mosquitto_sub`. The
-    /// length of `client_id` selects one of the cluster's two nodes, so a client always reconnects
-    /// to the same one. If `client_id` is empty, the broker assigns an ID.
-    fn command(&self, program: &str, client_id: &str) -> Command {
-        // The tests follow a client's progress through its `-d` debug output. Force line buffering,
-        // or on a pipe the output would only appear once several kilobytes had accumulated.
-        let mut command = Command::new("stdbuf");
-        command.args(["-oL", program]);
-        let port = self.cluster.ports(self.transport)[client_id.len() % 2].to_string();
-        command.args(["-d", "-h", "127.0.0.1", "-p", &port]);
-        command.args(match self.version {
-            Version::V3_1_1 => ["-V", "mqttv311"],
-            Version::V5 => ["-V", "mqttv5"],
-        });
-        if !client_id.is_empty() {
-            command.args(["-i", client_id]);
-        }
-        if self.transport == Transport::Tls {
-            command.arg("--cafile").arg(self.cluster.ca_path());
-        }
-        command
+fn run_scenario(run: &Run) {
+    let skip = |reason: &str| println!("skipped {}: {reason}", run.prefix);
+    match run.scenario {
+        "qos-0" => both_versions::round_trip(run, 0),
+        "qos-1" => both_versions::round_trip(run, 1),
+        "qos-2" => both_versions::round_trip(run, 2),
+        "burst" => both_versions::burst(run),
+        "retained" => both_versions::retained(run),
+        "will" => both_versions::will(run),
+        "no-will-after-disconnect" => both_versions::no_will_after_disconnect(run),
+        "session-resume" => both_versions::session_resume(run),
+        "shared-subscription" => both_versions::shared_subscription(run),
+        "message-properties" => only_v5::message_properties(run),
+        "message-expiry" => only_v5::message_expiry(run),
+        "subscription-identifiers" => only_v5::subscription_identifiers(run),
+        "retain-as-published" => only_v5::retain_as_published(run),
+        "topic-alias-to-broker" => only_v5::topic_alias_to_broker(run),
+        "reason-codes" => only_v5::reason_codes(run),
+        "will-properties" => only_v5::will_properties(run),
+        "assigned-client-id" => only_v5::assigned_client_id(run),
+        "take-over" => skip("the clients reconnect at once, and would take over forever"),
+        "no-local" => skip("the clients have no option for No Local"),
+        "retain-handling" => skip("the only option also hides retained messages locally"),
+        "topic-alias-to-client" => skip("the clients do not resolve topic aliases"),
+        other => panic!("unknown scenario {other}"),
     }
 }
 
-/// Returns why the mosquitto clients cannot run `scenario`, or `None` if they can.
-fn skip_reason(scenario: Scenario) -> Option<&'static str> {
-    match scenario {
-        Scenario::TakeOver => {
-            Some("the clients reconnect at once, so they would take over each other forever")
-        }
-        Scenario::NoLocal => Some("the clients have no option for No Local"),
-        Scenario::RetainHandling => {
-            Some("only value 2 has an option, which also hides retained messages locally")
-        }
-        Scenario::TopicAliasToClient => Some("the clients do not resolve topic aliases"),
-        _ => None,
+/// Builds the command line for `program`, to connect as the client called `name`.
+fn command(run: &Run, program: &str, name: &str, options: &str) -> Command {
+    // The tests follow a client's progress through its `-d` debug output. Force line buffering, or
+    // on a pipe the output would only appear once several kilobytes had accumulated.
+    let mut command = Command::new("stdbuf");
+    command.args(["-oL", program]);
+    let client_id = run.client_id(name);
+    let port = run.port(&client_id).to_string();
+    command.args(["-d", "-h", "127.0.0.1", "-p", &port]);
+    command.args(match run.version {
+        Version::V3_1_1 => ["-V", "mqttv311"],
+        Version::V5 => ["-V", "mqttv5"],
+    });
+    if !client_id.is_empty() {
+        command.args(["-i", client_id.as_str()]);
     }
+    if run.transport == Transport::Tls {
+        command.arg("--cafile").arg(run.cluster.ca_path());
+    }
+    command.args(options.split_whitespace());
+    command
 }
 
-fn run_scenario(scenario: Scenario, connector: &Connector) {
-    // Tests share the cluster, so each run gives its client IDs and topics a unique prefix.
-    let prefix = format!(
-        "mosquitto-{}-{}-{}",
-        scenario.name(),
-        connector.transport.name(),
-        connector.version.name()
-    );
-    let prefix = prefix.as_str();
-    match scenario {
-        Scenario::Qos0 => both_versions::round_trip(connector, prefix, 0),
-        Scenario::Qos1 => both_versions::round_trip(connector, prefix, 1),
-        Scenario::Qos2 => both_versions::round_trip(connector, prefix, 2),
-        Scenario::Burst => both_versions::burst(connector, prefix),
-        Scenario::Retained => both_versions::retained(connector, prefix),
-        Scenario::Will => both_versions::will(connector, prefix),
-        Scenario::NoWillAfterDisconnect => {
-            both_versions::no_will_after_disconnect(connector, prefix);
-        }
-        Scenario::SessionResume => both_versions::session_resume(connector, prefix),
-        Scenario::SharedSubscription => both_versions::shared_subscription(connector, prefix),
-        Scenario::MessageProperties => only_v5::message_properties(connector, prefix),
-        Scenario::MessageExpiry => only_v5::message_expiry(connector, prefix),
-        Scenario::SubscriptionIdentifiers => only_v5::subscription_identifiers(connector, prefix),
-        Scenario::RetainAsPublished => only_v5::retain_as_published(connector, prefix),
-        Scenario::TopicAliasToBroker => only_v5::topic_alias_to_broker(connector, prefix),
-        Scenario::ReasonCodes => only_v5::reason_codes(connector, prefix),
-        Scenario::WillProperties => only_v5::will_properties(connector, prefix),
-        Scenario::AssignedClientId => only_v5::assigned_client_id(connector, prefix),
-        Scenario::TakeOver
-        | Scenario::NoLocal
-        | Scenario::RetainHandling
-        | Scenario::TopicAliasToClient => panic!("{scenario:?} should have been skipped"),
-    }
+#[track_caller]
+fn subscribe(run: &Run, name: &str, filters: &[&str], options: &str) -> Subscriber {
+    let mut command = command(run, "mosquitto_sub", name, options);
+    command.args(filters.iter().flat_map(|filter| ["-t", *filter]));
+    Subscriber::start(command)
+}
+
+/// Publishes at QoS 1 as the client `publisher`, and returns the debug output.
+#[track_caller]
+fn publish(run: &Run, topic: &str, payload: &str) -> String {
+    publish_with(run, topic, payload.as_bytes(), "-q 1")
+}
+
+#[track_caller]
+fn publish_with(run: &Run, topic: &str, payload: &[u8], options: &str) -> String {
+    // `-s` sends all of stdin as one message but rejects empty input; `-n` sends an empty message.
+    let payload_flag = if payload.is_empty() { "-n" } else { "-s" };
+    let options = format!("-t {topic} {payload_flag} {options}");
+    run_publisher(run, "publisher", payload, &options)
+}
+
+/// Runs `mosquitto_pub` with `input` on stdin, asserts success and returns its stdout.
+#[track_caller]
+fn run_publisher(run: &Run, name: &str, input: &[u8], options: &str) -> String {
+    let mut command = command(run, "mosquitto_pub", name, options);
+    command.stdin(Stdio::piped());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("failed to start mosquitto_pub");
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }

@@ -1,16 +1,11 @@
-//! A test subscriber that runs `mosquitto_sub` and parses the messages it prints.
-//!
-//! A `Connector` holds the cluster, transport and MQTT version under test. Its `command` method
-//! builds the matching command line and adds `-d`, so `mosquitto_sub` also prints a debug line for
-//! each packet that it sends or receives.
+//! A test subscriber that runs `mosquitto_sub` and parses the messages and debug lines it prints.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
-use super::Connector;
 use crate::support::wait::WAIT_TIMEOUT;
 
 /// The `-F` output format: one tab-separated line per message, with the fields of `Message` in
@@ -38,34 +33,20 @@ pub(super) struct Message {
 impl Message {
     /// Parses a line in `OUTPUT_FORMAT`. Returns `None` for debug output.
     fn parse(line: &str) -> Option<Self> {
-        let fields: Vec<_> = line.strip_prefix("message\t")?.split('\t').collect();
-        let [topic, qos, retain, payload, properties @ ..] = &fields[..] else {
-            panic!("too few fields: {line:?}");
-        };
-        let [
-            expiry_s,
-            subscription_ids,
-            content_type,
-            user_properties,
-            response_topic,
-            correlation_data,
-            payload_format,
-        ] = properties
-        else {
-            panic!("wrong number of properties: {line:?}");
-        };
+        let mut fields = line.strip_prefix("message\t")?.split('\t');
+        let mut next = || fields.next().expect("too few fields").to_owned();
         Some(Self {
-            topic: (*topic).to_owned(),
-            qos: qos.parse().unwrap(),
-            retain: *retain == "1",
-            payload: decode_hex(payload),
-            expiry_s: (*expiry_s).to_owned(),
-            subscription_ids: (*subscription_ids).to_owned(),
-            content_type: (*content_type).to_owned(),
-            user_properties: (*user_properties).to_owned(),
-            response_topic: (*response_topic).to_owned(),
-            correlation_data: (*correlation_data).to_owned(),
-            payload_format: (*payload_format).to_owned(),
+            topic: next(),
+            qos: next().parse().unwrap(),
+            retain: next() == "1",
+            payload: decode_hex(&next()),
+            expiry_s: next(),
+            subscription_ids: next(),
+            content_type: next(),
+            user_properties: next(),
+            response_topic: next(),
+            correlation_data: next(),
+            payload_format: next(),
         })
     }
 }
@@ -91,21 +72,11 @@ pub(super) struct Subscriber {
     pub(super) client_id: String,
 }
 
-impl Connector {
-    /// Starts `mosquitto_sub` and waits until it has subscribed to all `filters`. `options` are
-    /// extra command-line arguments.
+impl Subscriber {
+    /// Starts `command`, a `mosquitto_sub`, and waits until it has subscribed.
     #[track_caller]
-    pub(super) fn subscribe(
-        &self,
-        client_id: &str,
-        filters: &[&str],
-        options: &[&str],
-    ) -> Subscriber {
-        let mut command = self.command("mosquitto_sub", client_id);
-        command.args(["-F", OUTPUT_FORMAT]).args(options);
-        for filter in filters {
-            command.args(["-t", filter]);
-        }
+    pub(super) fn start(mut command: Command) -> Self {
+        command.args(["-F", OUTPUT_FORMAT]);
         command.stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("failed to start mosquitto_sub");
         let output = BufReader::new(child.stdout.take().unwrap());
@@ -118,29 +89,21 @@ impl Connector {
                 }
             }
         });
-        let mut subscriber = Subscriber {
+        let mut subscriber = Self {
             child,
             lines,
             messages: VecDeque::new(),
-            // `wait_subscribed` replaces these two placeholders.
             granted_qos: u8::MAX,
             client_id: String::new(),
         };
-        subscriber.wait_subscribed();
-        subscriber
-    }
-}
-
-impl Subscriber {
-    #[track_caller]
-    fn wait_subscribed(&mut self) {
-        let connack_line = self.wait_for_line(|line| line.contains(" received CONNACK (0)"));
         // The line reads `Client <ID> received CONNACK (0)`.
-        self.client_id = connack_line.split(' ').nth(1).unwrap().to_owned();
-        let suback_line = self.wait_for_line(|line| line.starts_with("Subscribed "));
+        let line = subscriber.wait_for_line(|line| line.contains(" received CONNACK (0)"));
+        subscriber.client_id = line.split(' ').nth(1).unwrap().to_owned();
         // The line reads `Subscribed (mid: 1): <QoS>, <QoS>, ...`.
-        let codes = suback_line.split_once("): ").unwrap().1;
-        self.granted_qos = codes.split(", ").next().unwrap().parse().unwrap();
+        let line = subscriber.wait_for_line(|line| line.starts_with("Subscribed "));
+        let codes = line.split_once("): ").unwrap().1;
+        subscriber.granted_qos = codes.split(", ").next().unwrap().parse().unwrap();
+        subscriber
     }
 
     /// Returns the next debug line that matches `predicate`, queueing any messages before it.

@@ -2,96 +2,83 @@
 //! response. Requests and events use the MQTT 5.0 types in both versions.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rumqttc::v5::mqttbytes::v5::{
     ConnAckProperties, Filter, LastWillProperties, PublishProperties, SubscribeProperties,
 };
-use rustls::ClientConfig;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::JoinHandle;
 
 use super::{v3, v5};
-use crate::clients::matrix::{Transport, Version};
+use crate::clients::matrix::{Run, Transport, Version};
 use crate::support::wait::WAIT_TIMEOUT;
 
-/// Connects clients with a given transport and protocol version.
-#[derive(Clone)]
-pub(super) struct Connector {
-    pub(super) transport: Transport,
-    pub(super) version: Version,
-    /// One listener port on each of the cluster's two nodes.
-    pub(super) ports: [u16; 2],
-    pub(super) tls: Arc<ClientConfig>,
+/// Returns rumqttc's host argument, which must be a full URL for WebSocket transports.
+pub(super) fn host(run: &Run, client_id: &str) -> String {
+    match run.transport {
+        Transport::Tcp | Transport::Tls => "127.0.0.1".to_owned(),
+        Transport::Ws | Transport::Wss => {
+            let (scheme, port) = (run.transport.name(), run.port(client_id));
+            format!("{scheme}://127.0.0.1:{port}/mqtt")
+        }
+    }
 }
 
-impl Connector {
-    /// Selects a node by the length of `client_id`, so that clients spread over both nodes and each
-    /// always reconnects to the same one.
-    pub(super) fn port(&self, client_id: &str) -> u16 {
-        self.ports[client_id.len() % 2]
+pub(super) fn transport(run: &Run) -> rumqttc::Transport {
+    let tls = || rumqttc::TlsConfiguration::Rustls(run.cluster.ca.client_config());
+    match run.transport {
+        Transport::Tcp => rumqttc::Transport::Tcp,
+        Transport::Tls => rumqttc::Transport::Tls(tls()),
+        Transport::Ws => rumqttc::Transport::Ws,
+        Transport::Wss => rumqttc::Transport::Wss(tls()),
     }
+}
 
-    /// Returns rumqttc's host argument, which must be a full URL for WebSocket transports.
-    pub(super) fn host(&self, client_id: &str) -> String {
-        match self.transport {
-            Transport::Tcp | Transport::Tls => "127.0.0.1".to_owned(),
-            Transport::Ws | Transport::Wss => {
-                let (scheme, port) = (self.transport.name(), self.port(client_id));
-                format!("{scheme}://127.0.0.1:{port}/mqtt")
-            }
-        }
-    }
+pub(super) async fn connect(run: &Run, name: &str) -> Client {
+    connect_with(run, name, ConnectOptions::default()).await
+}
 
-    pub(super) fn rumqttc_transport(&self) -> rumqttc::Transport {
-        let tls = rumqttc::TlsConfiguration::Rustls(Arc::clone(&self.tls));
-        match self.transport {
-            Transport::Tcp => rumqttc::Transport::Tcp,
-            Transport::Tls => rumqttc::Transport::Tls(tls),
-            Transport::Ws => rumqttc::Transport::Ws,
-            Transport::Wss => rumqttc::Transport::Wss(tls),
-        }
-    }
+/// Connects and subscribes to `filter` at QoS 1.
+pub(super) async fn subscribe(run: &Run, name: &str, filter: &str) -> Client {
+    let mut client = connect(run, name).await;
+    client.subscribe(filter, 1).await;
+    client
+}
 
-    pub(super) async fn connect(&self, client_id: &str) -> Client {
-        self.connect_with(client_id, ConnectOptions::default())
-            .await
+pub(super) async fn disconnect_all<const N: usize>(clients: [Client; N]) {
+    for client in clients {
+        client.disconnect().await;
     }
+}
 
-    pub(super) async fn connect_with(&self, client_id: &str, options: ConnectOptions) -> Client {
-        let (sender, events) = channel(EVENT_QUEUE_CAPACITY);
-        let (requests, driver) = match self.version {
-            Version::V3_1_1 => {
-                let (requests, driver) = v3::start(self, client_id, &options, sender);
-                (RequestHandle::V3(requests), driver)
-            }
-            Version::V5 => {
-                let (requests, driver) = v5::start(self, client_id, &options, sender);
-                (RequestHandle::V5(requests), driver)
-            }
-        };
-        let mut client = Client {
-            requests,
-            events,
-            driver,
-            messages: VecDeque::new(),
-            pubrel_count: 0,
-            session_present: false,
-            connack_properties: None,
-        };
-        let Event::Connected {
-            session_present,
-            properties,
-        } = client.next_response().await
-        else {
-            panic!("expected a CONNACK");
-        };
-        client.session_present = session_present;
-        client.connack_properties = properties;
-        client
-    }
+pub(super) async fn connect_with(run: &Run, name: &str, options: ConnectOptions) -> Client {
+    let client_id = run.client_id(name);
+    let (sender, events) = channel(EVENT_QUEUE_CAPACITY);
+    let (requests, driver) = match run.version {
+        Version::V3_1_1 => v3::start(run, &client_id, &options, sender),
+        Version::V5 => v5::start(run, &client_id, &options, sender),
+    };
+    let mut client = Client {
+        requests,
+        events,
+        driver,
+        messages: VecDeque::new(),
+        pubrel_count: 0,
+        session_present: false,
+        connack_properties: None,
+    };
+    let Event::Connected {
+        session_present,
+        properties,
+    } = client.next_response().await
+    else {
+        panic!("expected a CONNACK");
+    };
+    client.session_present = session_present;
+    client.connack_properties = properties;
+    client
 }
 
 /// The CONNECT settings that vary between scenarios.
@@ -101,6 +88,29 @@ pub(super) struct ConnectOptions {
     pub(super) session_expiry_s: Option<u32>,
     pub(super) will: Option<Will>,
     pub(super) topic_alias_maximum: Option<u16>,
+}
+
+impl ConnectOptions {
+    pub(super) fn persistent() -> Self {
+        Self {
+            session_expiry_s: Some(600),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn with_will(
+        mut self,
+        topic: String,
+        retain: bool,
+        properties: Option<LastWillProperties>,
+    ) -> Self {
+        self.will = Some(Will {
+            topic,
+            retain,
+            properties,
+        });
+        self
+    }
 }
 
 pub(super) struct Will {

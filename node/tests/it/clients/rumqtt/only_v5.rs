@@ -1,11 +1,4 @@
 //! Scenarios for MQTT 5.0 features, run with the rumqttc client library.
-//!
-//! Scenarios share a cluster, so each puts a unique `prefix` in its topics and client IDs. To show
-//! that a message is not delivered, they publish an `end` marker and check what precedes it.
-//!
-//! `Connector` connects clients to the cluster. QoS levels are plain numbers, and `publish_with`
-//! takes the topic, QoS, RETAIN flag, payload and properties. Requests return the reason codes of
-//! their acknowledgement, which for a subscription is the granted QoS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,9 +8,11 @@ use rumqttc::v5::mqttbytes::v5::{
     Filter, LastWillProperties, PublishProperties, RetainForwardRule,
 };
 
-use super::both_versions::persistent_session;
-use super::client::{Client, ConnectOptions, Connector, Will};
+use super::client::{
+    Client, ConnectOptions, Will, connect, connect_with, disconnect_all, subscribe,
+};
 use super::v5::{NO_MATCHING_SUBSCRIBERS, NO_SUBSCRIPTION_EXISTED, qos};
+use crate::clients::matrix::Run;
 
 /// Publishes a non-retained message at QoS 1 and waits for its PUBACK.
 async fn publish_with_properties(
@@ -32,13 +27,10 @@ async fn publish_with_properties(
 }
 
 /// Publish properties are forwarded unchanged in a request/response exchange.
-pub(super) async fn message_properties(connector: &Connector, prefix: &str) {
-    let (request_topic, response_topic) =
-        (format!("{prefix}/request"), format!("{prefix}/response"));
-    let mut responder = connector.connect(&format!("{prefix}-responder")).await;
-    responder.subscribe(&request_topic, 1).await;
-    let mut caller = connector.connect(&format!("{prefix}-caller")).await;
-    caller.subscribe(&response_topic, 1).await;
+pub(super) async fn message_properties(run: &Run) {
+    let (request_topic, response_topic) = (run.topic("request"), run.topic("response"));
+    let mut responder = subscribe(run, "responder", &request_topic).await;
+    let mut caller = subscribe(run, "caller", &response_topic).await;
     let every_byte: Vec<u8> = (0..=255).collect();
     let user_properties = [("a", "1"), ("b", ""), ("a", "2"), ("ключ", "значение")];
     let user_properties = user_properties.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -50,13 +42,8 @@ pub(super) async fn message_properties(connector: &Connector, prefix: &str) {
         content_type: Some("text/plain".to_owned()),
         ..PublishProperties::default()
     };
-    publish_with_properties(
-        &mut caller,
-        &request_topic,
-        "wie spät?",
-        request_properties.clone(),
-    )
-    .await;
+    let properties = request_properties.clone();
+    publish_with_properties(&mut caller, &request_topic, "wie spät?", properties).await;
     let request = responder.receive().await;
     assert_eq!(request.properties, request_properties);
     let response_properties = PublishProperties {
@@ -66,81 +53,59 @@ pub(super) async fn message_properties(connector: &Connector, prefix: &str) {
     let reply_to = request.properties.response_topic.unwrap();
     publish_with_properties(&mut responder, &reply_to, "12", response_properties.clone()).await;
     let response = caller.receive().await;
-    assert_eq!(
-        (response.topic, response.payload),
-        (response_topic, "12".into())
-    );
+    assert_eq!(response.topic, response_topic);
+    assert_eq!(response.payload, "12");
     assert_eq!(response.properties, response_properties);
-    for client in [responder, caller] {
-        client.disconnect().await;
-    }
+    disconnect_all([responder, caller]).await;
 }
 
 /// Queued and retained messages are dropped once they expire; a message that has not expired is
 /// delivered with a reduced expiry interval.
-pub(super) async fn message_expiry(connector: &Connector, prefix: &str) {
-    let (topic, filter) = (format!("{prefix}/a"), format!("{prefix}/#"));
+pub(super) async fn message_expiry(run: &Run) {
+    let (topic, filter) = (run.topic("a"), run.topic("#"));
     let with_expiry = |expiry_s| PublishProperties {
         message_expiry_interval: Some(expiry_s),
         ..PublishProperties::default()
     };
-    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
-    let client_id = format!("{prefix}-persistent");
-    let will = Will {
-        topic: format!("{prefix}-will"),
-        retain: false,
-        properties: None,
-    };
-    publisher.subscribe(&will.topic, 1).await;
-    let options = ConnectOptions {
-        will: Some(will),
-        ..persistent_session()
-    };
-    let mut subscriber = connector.connect_with(&client_id, options).await;
+    let mut publisher = connect(run, "publisher").await;
+    let name = "persistent";
+    let will_topic = format!("{}-will", run.prefix);
+    publisher.subscribe(&will_topic, 1).await;
+    let options = ConnectOptions::persistent().with_will(will_topic, false, None);
+    let mut subscriber = connect_with(run, name, options).await;
     subscriber.subscribe(&filter, 1).await;
-    // Drop the connection without a DISCONNECT.
     subscriber.kill().await;
     // Wait for the will. A message sent before the broker notices the disconnect is in flight, and
     // would be retransmitted even after it has expired.
     publisher.receive().await;
     publish_with_properties(&mut publisher, &topic, "brief", with_expiry(1)).await;
     publish_with_properties(&mut publisher, &topic, "long", with_expiry(500)).await;
-    let retained_topic = format!("{prefix}/r");
-    let published = publisher.publish_with(
-        &retained_topic,
-        1,
-        true,
-        "brief".into(),
-        Some(with_expiry(1)),
-    );
+    let retained_topic = run.topic("r");
+    let properties = Some(with_expiry(1));
+    let published = publisher.publish_with(&retained_topic, 1, true, "brief".into(), properties);
     published.await;
     tokio::time::sleep(Duration::from_millis(2_500)).await;
-    let mut resumed = connector
-        .connect_with(&client_id, persistent_session())
-        .await;
+    let mut resumed = connect_with(run, name, ConnectOptions::persistent()).await;
     let message = resumed.receive().await;
     assert_eq!(message.payload, "long");
     let remaining_s = message.properties.message_expiry_interval.unwrap();
     // At least two of the 500 seconds have passed.
     assert!((1..=498).contains(&remaining_s), "{remaining_s}");
     // A new subscriber would receive the retained message if it had not expired.
-    let mut late_subscriber = connector.connect(&format!("{prefix}-late")).await;
-    late_subscriber.subscribe(&filter, 1).await;
+    let mut late_subscriber = subscribe(run, "late", &filter).await;
     publisher.publish(&topic, "end").await;
     for client in [&mut resumed, &mut late_subscriber] {
         assert!(client.receive_until("end").await.is_empty());
     }
-    for client in [publisher, resumed, late_subscriber] {
-        client.disconnect().await;
-    }
+    disconnect_all([publisher, resumed, late_subscriber]).await;
 }
 
 /// A message carries the identifiers of all the subscriptions that it matches.
-pub(super) async fn subscription_identifiers(connector: &Connector, prefix: &str) {
+pub(super) async fn subscription_identifiers(run: &Run) {
     const MAX_SUBSCRIPTION_ID: usize = 268_435_455;
-    let mut client = connector.connect(prefix).await;
-    let (topic_a, topic_b) = (format!("{prefix}/a"), format!("{prefix}/b"));
-    let wildcard_filter = Filter::new(format!("{prefix}/#"), qos(0));
+    let mut client = connect(run, "local").await;
+    let (topic_a, topic_b) = (run.topic("a"), run.topic("b"));
+    let wildcard_filter = Filter::new(run.topic("#"), qos(0));
     client.subscribe_with(wildcard_filter, Some(7)).await;
     let exact_filter = Filter::new(topic_a.as_str(), qos(1));
     client
@@ -158,30 +123,25 @@ pub(super) async fn subscription_identifiers(connector: &Connector, prefix: &str
     client.disconnect().await;
 }
 
-pub(super) async fn no_local(connector: &Connector, prefix: &str) {
-    let topic = format!("{prefix}/a");
-    let mut client = connector.connect(prefix).await;
-    let mut other = connector.connect(&format!("{prefix}-other")).await;
+pub(super) async fn no_local(run: &Run) {
+    let topic = run.topic("a");
+    let mut client = connect(run, "local").await;
+    let mut other = connect(run, "other").await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
     filter.nolocal = true;
-    // `None`: no subscription identifier.
     assert_eq!(client.subscribe_with(filter, None).await, 1);
     client.publish(&topic, "own").await;
     other.publish(&topic, "other's").await;
     assert_eq!(client.receive().await.payload, "other's");
-    for client in [client, other] {
-        client.disconnect().await;
-    }
+    disconnect_all([client, other]).await;
 }
 
 /// The Retain Handling option decides whether a SUBSCRIBE delivers retained messages.
-pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
+pub(super) async fn retain_handling(run: &Run) {
     use RetainForwardRule::{Never, OnEverySubscribe, OnNewSubscribe};
-    let wildcard = format!("{prefix}/+");
-    let mut client = connector.connect(prefix).await;
-    client
-        .publish_retained(&format!("{prefix}/a"), "kept")
-        .await;
+    let wildcard = run.topic("+");
+    let mut client = connect(run, "local").await;
+    client.publish_retained(&run.topic("a"), "kept").await;
     // Each step subscribes with a Retain Handling option and lists the retained payloads expected.
     let steps: [(_, &[&str]); 5] = [
         // Creates the subscription, so it is no longer new in the next step.
@@ -199,17 +159,17 @@ pub(super) async fn retain_handling(connector: &Connector, prefix: &str) {
         let mut filter = Filter::new(wildcard.as_str(), qos(1));
         filter.retain_forward_rule = rule;
         assert_eq!(client.subscribe_with(filter, None).await, 1);
-        client.publish(&format!("{prefix}/b"), "end").await;
+        client.publish(&run.topic("b"), "end").await;
         assert_eq!(client.receive_until("end").await, expected, "step {step}");
     }
     // Clean up: an empty payload deletes the retained message.
-    client.publish_retained(&format!("{prefix}/a"), "").await;
+    client.publish_retained(&run.topic("a"), "").await;
     client.disconnect().await;
 }
 
-pub(super) async fn retain_as_published(connector: &Connector, prefix: &str) {
-    let topic = format!("{prefix}/a");
-    let mut client = connector.connect(prefix).await;
+pub(super) async fn retain_as_published(run: &Run) {
+    let topic = run.topic("a");
+    let mut client = connect(run, "local").await;
     let mut filter = Filter::new(topic.as_str(), qos(1));
     // rumqttc's name for the Retain As Published option.
     filter.preserve_retain = true;
@@ -222,10 +182,9 @@ pub(super) async fn retain_as_published(connector: &Connector, prefix: &str) {
     client.disconnect().await;
 }
 
-pub(super) async fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
-    let mut subscriber = connector.connect(&format!("{prefix}-subscriber")).await;
-    subscriber.subscribe(&format!("{prefix}/#"), 1).await;
-    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
+pub(super) async fn topic_alias_to_broker(run: &Run) {
+    let mut subscriber = subscribe(run, "subscriber", &run.topic("#")).await;
+    let mut publisher = connect(run, "publisher").await;
     let connack = publisher.connack_properties.as_ref().unwrap();
     assert!(connack.topic_alias_max.unwrap() >= 2);
     // Last topic level and alias of each PUBLISH. An empty level sends only the alias.
@@ -238,33 +197,28 @@ pub(super) async fn topic_alias_to_broker(connector: &Connector, prefix: &str) {
         let topic = if level.is_empty() {
             String::new()
         } else {
-            format!("{prefix}/{level}")
+            run.topic(level)
         };
         publish_with_properties(&mut publisher, &topic, "x", properties).await;
     }
     for level in ["a", "a", "b", "b", "c", "c"] {
-        assert_eq!(
-            subscriber.receive().await.topic,
-            format!("{prefix}/{level}")
-        );
+        assert_eq!(subscriber.receive().await.topic, run.topic(level));
     }
-    for client in [subscriber, publisher] {
-        client.disconnect().await;
-    }
+    disconnect_all([subscriber, publisher]).await;
 }
 
 /// The client allows two topic aliases and receives three topics. The broker must use both aliases,
 /// and must not reassign either.
-pub(super) async fn topic_alias_to_client(connector: &Connector, prefix: &str) {
+pub(super) async fn topic_alias_to_client(run: &Run) {
     let options = ConnectOptions {
         topic_alias_maximum: Some(2),
         ..ConnectOptions::default()
     };
-    let client_id = format!("{prefix}-subscriber");
-    let mut subscriber = connector.connect_with(&client_id, options).await;
-    subscriber.subscribe(&format!("{prefix}/#"), 1).await;
-    let mut publisher = connector.connect(&format!("{prefix}-publisher")).await;
-    let topics = ["a", "b", "c", "a", "b", "c"].map(|level| format!("{prefix}/{level}"));
+    let name = "subscriber";
+    let mut subscriber = connect_with(run, name, options).await;
+    subscriber.subscribe(&run.topic("#"), 1).await;
+    let mut publisher = connect(run, "publisher").await;
+    let topics = ["a", "b", "c", "a", "b", "c"].map(|level| run.topic(level));
     for topic in &topics {
         publisher.publish(topic, "x").await;
     }
@@ -286,14 +240,12 @@ pub(super) async fn topic_alias_to_client(connector: &Connector, prefix: &str) {
         assert_eq!(resolved_topic, topic);
     }
     assert!(aliases.keys().eq([&1, &2]), "{aliases:?}");
-    for client in [subscriber, publisher] {
-        client.disconnect().await;
-    }
+    disconnect_all([subscriber, publisher]).await;
 }
 
-pub(super) async fn reason_codes(connector: &Connector, prefix: &str) {
-    let topic = format!("{prefix}/a");
-    let mut client = connector.connect(prefix).await;
+pub(super) async fn reason_codes(run: &Run) {
+    let topic = run.topic("a");
+    let mut client = connect(run, "local").await;
     for qos in [1, 2] {
         let published = client.publish_with(&topic, qos, false, "x".into(), None);
         assert_eq!(published.await, NO_MATCHING_SUBSCRIBERS);
@@ -310,8 +262,7 @@ pub(super) async fn reason_codes(connector: &Connector, prefix: &str) {
     client.disconnect().await;
 }
 
-/// Options for a persistent session with a will on `{prefix}/will-{will_number}`.
-fn options_with_delayed_will(prefix: &str, will_number: u8, delay_s: u32) -> ConnectOptions {
+fn delayed_will(topic: String, delay_s: u32) -> ConnectOptions {
     let properties = LastWillProperties {
         delay_interval: Some(delay_s),
         payload_format_indicator: None,
@@ -321,60 +272,41 @@ fn options_with_delayed_will(prefix: &str, will_number: u8, delay_s: u32) -> Con
         correlation_data: None,
         user_properties: vec![("why".to_owned(), "killed".to_owned())],
     };
-    let will = Will {
-        topic: format!("{prefix}/will-{will_number}"),
-        retain: false,
-        properties: Some(properties),
-    };
-    ConnectOptions {
-        will: Some(will),
-        ..persistent_session()
-    }
+    ConnectOptions::persistent().with_will(topic, false, Some(properties))
 }
 
 /// A will is published after its delay interval, with its properties.
-pub(super) async fn will_properties(connector: &Connector, prefix: &str) {
-    let mut watcher = connector.connect(&format!("{prefix}-watcher")).await;
-    watcher.subscribe(&format!("{prefix}/#"), 1).await;
+pub(super) async fn will_properties(run: &Run) {
+    let mut watcher = subscribe(run, "watcher", &run.topic("#")).await;
     // A client that resumes its session within the will delay cancels the will.
-    let client_id = format!("{prefix}-resumed");
-    let resumed = connector
-        .connect_with(&client_id, options_with_delayed_will(prefix, 1, 600))
-        .await;
+    let name = "resumed";
+    let resumed = connect_with(run, name, delayed_will(run.topic("will-1"), 600)).await;
     resumed.kill().await;
-    let resumed = connector
-        .connect_with(&client_id, options_with_delayed_will(prefix, 1, 600))
-        .await;
+    let resumed = connect_with(run, name, delayed_will(run.topic("will-1"), 600)).await;
     assert!(resumed.session_present);
     // A client that stays away has its will published after the delay of 3 s.
-    let client_id = format!("{prefix}-crashed");
-    let crashed = connector
-        .connect_with(&client_id, options_with_delayed_will(prefix, 2, 3))
-        .await;
+    let name = "crashed";
+    let crashed = connect_with(run, name, delayed_will(run.topic("will-2"), 3)).await;
     let killed_at = Instant::now();
     crashed.kill().await;
     let message = watcher.receive().await;
     let waited = killed_at.elapsed();
-    assert_eq!(message.topic, format!("{prefix}/will-2"));
+    assert_eq!(message.topic, run.topic("will-2"));
     assert_eq!(message.payload, Will::PAYLOAD);
     assert_eq!(message.properties.content_type.unwrap(), "text/plain");
     let user_property = ("why".to_owned(), "killed".to_owned());
     assert_eq!(message.properties.user_properties, [user_property]);
     assert!(waited > Duration::from_secs(2), "{waited:?}");
-    for client in [watcher, resumed] {
-        client.disconnect().await;
-    }
+    disconnect_all([watcher, resumed]).await;
 }
 
-pub(super) async fn assigned_client_id(connector: &Connector) {
-    let clients = [connector.connect("").await, connector.connect("").await];
+pub(super) async fn assigned_client_id(run: &Run) {
+    let clients = [connect(run, "").await, connect(run, "").await];
     let ids = clients.each_ref().map(|client| {
         let connack = client.connack_properties.as_ref().unwrap();
         connack.assigned_client_identifier.clone().unwrap()
     });
     assert!(ids.iter().all(|id| !id.is_empty()));
     assert_ne!(ids[0], ids[1]);
-    for client in clients {
-        client.disconnect().await;
-    }
+    disconnect_all(clients).await;
 }

@@ -8,25 +8,22 @@ use tokio::sync::mpsc::Sender;
 use tokio::task::JoinHandle;
 
 use super::client::{
-    ConnectOptions, Connector, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Will,
+    ConnectOptions, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, RequestHandle, Will, host,
+    transport,
 };
+use crate::clients::matrix::Run;
 use crate::support::wait::WAIT_TIMEOUT;
 
 /// Starts a client and a task that forwards its events to `events`.
 pub(super) fn start(
-    connector: &Connector,
+    run: &Run,
     client_id: &str,
     connect_options: &ConnectOptions,
     events: Sender<Event>,
-) -> (AsyncClient, JoinHandle<()>) {
-    // The client ID selects the node, so a client always reconnects to the same one.
-    let mut options = MqttOptions::new(
-        client_id,
-        connector.host(client_id),
-        connector.port(client_id),
-    );
+) -> (RequestHandle, JoinHandle<()>) {
+    let mut options = MqttOptions::new(client_id, host(run, client_id), run.port(client_id));
     options
-        .set_transport(connector.rumqttc_transport())
+        .set_transport(transport(run))
         .set_keep_alive(KEEP_ALIVE)
         .set_max_packet_size(MAX_PACKET_BYTES as usize, MAX_PACKET_BYTES as usize)
         .set_clean_session(connect_options.session_expiry_s.is_none());
@@ -40,22 +37,20 @@ pub(super) fn start(
     let mut network_options = NetworkOptions::new();
     network_options.set_connection_timeout(WAIT_TIMEOUT.as_secs());
     event_loop.set_network_options(network_options);
-    (requests, tokio::spawn(forward_events(event_loop, events)))
+    let driver = tokio::spawn(forward_events(event_loop, events));
+    (RequestHandle::V3(requests), driver)
 }
 
 async fn forward_events(mut event_loop: EventLoop, events: Sender<Event>) {
-    loop {
-        // Stop at the first error, because polling again would reconnect.
-        let Ok(raw_event) = event_loop.poll().await else {
-            let _ = events.send(Event::Closed).await;
-            return;
-        };
+    // Stop at the first error, because polling again would reconnect.
+    while let Ok(raw_event) = event_loop.poll().await {
         if let Some(event) = convert_event(raw_event)
             && events.send(event).await.is_err()
         {
             return;
         }
     }
+    let _ = events.send(Event::Closed).await;
 }
 
 /// Returns `None` for events that the tests do not need.

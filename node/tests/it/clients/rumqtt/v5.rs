@@ -11,32 +11,29 @@ use tokio::sync::mpsc::Sender;
 use tokio::task::JoinHandle;
 
 use super::client::{
-    ConnectOptions, Connector, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, Will,
+    ConnectOptions, Event, KEEP_ALIVE, MAX_PACKET_BYTES, Message, RequestHandle, Will, host,
+    transport,
 };
+use crate::clients::matrix::Run;
 use crate::support::wait::WAIT_TIMEOUT;
 
 pub(super) const NO_MATCHING_SUBSCRIBERS: u8 = 0x10;
 pub(super) const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 
 /// Starts a client and a task that forwards its events to `events`, beginning with the CONNACK.
-/// `connector` chooses the transport and, based on `client_id`, the node to connect to.
 pub(super) fn start(
-    connector: &Connector,
+    run: &Run,
     client_id: &str,
     connect_options: &ConnectOptions,
     events: Sender<Event>,
-) -> (AsyncClient, JoinHandle<()>) {
+) -> (RequestHandle, JoinHandle<()>) {
     let mut properties = ConnectProperties::new();
     properties.session_expiry_interval = connect_options.session_expiry_s;
     properties.topic_alias_max = connect_options.topic_alias_maximum;
     properties.max_packet_size = Some(MAX_PACKET_BYTES);
-    let mut options = MqttOptions::new(
-        client_id,
-        connector.host(client_id),
-        connector.port(client_id),
-    );
+    let mut options = MqttOptions::new(client_id, host(run, client_id), run.port(client_id));
     options
-        .set_transport(connector.rumqttc_transport())
+        .set_transport(transport(run))
         .set_keep_alive(KEEP_ALIVE)
         .set_connection_timeout(WAIT_TIMEOUT.as_secs())
         .set_connect_properties(properties)
@@ -52,22 +49,20 @@ pub(super) fn start(
     }
     // 10 is the capacity of rumqttc's request channel.
     let (requests, event_loop) = AsyncClient::new(options, 10);
-    (requests, tokio::spawn(forward_events(event_loop, events)))
+    let driver = tokio::spawn(forward_events(event_loop, events));
+    (RequestHandle::V5(requests), driver)
 }
 
 async fn forward_events(mut event_loop: EventLoop, events: Sender<Event>) {
-    loop {
-        // Stop at the first error, because polling again would reconnect.
-        let Ok(raw_event) = event_loop.poll().await else {
-            let _ = events.send(Event::Closed).await;
-            return;
-        };
+    // Stop at the first error, because polling again would reconnect.
+    while let Ok(raw_event) = event_loop.poll().await {
         if let Some(event) = convert_event(raw_event)
             && events.send(event).await.is_err()
         {
             return;
         }
     }
+    let _ = events.send(Event::Closed).await;
 }
 
 /// Returns `None` for events that the tests do not need.
