@@ -20,7 +20,7 @@
 //! From the lowest layer up. A module imports only from those listed before it.
 //!
 //! - `runtime`, `clock`, `metrics`, `config`: task spawning, wall time, status and settings.
-//! - `raft`: runs one openraft group: proposals, reads, elections, snapshots and peer RPCs.
+//! - `raft`: runs one openraft group: proposals, reads, snapshots and peer RPCs.
 //! - `leader_task`: periodic work that only a group's leader does.
 //! - `state`: the metadata group's state machine and the [`Core`] handle.
 //! - `local`: the node's settings, its machine, and its identity and stores on disk.
@@ -75,13 +75,13 @@ pub use membership::join_error::JoinError;
 pub use membership::operation::{
     LeaveError, MembershipOperation, OperationError, OperationProgress, OperationStep,
 };
-pub use metrics::{CoreMetrics, ProposalMetrics, Role, StoreMetrics};
+pub use metrics::{CoreMetrics, ProposalMetrics, Role};
 pub use node::core_node::{CoreNode, Phase};
 pub use quorate_model::protocol::control::NodeReport;
 pub use quorate_transport::{Link, LinkError, MemoryNetwork};
 pub use raft::io_mode::{IoMode, SyncHook};
 pub use raft::membership::{FormError, MembershipError};
-pub use raft::propose::proposer::{Committed, CommittedMany, ProposeError};
+pub use raft::propose::proposer::{Committed, ProposeError};
 pub use raft::read::reader::{Read, ReadError, Stale};
 pub use raft::replica::StartError;
 pub use raft::supervisor::CoreFailure;

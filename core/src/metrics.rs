@@ -2,6 +2,7 @@
 //! values without openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 
 use openraft::ServerState;
 use quorate_model::ids::{NodeId, Revision};
@@ -32,11 +33,10 @@ pub struct CoreMetrics {
     /// Leader only: the highest index known to be replicated on each node.
     pub matched: BTreeMap<NodeId, Option<Revision>>,
     pub proposals: ProposalMetrics,
-    pub store: StoreMetrics,
 }
 
-/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft does not
-/// make it step down.
+/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft then refuses
+/// writes, but keeps reporting it as leader.
 const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {
@@ -53,23 +53,20 @@ impl CoreMetrics {
 pub struct ProposalMetrics {
     /// Commands that this node has queued but not yet sent to the leader.
     pub waiting_commands: u64,
-    /// Requests that this node, as leader, has queued but not yet written to the log.
-    pub waiting_requests: u64,
-    /// Totals since startup: requests and commands that this node proposed, and retries.
-    pub requests: u64,
+    /// Commands that this node has sent to the leader since startup.
     pub commands: u64,
+    /// Requests that this node has had to send again since startup.
     pub retries: u64,
-    /// Totals since startup: entries and bytes that this node wrote as leader.
+    /// Entries that this node has written as leader since startup.
     pub entries: u64,
-    pub entry_bytes: u64,
 }
 
-/// Size of the latest snapshot and of the log written since.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoreMetrics {
-    pub log_bytes_since_snapshot: u64,
-    pub log_entries_since_snapshot: u64,
-    pub snapshot_bytes: u64,
+/// The totals behind [`ProposalMetrics`].
+#[derive(Default)]
+pub(crate) struct ProposalCounters {
+    pub(crate) commands: AtomicU64,
+    pub(crate) retries: AtomicU64,
+    pub(crate) entries: AtomicU64,
 }
 
 pub(crate) const fn role_from_state(state: ServerState) -> Role {

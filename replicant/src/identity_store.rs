@@ -1,14 +1,14 @@
 //! Owns the replicant's identity, on disk and in memory.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_transport::NodeKey;
 
 use crate::identity::{Membership, ReplicantIdentity};
-use crate::lock::lock;
 use crate::platform::{DiskError, Platform};
 use crate::settings::{ReplicantError, ReplicantSettings};
 
@@ -28,11 +28,11 @@ impl IdentityStore {
     }
 
     pub(crate) fn get(&self) -> ReplicantIdentity {
-        lock(&self.current).clone()
+        self.current.lock().clone()
     }
 
     pub(crate) fn origin(&self) -> Origin {
-        let identity = lock(&self.current);
+        let identity = self.current.lock();
         Origin {
             node: identity.node,
             incarnation: identity.incarnation,
@@ -44,7 +44,7 @@ impl IdentityStore {
         &self,
         modify: impl FnOnce(&mut ReplicantIdentity),
     ) -> Result<(), DiskError> {
-        let mut identity = lock(&self.current);
+        let mut identity = self.current.lock();
         let mut updated = identity.clone();
         modify(&mut updated);
         self.platform.save_identity(&updated)?;

@@ -1,9 +1,10 @@
 //! Joins a replicant to the cluster: asks each known core in turn for admission.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 
 use crate::identity::{Membership, ReplicantIdentity};
 use crate::identity_store::IdentityStore;
-use crate::lock::lock;
 use crate::platform::Platform;
 use crate::settings::ReplicantSettings;
 
@@ -74,7 +74,7 @@ impl Joiner {
 
     /// Why the latest attempt failed, if it did.
     pub(crate) fn last_error(&self) -> Option<JoinError> {
-        lock(&self.last_error).clone()
+        self.last_error.lock().clone()
     }
 
     /// Retries until a core admits this node.
@@ -108,7 +108,7 @@ impl Joiner {
     /// Requests admission from one core, selected round-robin by `attempt_number`.
     pub(crate) async fn try_join(&self, attempt_number: usize) -> Result<Membership, JoinError> {
         let result = self.request_admission(attempt_number).await;
-        *lock(&self.last_error) = result.as_ref().err().cloned();
+        *self.last_error.lock() = result.as_ref().err().cloned();
         result
     }
 

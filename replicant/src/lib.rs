@@ -16,7 +16,7 @@
 //! from those listed before it:
 //!
 //! - `core_selector`, `lease`, `readiness`, `view_replica`: decisions, without I/O.
-//! - `identity`, `observer`, `platform`, `settings`, `lock`: what is stored on disk, and what the
+//! - `identity`, `observer`, `platform`, `settings`: what is stored on disk, and what the
 //!   embedding process supplies.
 //! - `identity_store`, `view`, `upstream`, `status`: the owners of the node's state.
 //! - `proposer`, `log`, `services`: requests to the cluster state and to the message log, and
@@ -31,7 +31,6 @@ mod identity_store;
 mod join;
 mod lease;
 mod lifecycle;
-mod lock;
 mod log;
 mod node;
 mod observer;
@@ -52,7 +51,6 @@ pub use join::JoinError;
 pub use node::Replicant;
 pub use observer::ViewObserver;
 pub use platform::{DiskError, Platform};
-pub use proposer::Committed;
 pub use readiness::Readiness;
 pub use settings::{ReplicantError, ReplicantSettings};
 pub use upstream::ProposeError;

@@ -1,9 +1,10 @@
 //! Appends to and reads from the message log. All requests go through the upstream core.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::message_log::{
     Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
 };
@@ -13,7 +14,6 @@ use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
 use crate::identity_store::IdentityStore;
-use crate::lock::lock;
 use crate::proposer::Sequencer;
 use crate::readiness::Stage;
 use crate::status::Status;
@@ -91,7 +91,7 @@ impl MessageLog {
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let sequencer = Arc::clone(lock(&self.sequencers).entry(shard).or_default());
+        let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
         let mut sequencer = sequencer.lock().await;
         let request = sequencer.encode_next(self.identity.origin(), commands);
         let message = LogRequest::Propose { shard, request }.encode();

@@ -25,7 +25,7 @@ use crate::join::{JoinError, Joiner};
 use crate::lifecycle::Lifecycle;
 use crate::log::MessageLog;
 use crate::platform::Platform;
-use crate::proposer::{Committed, Proposer};
+use crate::proposer::Proposer;
 use crate::readiness::{Readiness, Stage, StageEvent};
 use crate::registration::Registration;
 use crate::services::Services;
@@ -69,10 +69,7 @@ impl Replicant {
             return Err(ReplicantError::MissingCredentials);
         }
         let settings = Arc::new(settings);
-        let (directory, refusals) = (
-            Arc::<PeerDirectory>::default(),
-            Arc::<RefusalLog>::default(),
-        );
+        let directory = Arc::<PeerDirectory>::default();
         let view = Arc::new(View::new(
             Arc::clone(&settings.observer),
             Arc::clone(&directory),
@@ -106,49 +103,35 @@ impl Replicant {
                 status.clone(),
                 proposer.clone(),
             )),
-            services: Arc::new(Services::new(
-                settings.clone(),
-                identity.clone(),
-                view.clone(),
-                status.clone(),
-            )),
+            services: Arc::new(Services {
+                settings: settings.clone(),
+                identity: identity.clone(),
+                view: view.clone(),
+                status: status.clone(),
+            }),
+            refusals: Arc::default(),
             settings,
-            refusals,
             identity,
             view,
             upstream,
             status,
             proposer,
         };
-        let Self {
-            settings,
-            refusals,
-            identity,
-            view,
-            upstream,
-            status,
-            joiner,
-            registration,
-            services,
-            ..
-        } = node.clone();
         let lifecycle = Lifecycle {
-            settings,
+            settings: node.settings.clone(),
             platform,
             directory,
-            refusals,
-            identity,
-            view,
-            upstream,
-            status,
-            joiner,
-            registration,
-            services,
+            refusals: node.refusals.clone(),
+            identity: node.identity.clone(),
+            view: node.view.clone(),
+            upstream: node.upstream.clone(),
+            status: node.status.clone(),
+            joiner: node.joiner.clone(),
+            registration: node.registration.clone(),
+            services: node.services.clone(),
         };
-        node.settings
-            .environment
-            .runtime
-            .spawn(Box::pin(lifecycle.run()));
+        let runtime = &node.settings.environment.runtime;
+        runtime.spawn(Box::pin(lifecycle.run()));
         Ok(node)
     }
 
@@ -171,7 +154,7 @@ impl Replicant {
 
     /// Commits the commands in order, in one Raft entry, and waits until this node has applied it.
     /// Retries without a time limit. If the future is dropped, the outcome is unknown.
-    pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
+    pub async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
         // The cluster rejects requests from an unregistered incarnation.
         self.status.wait_for_stage(Stage::is_registered).await;
         self.proposer.propose(commands).await

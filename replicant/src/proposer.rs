@@ -4,25 +4,16 @@
 
 use std::sync::Arc;
 
-use quorate_model::ids::{Origin, Revision, Sequence};
+use quorate_model::ids::{Origin, Sequence};
 use quorate_model::protocol::feed::{FeedRequest, FeedResponse};
 use quorate_model::protocol::wire;
 use quorate_model::state::command::{Command, Request};
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
 use crate::identity_store::IdentityStore;
 use crate::upstream::{ProposeError, Upstream};
 use crate::view::View;
-
-/// The result of a proposal. All commands took effect at `revision` (a Raft log index), which this
-/// node's view of the cluster state has reached.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
-    pub revision: Revision,
-    /// One reply per command, in order.
-    pub replies: Vec<Reply>,
-}
 
 /// Numbers this node's requests to one Raft group, starting over for each incarnation.
 #[derive(Debug, Default)]
@@ -68,7 +59,7 @@ impl Proposer {
     }
 
     /// Commits the commands and waits until the view includes them. Concurrent calls queue.
-    pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Committed, ProposeError> {
+    pub(crate) async fn propose(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
         let mut sequencer = self.sequencer.lock().await;
         let request = sequencer.encode_next(self.identity.origin(), commands);
         let message = FeedRequest::Propose { request }.encode();
@@ -87,9 +78,6 @@ impl Proposer {
         self.view
             .wait_until(|| self.view.applied() >= replies.revision)
             .await;
-        Ok(Committed {
-            revision: replies.revision,
-            replies: replies.replies,
-        })
+        Ok(replies)
     }
 }

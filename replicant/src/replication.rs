@@ -52,6 +52,12 @@ enum Interruption {
     Diverged(Divergence),
 }
 
+impl Interruption {
+    fn upstream_failed(reason: impl ToString) -> Self {
+        Self::UpstreamFailed(reason.to_string())
+    }
+}
+
 /// Allows a log message at most once per `LOG_INTERVAL`.
 #[derive(Debug, Default)]
 struct LogThrottle(Option<Instant>);
@@ -257,14 +263,14 @@ impl Replication<'_> {
                     }
                 };
             let pushed = restoring.push(&bytes);
-            pushed.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
+            pushed.map_err(Interruption::upstream_failed)?;
             chunk += 1;
             if is_last {
                 break;
             }
         }
         let restored = restoring.finish(self.settings.hash_seed);
-        let restored = restored.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
+        let restored = restored.map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
         if !self.view.install(restored, self.identity.origin().node) {
             return Err(Interruption::UpstreamFailed(String::from(
@@ -294,10 +300,8 @@ async fn call_feed(
     timeout: Duration,
 ) -> Result<FeedResponse, Interruption> {
     let call = transport.call(core, Service::Feed, request.encode().into(), timeout);
-    let response = call
-        .await
-        .map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
-    FeedResponse::decode(&response).map_err(|error| Interruption::UpstreamFailed(error.to_string()))
+    let response = call.await.map_err(Interruption::upstream_failed)?;
+    FeedResponse::decode(&response).map_err(Interruption::upstream_failed)
 }
 
 #[cfg(test)]

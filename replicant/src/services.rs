@@ -18,33 +18,20 @@ use crate::view::View;
 
 #[derive(Clone)]
 pub(crate) struct Services {
-    settings: Arc<ReplicantSettings>,
-    identity: Arc<IdentityStore>,
-    view: Arc<View>,
-    status: Arc<Status>,
+    pub(crate) settings: Arc<ReplicantSettings>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) view: Arc<View>,
+    pub(crate) status: Arc<Status>,
 }
 
 impl Services {
-    pub(crate) const fn new(
-        settings: Arc<ReplicantSettings>,
-        identity: Arc<IdentityStore>,
-        view: Arc<View>,
-        status: Arc<Status>,
-    ) -> Self {
-        Self {
-            settings,
-            identity,
-            view,
-            status,
-        }
-    }
-
     /// This node's status report. A replicant has no Raft term, leader or log, so it reports its
     /// upstream's revision as `last_log`. `authority` and `trusted` are the serials of the CA that
     /// signed its certificate and of the newest CA that it trusts.
     pub(crate) fn report(&self) -> NodeReport {
         let identity = self.identity.get();
         let credentials = identity.membership.map(|membership| membership.credentials);
+        let credentials = credentials.as_ref();
         NodeReport {
             node: identity.node,
             name: identity.name,
@@ -60,12 +47,8 @@ impl Services {
             applied: self.view.applied().get(),
             last_log: self.view.upstream_revision(),
             version: self.settings.version.clone(),
-            authority: credentials
-                .as_ref()
-                .map_or(0, |credentials| credentials.issuer_serial()),
-            trusted: credentials
-                .as_ref()
-                .map_or(0, |credentials| credentials.newest_ca_serial()),
+            authority: credentials.map_or(0, |credentials| credentials.issuer_serial()),
+            trusted: credentials.map_or(0, |credentials| credentials.newest_ca_serial()),
             clients: (self.settings.client_count)(),
         }
     }

@@ -1,13 +1,13 @@
 //! Owns the replicant's stage and lease, and publishes the readiness that follows from them.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::lease::Lease;
-use crate::lock::lock;
 use crate::readiness::{Readiness, ReadinessInputs, Stage, StageEvent};
 use crate::upstream::Upstream;
 use crate::view::View;
@@ -48,7 +48,7 @@ impl Status {
     }
 
     pub(crate) fn lease(&self) -> MutexGuard<'_, Lease> {
-        lock(&self.lease)
+        self.lease.lock()
     }
 
     pub(crate) fn readiness(&self) -> Readiness {

@@ -1,10 +1,10 @@
 //! The replicant's connection to the cluster: its transport, and the core that it replicates from
 //! and sends its requests to.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse};
 use quorate_model::protocol::feed::FeedRefusal;
@@ -12,8 +12,6 @@ use quorate_model::protocol::wire;
 use quorate_model::state::reply::{Replies, RequestRejection};
 use quorate_transport::{Backoff, Service, Transport};
 use tokio::sync::watch;
-
-use crate::lock::lock;
 
 /// Long enough for the core to wait out a leader election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,7 +40,7 @@ impl Upstream {
     }
 
     pub(crate) fn set_transport(&self, transport: &Transport) {
-        *lock(&self.transport) = Some(transport.clone());
+        *self.transport.lock() = Some(transport.clone());
     }
 
     pub(crate) fn switch_to(&self, core: NodeId, transport: &Transport) {
@@ -52,7 +50,7 @@ impl Upstream {
     /// Returns the transport, for the caller to shut down.
     pub(crate) fn disconnect(&self) -> Option<Transport> {
         self.current.send_replace(None);
-        lock(&self.transport).take()
+        self.transport.lock().take()
     }
 
     /// Sends one control request to any other member and decodes the response.
@@ -62,7 +60,7 @@ impl Upstream {
         request: ControlRequest,
         timeout: Duration,
     ) -> Result<ControlResponse, String> {
-        let transport = lock(&self.transport).clone();
+        let transport = self.transport.lock().clone();
         let transport = transport.ok_or("this node is not in a cluster")?;
         let call = transport.call(node, Service::Control, request.encode().into(), timeout);
         let response = call.await.map_err(|error| error.to_string())?;

@@ -2,10 +2,11 @@
 //! and its readers.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{Mutex, RwLock};
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedUpdate, VIEW_LOG_TARGET};
 use quorate_model::state::RestoredView;
@@ -15,7 +16,6 @@ use quorate_transport::admission::PeerHint;
 use tokio::sync::watch;
 
 use crate::identity_store::IdentityStore;
-use crate::lock::lock;
 use crate::observer::ViewObserver;
 use crate::view_replica::{Divergence, ViewReplica};
 
@@ -67,17 +67,10 @@ impl View {
 
     /// Calls `read` with the view locked. Returns `None` if there is no view yet.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&ClusterView) -> T) -> Option<T> {
-        self.replica().as_ref().map(|replica| read(replica.view()))
-    }
-
-    fn replica(&self) -> RwLockReadGuard<'_, Option<ViewReplica>> {
-        // Poisoning can be ignored: a half-updated view fails the next comparison of its digest
-        // (hash) with the core's, and is replaced.
-        self.replica.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn replica_mut(&self) -> RwLockWriteGuard<'_, Option<ViewReplica>> {
-        self.replica.write().unwrap_or_else(PoisonError::into_inner)
+        self.replica
+            .read()
+            .as_ref()
+            .map(|replica| read(replica.view()))
     }
 
     /// Replaces the view with one restored from a snapshot. Refuses a snapshot that is older than
@@ -86,9 +79,9 @@ impl View {
     pub(crate) fn install(&self, restored: RestoredView, local_node: NodeId) -> bool {
         let replica = ViewReplica::restored(restored, local_node);
         let revision = replica.revision();
-        let is_history_mismatch = *lock(&self.invalid_view) == Some(InvalidView::HistoryMismatch);
+        let is_history_mismatch = *self.invalid_view.lock() == Some(InvalidView::HistoryMismatch);
         {
-            let mut current = self.replica_mut();
+            let mut current = self.replica.write();
             let current_revision = current.as_ref().map(ViewReplica::revision);
             if !is_history_mismatch
                 && current_revision.is_some_and(|current_revision| revision < current_revision)
@@ -102,7 +95,7 @@ impl View {
             self.observer.banned(banned.cloned().collect());
             *current = Some(replica);
         }
-        *lock(&self.invalid_view) = None;
+        *self.invalid_view.lock() = None;
         // Count first, so that a task that `applied` wakes sees the new count.
         self.snapshots.fetch_add(1, Relaxed);
         self.applied.send_replace(revision);
@@ -111,23 +104,23 @@ impl View {
 
     /// Marks the view as needing replacement by a snapshot.
     pub(crate) fn invalidate(&self, reason: InvalidView) {
-        *lock(&self.invalid_view) = Some(reason);
+        *self.invalid_view.lock() = Some(reason);
     }
 
     pub(crate) fn needs_snapshot(&self) -> bool {
-        lock(&self.invalid_view).is_some() || self.replica().is_none()
+        self.invalid_view.lock().is_some() || self.replica.read().is_none()
     }
 
     pub(crate) fn clear(&self) {
-        *self.replica_mut() = None;
-        *lock(&self.invalid_view) = None;
+        *self.replica.write() = None;
+        *self.invalid_view.lock() = None;
     }
 
     /// Applies changes received from the upstream core. Fails if the view no longer matches the
     /// core's.
     pub(crate) fn apply(&self, update: &FeedUpdate, local_node: NodeId) -> Result<(), Divergence> {
         {
-            let mut replica = self.replica_mut();
+            let mut replica = self.replica.write();
             let Some(replica) = &mut *replica else {
                 return Ok(());
             };
@@ -174,7 +167,7 @@ impl View {
     /// Builds the poll that continues from the view. `offset` is how many bytes of the next entry
     /// have already arrived. Returns `None` without a view.
     pub(crate) fn next_poll(&self, offset: u64, poll_seq: u64) -> Option<FeedPoll> {
-        let replica = self.replica();
+        let replica = self.replica.read();
         let replica = replica.as_ref()?;
         Some(FeedPoll {
             after: replica.revision(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::control::{
     ClientReports, ControlRefusal, ControlRequest, ControlResponse, NodeReport,
 };
@@ -24,33 +24,15 @@ use crate::sessions::list::{self, MAX_CLIENTS_PER_RESPONSE, SessionOrder};
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct ControlService {
-    context: Arc<NodeContext>,
-    peers: Peers,
-    shards: Arc<Shards>,
-    leases: Arc<LeaseService>,
-    removals: Arc<RemovalService>,
-    certificates: Arc<Certificates>,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) leases: Arc<LeaseService>,
+    pub(crate) removals: Arc<RemovalService>,
+    pub(crate) certificates: Arc<Certificates>,
 }
 
 impl ControlService {
-    pub(crate) const fn new(
-        context: Arc<NodeContext>,
-        peers: Peers,
-        shards: Arc<Shards>,
-        leases: Arc<LeaseService>,
-        removals: Arc<RemovalService>,
-        certificates: Arc<Certificates>,
-    ) -> Self {
-        Self {
-            context,
-            peers,
-            shards,
-            leases,
-            removals,
-            certificates,
-        }
-    }
-
     /// Decodes, authorises and serves a peer's request, and returns the encoded response.
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let response = match ControlRequest::decode(request) {
@@ -68,18 +50,19 @@ impl ControlService {
     /// Checks the peer's role. Any node may act on its own behalf; only cores may act on others.
     fn is_authorized(&self, from: &KnownPeer, request: &ControlRequest) -> bool {
         match request {
-            ControlRequest::Report => true,
             ControlRequest::Leave { node } => *node == from.node || from.roles.is_core(),
-            ControlRequest::ForceLeave { .. } => from.roles.is_core(),
-            ControlRequest::RenewLeases { .. }
+            ControlRequest::ForceLeave { .. }
+            | ControlRequest::RenewLeases { .. }
             | ControlRequest::Progress { .. }
-            | ControlRequest::Watermark { .. } => from.roles.is_core(),
-            ControlRequest::RenewCertificate { .. }
+            | ControlRequest::Watermark { .. }
+            | ControlRequest::LedShards
+            | ControlRequest::Time => from.roles.is_core(),
+            ControlRequest::Report
+            | ControlRequest::RenewCertificate { .. }
             | ControlRequest::Clients { .. }
             | ControlRequest::Sessions { .. }
             | ControlRequest::SessionsByBacklog { .. }
             | ControlRequest::DescribeClients { .. } => true,
-            ControlRequest::LedShards | ControlRequest::Time => from.roles.is_core(),
         }
     }
 
@@ -91,27 +74,12 @@ impl ControlService {
         let targets_other_node = match &request {
             ControlRequest::Leave { node } => *node != from,
             ControlRequest::ForceLeave { .. } => true,
-            ControlRequest::Report
-            | ControlRequest::RenewLeases { .. }
-            | ControlRequest::Progress { .. }
-            | ControlRequest::Watermark { .. }
-            | ControlRequest::RenewCertificate { .. }
-            | ControlRequest::Clients { .. }
-            | ControlRequest::Sessions { .. }
-            | ControlRequest::SessionsByBacklog { .. }
-            | ControlRequest::DescribeClients { .. }
-            | ControlRequest::LedShards
-            | ControlRequest::Time => false,
+            _ => false,
         };
         // Only a current member may remove another node. The certificate does not prove membership:
         // with an external CA, it stays valid after its node has left the cluster.
-        if targets_other_node
-            && self
-                .removals
-                .find_member(|member| member.id == from)
-                .await?
-                .is_none()
-        {
+        let requester = self.removals.find_member(|member| member.id == from);
+        if targets_other_node && requester.await?.is_none() {
             return Err(not_allowed(
                 "the requesting node is not a member of the cluster",
             ));
@@ -147,48 +115,35 @@ impl ControlService {
                 .renew_for_replicant(from, &credentials)
                 .map(ControlResponse::Credentials)
                 .map_err(unavailable),
-            ControlRequest::Clients {
-                from: start_id,
-                limit,
-            } => Ok(ControlResponse::Clients(
-                self.list_clients(&start_id, limit),
-            )),
-            ControlRequest::Sessions {
-                from: start_id,
-                limit,
-            } => {
-                let listing = list::list(
-                    self.peers.core(),
-                    &self.shards,
-                    SessionOrder::ByClientIdFrom(start_id),
-                    limit,
-                );
-                Ok(ControlResponse::Sessions(listing.await?))
+            ControlRequest::Clients { from, limit } => {
+                Ok(ControlResponse::Clients(self.list_clients(&from, limit)))
+            }
+            ControlRequest::Sessions { from, limit } => {
+                let order = SessionOrder::ByClientIdFrom(from);
+                self.list_sessions(order, limit).await
             }
             ControlRequest::SessionsByBacklog { limit } => {
-                let listing = list::list(
-                    self.peers.core(),
-                    &self.shards,
-                    SessionOrder::ByBacklog,
-                    limit,
-                );
-                Ok(ControlResponse::Sessions(listing.await?))
+                self.list_sessions(SessionOrder::ByBacklog, limit).await
             }
-            // Reports on the shards of which this core is the Raft leader.
             ControlRequest::LedShards => {
                 Ok(ControlResponse::LedShards(self.shards.leader_reports()))
             }
             ControlRequest::Time => Ok(ControlResponse::Time(self.context.clock.now())),
             ControlRequest::DescribeClients { clients } => {
-                let reports = self
-                    .context
-                    .settings
-                    .forward_handler
-                    .describe_clients(clients)
-                    .await;
+                let handler = &self.context.settings.forward_handler;
+                let reports = handler.describe_clients(clients).await;
                 Ok(ControlResponse::ClientDetails(reports))
             }
         }
+    }
+
+    async fn list_sessions(
+        &self,
+        order: SessionOrder,
+        limit: u32,
+    ) -> Result<ControlResponse, ControlRefusal> {
+        let listing = list::list(self.peers.core(), &self.shards, order, limit);
+        Ok(ControlResponse::Sessions(listing.await?))
     }
 
     /// Lists clients and the nodes that own them, from client ID `start_id` on. Reads the local
@@ -197,7 +152,7 @@ impl ControlService {
         // An empty string is not a valid client ID; it means "from the beginning".
         let start_id = ClientId::new(start_id).ok();
         let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-        let listing = self.peers.core().read_stale(|state| ClientReports {
+        let listing = self.peers.core().read_local(|state| ClientReports {
             clients: state
                 .owners_from(start_id.as_ref())
                 .take(limit)
@@ -205,23 +160,21 @@ impl ControlService {
                 .collect(),
             total: state.owner_count() as u64,
         });
-        listing.value
+        listing
     }
 
     /// Returns this node's own status report.
     pub(crate) fn report(&self) -> NodeReport {
         let metrics = self.peers.core().metrics();
-        let to_index = |revision: Option<quorate_model::ids::Revision>| {
-            revision.map_or(0, |revision| revision.get())
-        };
+
         NodeReport {
             node: metrics.node,
             name: self.context.settings.name.clone(),
             role: metrics.role,
             term: metrics.term,
             leader: metrics.leader,
-            applied: to_index(metrics.applied),
-            last_log: to_index(metrics.last_log),
+            applied: metrics.applied.map_or(0, Revision::get),
+            last_log: metrics.last_log.map_or(0, Revision::get),
             version: self.context.settings.version.clone(),
             authority: self.certificates.signing_ca_serial(),
             trusted: self.certificates.newest_trusted_ca_serial(),

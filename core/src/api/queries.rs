@@ -21,6 +21,7 @@ use quorate_transport::{CaFingerprint, CertificateAuthority, JoinToken};
 use tokio::time::Instant;
 
 use crate::api::control::ControlService;
+use crate::config::millis;
 use crate::local::context::NodeContext;
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
@@ -100,41 +101,21 @@ impl ClusterReport {
 }
 
 pub(crate) struct Queries {
-    context: Arc<NodeContext>,
-    identity: Arc<IdentityStore>,
-    peers: Peers,
-    control: Arc<ControlService>,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) peers: Peers,
+    pub(crate) control: Arc<ControlService>,
 }
 
 impl Queries {
-    pub(crate) const fn new(
-        context: Arc<NodeContext>,
-        identity: Arc<IdentityStore>,
-        peers: Peers,
-        control: Arc<ControlService>,
-    ) -> Self {
-        Self {
-            context,
-            identity,
-            peers,
-            control,
-        }
-    }
-
     pub(crate) async fn status(&self) -> ClusterReport {
         let core = self.peers.core();
-        let local_read = core.read_stale(|state| {
+        let (cluster, members, newest_ca_serial, ca_count) = core.read_local(|state| {
+            let cluster = state.view().cluster().cloned();
             let members: Vec<Member> = state.view().members().cloned().collect();
-            let newest_ca_serial = state.authorities().last().map_or(0, |(serial, _)| serial);
-            let ca_count = state.authorities().count();
-            (
-                state.view().cluster().cloned(),
-                members,
-                newest_ca_serial,
-                ca_count,
-            )
+            let newest = state.authorities().last().map_or(0, |(serial, _)| serial);
+            (cluster, members, newest, state.authorities().count())
         });
-        let (cluster, members, newest_ca_serial, ca_count) = local_read.value;
         let peers = members.iter().map(|member| member.id);
         let peers: Vec<NodeId> = peers.filter(|id| *id != core.node()).collect();
         let requests = peers.into_iter().map(|node| {
@@ -162,12 +143,8 @@ impl Queries {
 
     async fn read<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Result<T, ReadError> {
         let timeout = self.context.settings.timing.query_timeout;
-        Ok(self
-            .peers
-            .core()
-            .read_with_timeout(timeout, query)
-            .await?
-            .value)
+        let read = self.peers.core().read_with_timeout(timeout, query);
+        Ok(read.await?.value)
     }
 
     pub(crate) async fn history(&self, limit: usize) -> Result<Vec<(Revision, Event)>, QueryError> {
@@ -193,7 +170,7 @@ impl Queries {
             id: token.id,
             role,
             key: token.public_key().map_err(internal)?,
-            lifetime_ms: u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX),
+            lifetime_ms: millis(lifetime),
         };
         let id = token.id;
         self.propose(command).await.map_err(|error| match error {
@@ -271,11 +248,9 @@ impl Queries {
         self.propose(command).await.map_err(|error| match error {
             // The node was admitted after the check above, with a certificate from the old CA.
             QueryError::Rejected(Rejection::AuthorityInUse { node }) => {
-                let name = self
-                    .peers
-                    .core()
-                    .read_stale(|state| name_or_id(state, node));
-                QueryError::OldCaStillNeeded { nodes: name.value }
+                let core = self.peers.core();
+                let nodes = core.read_local(|state| name_or_id(state, node));
+                QueryError::OldCaStillNeeded { nodes }
             }
             other => other,
         })
@@ -295,10 +270,8 @@ impl Queries {
 
     pub(crate) async fn tokens(&self) -> Result<(Timestamp, Vec<(TokenId, Token)>), QueryError> {
         let tokens = self.read(|state| {
-            state
-                .tokens()
-                .map(|(id, token)| (id, token.clone()))
-                .collect()
+            let tokens = state.tokens();
+            tokens.map(|(id, token)| (id, token.clone())).collect()
         });
         Ok((self.context.clock.now(), tokens.await?))
     }
@@ -311,12 +284,8 @@ impl Queries {
     /// after startup does not have to be retried.
     async fn wait_formed(&self) {
         let deadline = Instant::now() + FORMATION_TIMEOUT;
-        let is_formed = || {
-            self.peers
-                .core()
-                .read_stale(|state| state.view().cluster().is_some())
-                .value
-        };
+        let core = self.peers.core();
+        let is_formed = || core.read_local(|state| state.view().cluster().is_some());
         while !is_formed() && Instant::now() < deadline {
             tokio::time::sleep(FORMATION_TIMEOUT / 100).await;
         }
@@ -326,16 +295,9 @@ impl Queries {
     async fn propose(&self, command: Command) -> Result<(), QueryError> {
         self.wait_formed().await;
         let timeout = self.context.settings.timing.query_timeout;
-        let committed = self
-            .peers
-            .core()
-            .propose_with_timeout(command, timeout)
-            .await?;
-        committed
-            .reply
-            .into_result()
-            .map(drop)
-            .map_err(QueryError::Rejected)
+        let proposal = self.peers.core().propose_with_timeout(command, timeout);
+        let result = proposal.await?.reply.into_result();
+        result.map(drop).map_err(QueryError::Rejected)
     }
 }
 

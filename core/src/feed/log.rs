@@ -7,8 +7,9 @@
 //! A position consists of a *revision* (Raft log index) and two hashes that detect a replicant that
 //! has diverged: the *chain hash* of all entries up to that revision, and the *digest* of the view.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{self, FeedPoll, ResyncReason};
 use quorate_model::state::reply::Applied;
@@ -50,7 +51,7 @@ impl FeedLog {
     /// Captures a snapshot for `node` and pins the entries that follow it. No entry can be applied
     /// between these two steps, because the caller holds a borrow of `state`.
     pub(crate) fn begin_snapshot(&self, node: NodeId, state: &ClusterState) -> StateSnapshot {
-        if let Some(ring) = &mut *self.lock_ring() {
+        if let Some(ring) = &mut *self.ring.lock() {
             ring.pin(node, state.revision());
         }
         state.view_snapshot()
@@ -58,7 +59,7 @@ impl FeedLog {
 
     /// Postpones the expiry of the pin of `node`, for example while it downloads a snapshot.
     pub(crate) fn renew_pin(&self, node: NodeId) {
-        if let Some(ring) = &mut *self.lock_ring() {
+        if let Some(ring) = &mut *self.ring.lock() {
             ring.renew_pin(node);
         }
     }
@@ -73,7 +74,7 @@ impl FeedLog {
     ) -> Result<Option<RingRange>, ResyncReason> {
         // How many bytes of the next entry the replicant already has, if that entry is being split.
         let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
-        match &mut *self.lock_ring() {
+        match &mut *self.ring.lock() {
             Some(ring) => {
                 ring.pin(node, poll.after);
                 ring.read_after(
@@ -90,19 +91,13 @@ impl FeedLog {
     }
 
     pub(crate) fn last_revision(&self) -> Option<Revision> {
-        self.lock_ring().as_ref().map(|ring| ring.end().revision)
-    }
-
-    fn lock_ring(&self) -> MutexGuard<'_, Option<Ring>> {
-        // Poisoning can be ignored: the ring asserts that revisions are consecutive, so a
-        // ring that missed an entry because of a panic fails that assertion at the next one.
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock().as_ref().map(|ring| ring.end().revision)
     }
 
     /// Appends the entry that was just applied, creating or dropping the ring as replicants come
     /// and go. `applied` is `None` for blank and Raft membership entries.
     fn record(&self, state: &ClusterState, applied: Option<&Applied>) {
-        let mut ring = self.lock_ring();
+        let mut ring = self.ring.lock();
         if !state.view().has_replicants() {
             *ring = None;
         } else if let Some(ring) = &mut *ring {
@@ -145,7 +140,7 @@ impl ApplyObserver for FeedLog {
         let has_replicants = state.view().has_replicants();
         // The state was replaced by a Raft snapshot, so the recorded entries no longer lead up to
         // it.
-        *self.lock_ring() = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
+        *self.ring.lock() = has_replicants.then(|| Ring::new(position_of(state), RING_BYTES));
         self.notify_changed();
         self.inner.restored(state);
     }

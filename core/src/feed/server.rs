@@ -12,7 +12,6 @@ use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Request;
 use quorate_model::state::permissions::may_replicant_propose;
 use quorate_transport::{KnownPeer, RefusalLog};
 use tokio::sync::watch;
@@ -89,8 +88,7 @@ impl FeedServer {
                 self.log.renew_pin(from.node);
                 let capture_snapshot = || {
                     self.core
-                        .read_stale(|state| self.log.begin_snapshot(from.node, state))
-                        .value
+                        .read_local(|state| self.log.begin_snapshot(from.node, state))
                 };
                 self.transfers.chunk(from.node, chunk, capture_snapshot)
             }
@@ -117,18 +115,16 @@ impl FeedServer {
     /// incarnation may still have a connection. A stale read is enough, because the leader checks
     /// membership and incarnation again before it renews a lease.
     fn is_current_member(&self, from: &KnownPeer) -> bool {
-        let current = self.core.read_stale(|state| {
+        let current = self.core.read_local(|state| {
             let member = state.view().member(from.node);
             member.map(|member| member.incarnation)
         });
-        let is_superseded = current
-            .value
-            .is_some_and(|current| current > from.incarnation);
+        let is_superseded = current.is_some_and(|current| current > from.incarnation);
         if is_superseded {
             let detail = format!("incarnation {} has been superseded", from.incarnation);
             self.refusals.record_request(from.name.as_str(), &detail);
         }
-        current.value.is_some() && !is_superseded
+        current.is_some() && !is_superseded
     }
 
     /// Whether the leader should refuse a large snapshot so that another core serves it. A
@@ -137,9 +133,9 @@ impl FeedServer {
     fn should_redirect_snapshot(&self, replicant: NodeId) -> bool {
         let metrics = self.core.metrics();
         let leads_other_voters = metrics.role == Role::Leader && metrics.voters.len() > 1;
-        let routes = self.core.read_stale(|state| state.view().route_count());
+        let routes = self.core.read_local(|state| state.view().route_count());
         leads_other_voters
-            && routes.value >= LARGE_SNAPSHOT_ROUTES
+            && routes >= LARGE_SNAPSHOT_ROUTES
             && self.transfers.try_redirect(replicant)
     }
 
@@ -215,18 +211,11 @@ impl FeedServer {
             let detail = format!("node {from} cannot propose on behalf of {}", request.origin);
             return Err(FeedRefusal::NotAllowed { detail });
         }
-        check_commands(&request)?;
-        self.core.relay(request, bytes).await
-    }
-}
-
-fn check_commands(request: &Request) -> Result<(), FeedRefusal> {
-    let mut commands = request.commands.iter();
-    let node = request.origin.node;
-    match commands.find(|command| !may_replicant_propose(node, command)) {
-        None => Ok(()),
-        Some(_) => Err(FeedRefusal::NotAllowed {
-            detail: String::from("only cores may propose this command"),
-        }),
+        let is_allowed = |command| may_replicant_propose(from, command);
+        if !request.commands.iter().all(is_allowed) {
+            let detail = String::from("only cores may propose this command");
+            return Err(FeedRefusal::NotAllowed { detail });
+        }
+        self.core.replica().relay(request, bytes).await
     }
 }

@@ -7,9 +7,9 @@
 //! serve clients. An `Origin` identifies one incarnation (run) of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ pub(crate) type SubscriberReport = Vec<(Origin, u64)>;
 impl FeedSubscribers {
     /// Records a request from a replicant. `processed` is `None` for snapshot requests.
     pub(crate) fn record_poll(&self, from: Origin, poll_seq: u64, processed: Option<Revision>) {
-        let mut subscribers = self.lock();
+        let mut subscribers = self.by_node.lock();
         let subscriber = subscribers
             .entry(from.node)
             .or_insert_with(|| Subscriber::new(from.incarnation));
@@ -71,14 +71,15 @@ impl FeedSubscribers {
     /// The latest poll of `node` for which the leader granted a lease. The replicant counts its
     /// lease from the time at which it sent that poll.
     pub(crate) fn granted_seq(&self, node: NodeId) -> Option<u64> {
-        self.lock()
+        self.by_node
+            .lock()
             .get(&node)
             .and_then(|subscriber| subscriber.granted_seq)
     }
 
     /// Returns the subscribers that have polled since their last grant, and removes idle ones.
     pub(crate) fn pending_renewals(&self) -> SubscriberReport {
-        let mut subscribers = self.lock();
+        let mut subscribers = self.by_node.lock();
         subscribers.retain(|_, subscriber| subscriber.last_seen.elapsed() < IDLE_TIMEOUT);
         let pending = subscribers
             .iter()
@@ -94,7 +95,7 @@ impl FeedSubscribers {
     /// incarnation is in `renewed`.
     pub(crate) fn grant_leases(&self, report: &SubscriberReport, renewed: &[Origin]) {
         let renewed: BTreeSet<&Origin> = renewed.iter().collect();
-        let mut subscribers = self.lock();
+        let mut subscribers = self.by_node.lock();
         for (origin, poll_seq) in report.iter().filter(|(origin, _)| renewed.contains(origin)) {
             if let Some(subscriber) = subscribers.get_mut(&origin.node)
                 && subscriber.incarnation == origin.incarnation
@@ -106,7 +107,7 @@ impl FeedSubscribers {
 
     /// Returns the progress not yet reported to the leader, and marks it as reported.
     pub(crate) fn take_progress(&self) -> Vec<(NodeId, Revision)> {
-        let mut subscribers = self.lock();
+        let mut subscribers = self.by_node.lock();
         let progress = subscribers
             .iter_mut()
             .filter(|(_, subscriber)| subscriber.reported != Some(subscriber.processed))
@@ -119,15 +120,10 @@ impl FeedSubscribers {
 
     /// Marks all progress as unreported, after a leader change or a failed report.
     pub(crate) fn reset_reported(&self) {
-        for subscriber in self.lock().values_mut() {
+        for subscriber in self.by_node.lock().values_mut() {
             subscriber.reported = None;
         }
         self.progressed.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Subscriber>> {
-        // No code panics while holding this lock.
-        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,9 @@
 //! leader may *redirect* a replicant to another core rather than serve a large snapshot itself.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use quorate_model::protocol::feed::{FeedRefusal, FeedResponse};
 use quorate_model::state::StateSnapshot;
@@ -51,7 +51,7 @@ impl Transfers {
         // Removed from the map while the chunk is encoded, so that other transfers are not blocked.
         let mut transfer = match index {
             0 => Transfer::new(capture_snapshot()),
-            _ => match lock(&self.by_node).remove(&node) {
+            _ => match self.by_node.lock().remove(&node) {
                 Some(transfer) => transfer,
                 None => return FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index }),
             },
@@ -61,35 +61,30 @@ impl Transfers {
             None => FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index }),
         };
         self.remove_abandoned();
-        lock(&self.by_node).insert(node, transfer);
+        self.by_node.lock().insert(node, transfer);
         response
     }
 
     /// Records that `node` is being redirected to another core. Returns `false` if it was already
     /// redirected recently: it has then found no other core, and this one should serve it.
     pub(crate) fn try_redirect(&self, node: NodeId) -> bool {
-        let mut redirected = lock(&self.redirected);
+        let mut redirected = self.redirected.lock();
         redirected.retain(|_, redirected_at| redirected_at.elapsed() < ABANDON_TIMEOUT);
         redirected.insert(node, Instant::now()).is_none()
     }
 
     /// Drops the transfer of a replicant that has started polling, and so has the whole snapshot.
     pub(crate) fn finish(&self, node: NodeId) {
-        lock(&self.by_node).remove(&node);
+        self.by_node.lock().remove(&node);
         self.remove_abandoned();
     }
 
     /// Drops idle transfers. Runs on every poll as well as on snapshot requests, because a further
     /// snapshot request may never come.
     fn remove_abandoned(&self) {
-        let mut by_node = lock(&self.by_node);
+        let mut by_node = self.by_node.lock();
         by_node.retain(|_, transfer| transfer.last_used.elapsed() < ABANDON_TIMEOUT);
     }
-}
-
-/// Ignores poisoning: no code panics while holding these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Transfer {
@@ -164,7 +159,7 @@ mod tests {
         let transfers = Transfers::default();
         let state = ClusterState::new(1);
         let start = |node| transfers.chunk(NodeId::new(node), 0, || state.view_snapshot());
-        let transfer_count = || lock(&transfers.by_node).len();
+        let transfer_count = || transfers.by_node.lock().len();
         start(1);
         tokio::time::advance(ABANDON_TIMEOUT).await;
         // Both another node's snapshot request and another node's poll trigger the clean-up.

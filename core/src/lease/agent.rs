@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::feed::{FeedSubscribers, SubscriberReport};
 use crate::lease::service::LeaseService;
+use crate::lease::table::raise_watermark;
 use crate::peers::client::Peers;
 use crate::state::observer::ApplyObserver;
 
@@ -120,14 +121,11 @@ impl LeaseAgent {
         loop {
             let polls = self.subscribers.pending_renewals();
             let replicants = polls.iter().map(|(origin, _)| *origin);
-            let origins: Vec<Origin> = replicants.chain(self.local_origin).collect();
-            if !origins.is_empty() {
+            let incarnations: Vec<Origin> = replicants.chain(self.local_origin).collect();
+            if !incarnations.is_empty() {
                 let requested_at = Instant::now();
-                let response = self
-                    .call_leader(ControlRequest::RenewLeases {
-                        incarnations: origins,
-                    })
-                    .await;
+                let request = ControlRequest::RenewLeases { incarnations };
+                let response = self.call_leader(request).await;
                 let Some(ControlResponse::LeasesRenewed {
                     incarnations: renewed,
                     committed: required_revision,
@@ -206,7 +204,7 @@ impl LeaseAgent {
                     continue;
                 };
                 backoff.reset();
-                self.raise_watermark(revision);
+                raise_watermark(&self.watermark, revision);
             }
             tokio::select! {
                 () = self.subscribers.progressed.notified() => {}
@@ -219,14 +217,11 @@ impl LeaseAgent {
     async fn poll_watermark(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {
-            let current = *self.watermark.borrow();
-            match self
-                .call_leader(ControlRequest::Watermark { known: current })
-                .await
-            {
+            let known = *self.watermark.borrow();
+            match self.call_leader(ControlRequest::Watermark { known }).await {
                 Some(ControlResponse::Watermark(revision)) => {
                     backoff.reset();
-                    self.raise_watermark(revision);
+                    raise_watermark(&self.watermark, revision);
                 }
                 _ => {
                     backoff.wait().await;
@@ -236,14 +231,6 @@ impl LeaseAgent {
                 }
             }
         }
-    }
-
-    fn raise_watermark(&self, revision: Revision) {
-        self.watermark.send_if_modified(|watermark| {
-            let advanced = revision > *watermark;
-            *watermark = revision.max(*watermark);
-            advanced
-        });
     }
 
     /// Returns `None` if there is no leader or the call fails.

@@ -13,7 +13,7 @@ use crate::lease::table::LeaseTable;
 use crate::metrics::Role;
 use crate::peers::client::{not_allowed, unavailable};
 use crate::state::core::Core;
-use crate::state::members::member_name;
+use crate::state::members::{is_live, member_name};
 
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,22 +40,18 @@ impl LeaseService {
     ) -> Result<ControlResponse, ControlRefusal> {
         match request {
             ControlRequest::RenewLeases { incarnations } => self.renew_leases(&incarnations).await,
-            ControlRequest::Progress {
-                applied: applied_revisions,
-            } => {
+            ControlRequest::Progress { applied } => {
                 let term = self.leader_term()?;
                 // Record how far the reported nodes have got, which may raise the watermark.
                 let leases = &self.leases;
                 self.core
-                    .read_stale(|state| leases.record_progress(term, &applied_revisions, state));
+                    .read_local(|state| leases.record_progress(term, &applied, state));
                 Ok(ControlResponse::Watermark(*leases.watermark().borrow()))
             }
-            ControlRequest::Watermark {
-                known: known_watermark,
-            } => {
+            ControlRequest::Watermark { known } => {
                 self.leader_term()?;
                 let mut watermark = self.leases.watermark();
-                let advanced = watermark.wait_for(|watermark| *watermark > known_watermark);
+                let advanced = watermark.wait_for(|watermark| *watermark > known);
                 // Respond on timeout too: it tells the caller that there is still a leader.
                 let _ = tokio::time::timeout(WATERMARK_POLL_TIMEOUT, advanced).await;
                 Ok(ControlResponse::Watermark(*watermark.borrow()))
@@ -77,13 +73,9 @@ impl LeaseService {
         let quorum_read = self
             .core
             .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |state| {
-                let incarnations = incarnations.iter().filter(|origin| {
-                    let member = state.view().member(origin.node);
-                    member.is_some_and(|member| {
-                        member.is_up() && member.incarnation == origin.incarnation
-                    })
-                });
-                (incarnations.copied().collect(), state.revision())
+                let origins = incarnations.iter().copied();
+                let live = origins.filter(|origin| is_live(state, *origin));
+                (live.collect(), state.revision())
             });
         let (up_incarnations, committed_revision) = quorum_read.await.map_err(unavailable)?.value;
         if self.leader_term()? != term {
@@ -125,15 +117,15 @@ impl LeaseService {
             // `read_stale` reads the local copy of the cluster state, which may miss recent
             // commits. That is safe: `ExpireLease` is rejected if the node has since moved on to a
             // new incarnation.
-            let expired = core.read_stale(|state| leases.expired(metrics.term, state));
+            let expired = core.read_local(|state| leases.expired(metrics.term, state));
             // Confirm leadership again, now that the deadlines have been read: a leader that was
             // deposed in the meantime has missed renewals.
-            if expired.value.is_empty() || !self.confirm_leadership(metrics.term).await {
+            if expired.is_empty() || !self.confirm_leadership(metrics.term).await {
                 continue;
             }
-            for Origin { node, incarnation } in expired.value {
-                let name = core.read_stale(|state| member_name(state, node));
-                let name = name.value.unwrap_or_default();
+            for Origin { node, incarnation } in expired {
+                let name = core.read_local(|state| member_name(state, node));
+                let name = name.unwrap_or_default();
                 let timeout_s = core.config().timing.lease_expiry.as_secs_f32();
                 tracing::warn!(
                     name, %incarnation, timeout_s, "lease expired; marking the node down"
@@ -152,14 +144,10 @@ impl LeaseService {
 
     /// Whether a majority confirms right now that this core is the leader in `term`.
     async fn confirm_leadership(&self, term: u64) -> bool {
-        let quorum_read = self
+        let read = self
             .core
-            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |_| ())
-            .await;
-        quorum_read.is_ok()
-            && self
-                .leader_term()
-                .is_ok_and(|current_term| current_term == term)
+            .read_with_timeout(LEADERSHIP_CHECK_TIMEOUT, |_| ());
+        read.await.is_ok() && self.leader_term().is_ok_and(|current| current == term)
     }
 
     /// Returns the current term if this core is the leader, and `NotLeader` otherwise.

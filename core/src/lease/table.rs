@@ -29,9 +29,9 @@
 //! subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::state::ClusterState;
@@ -152,25 +152,14 @@ impl LeaseTable {
     /// Raises the watermark, but not beyond this core's applied revision: later entries may add
     /// serving nodes that this core does not know of yet.
     fn publish_watermark(&self, term_state: &TermState, state: &ClusterState) {
-        if let Some(lowest) = term_state
-            .lowest()
-            .map(|lowest| lowest.min(state.revision()))
-        {
-            self.watermark.send_if_modified(|watermark| {
-                let advanced = lowest > *watermark;
-                *watermark = lowest.max(*watermark);
-                advanced
-            });
+        if let Some(lowest) = term_state.lowest() {
+            raise_watermark(&self.watermark, lowest.min(state.revision()));
         }
     }
 
     /// Locks the state for `term`. If the stored state belongs to another term, it is reset first.
     fn lock_term(&self, term: u64) -> MutexGuard<'_, TermState> {
-        // No code panics while holding this lock.
-        let mut term_state = self
-            .term_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut term_state = self.term_state.lock();
         if term_state.term != term {
             *term_state = TermState {
                 term,
@@ -179,6 +168,15 @@ impl LeaseTable {
         }
         term_state
     }
+}
+
+/// Raises `watermark` to `revision`. Its receivers are woken only if it advances.
+pub(crate) fn raise_watermark(watermark: &watch::Sender<Revision>, revision: Revision) {
+    watermark.send_if_modified(|current| {
+        let advanced = revision > *current;
+        *current = revision.max(*current);
+        advanced
+    });
 }
 
 fn serves_clients(member: &Member) -> bool {

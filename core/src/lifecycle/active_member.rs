@@ -1,7 +1,6 @@
 //! Wires the parts of one incarnation: its Raft groups, transport, RPC services and background
 //! tasks. An `ActiveMember` lasts until the node shuts down, is removed, or loses its lease.
 
-use crate::lifecycle::leader_logging;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +25,7 @@ use crate::config::CoreConfig;
 use crate::feed::{FeedLog, FeedServer, FeedSubscribers};
 use crate::lease::agent::LeaseAgent;
 use crate::lease::service::LeaseService;
+use crate::lifecycle::leader_logging;
 use crate::lifecycle::registration::{IncarnationStatus, register_and_monitor};
 use crate::local::context::NodeContext;
 use crate::local::error::NodeError;
@@ -138,25 +138,25 @@ impl ActiveMember {
         let shards = Arc::<Shards>::default();
         let platform = &context.platform;
         let leases = Arc::new(LeaseService::new(core.clone()));
-        let removals = Arc::new(RemovalService::new(
-            peers.clone(),
-            Arc::clone(&shards),
-            Arc::clone(platform),
-        ));
+        let removals = Arc::new(RemovalService {
+            peers: peers.clone(),
+            shards: Arc::clone(&shards),
+            platform: Arc::clone(platform),
+        });
         let certificates = Arc::new(Certificates::new(
             Arc::clone(context),
             Arc::clone(identity),
             peers.clone(),
             &membership.credentials,
         ));
-        let control = Arc::new(ControlService::new(
-            Arc::clone(context),
-            peers.clone(),
-            Arc::clone(&shards),
-            Arc::clone(&leases),
-            Arc::clone(&removals),
-            Arc::clone(&certificates),
-        ));
+        let control = Arc::new(ControlService {
+            context: Arc::clone(context),
+            peers: peers.clone(),
+            shards: Arc::clone(&shards),
+            leases: Arc::clone(&leases),
+            removals: Arc::clone(&removals),
+            certificates: Arc::clone(&certificates),
+        });
         let subscribers = Arc::<FeedSubscribers>::default();
         let origin = Origin { node, incarnation };
         let lease_agent = LeaseAgent::new(
@@ -173,13 +173,16 @@ impl ActiveMember {
             lease_agent.watch_watermark(),
             Arc::clone(&context.refusals),
         );
-        let admission = AdmissionService::new(
-            Arc::clone(context),
-            Arc::clone(identity),
-            core.clone(),
-            membership.cluster,
-        );
-        let log_server = Arc::new(LogServer::new(peers.clone(), Arc::clone(&shards)));
+        let admission = AdmissionService {
+            context: Arc::clone(context),
+            identity: Arc::clone(identity),
+            core: core.clone(),
+            cluster: membership.cluster,
+        };
+        let log_server = Arc::new(LogServer {
+            peers: peers.clone(),
+            shards: Arc::clone(&shards),
+        });
         let services = Arc::new(Services {
             peers: peers.clone(),
             shards: Arc::clone(&shards),
@@ -207,20 +210,18 @@ impl ActiveMember {
         context.settings.forward_handler.set_transport(&transport);
 
         let tasks = new_task_group();
-        let reconciler = Arc::new(Reconciler::new(
-            peers.clone(),
-            Arc::clone(&shards),
-            Arc::clone(platform),
-        ));
+        let reconciler = Arc::new(Reconciler {
+            peers: peers.clone(),
+            shards: Arc::clone(&shards),
+            platform: Arc::clone(platform),
+        });
         tasks.spawn(Arc::clone(&reconciler).run(ReconciledGroup::Metadata, peer_sync.subscribe()));
         tasks.spawn(Arc::clone(&time).run(peers.clone(), Arc::clone(&context.clock)));
         for peer in &membership.peers {
             tasks.spawn(introduce(peers.clone(), Arc::clone(&directory), peer.node));
         }
-        let (watermark, lease_deadline) = (
-            lease_agent.watch_watermark(),
-            lease_agent.watch_lease_deadline(),
-        );
+        let watermark = lease_agent.watch_watermark();
+        let lease_deadline = lease_agent.watch_lease_deadline();
         lease_agent.spawn(&tasks);
         tasks.spawn(leases.expire_leases());
         tasks.spawn(wills::run(core.clone()));
@@ -275,12 +276,12 @@ impl ActiveMember {
             peer_sync.subscribe(),
         ));
 
-        let queries = Queries::new(
-            Arc::clone(context),
-            Arc::clone(identity),
-            peers.clone(),
-            Arc::clone(&control),
-        );
+        let queries = Queries {
+            context: Arc::clone(context),
+            identity: Arc::clone(identity),
+            peers: peers.clone(),
+            control: Arc::clone(&control),
+        };
         Ok(Arc::new(Self {
             peers,
             shards,
@@ -327,21 +328,19 @@ impl ActiveMember {
     /// Marks this node down on shutdown if it serves clients, so that other nodes need not wait for
     /// its lease to expire.
     pub(crate) async fn report_down(&self) {
-        let serves_clients = self.core().read_stale(|state| {
+        let serves_clients = self.core().read_local(|state| {
             let member = state.view().member(self.node());
             // Replicant is the role of serving MQTT clients, which a core may also have.
             member.is_some_and(|member| member.roles.is_replicant())
         });
-        if serves_clients.value && self.status() == IncarnationStatus::Up {
+        if serves_clients && self.status() == IncarnationStatus::Up {
             let command = Command::MemberDown {
                 node: self.node(),
                 incarnation: self.transport.incarnation(),
             };
             // Best effort: without a quorum, the lease simply expires.
-            let _ = self
-                .core()
-                .propose_with_timeout(command, SHUTDOWN_TIMEOUT)
-                .await;
+            let core = self.core();
+            let _ = core.propose_with_timeout(command, SHUTDOWN_TIMEOUT).await;
         }
     }
 
@@ -388,8 +387,8 @@ async fn run_shards(
     let mut applied = core.watch_applied();
     let layout = loop {
         applied.borrow_and_update();
-        let layout = core.read_stale(|state| LogLayout::from_view(state.view()));
-        if let Some(layout) = layout.value {
+        let layout = core.read_local(|state| LogLayout::from_view(state.view()));
+        if let Some(layout) = layout {
             break layout;
         }
         if applied.changed().await.is_err() {
@@ -441,11 +440,11 @@ async fn persist_peer_hints(
     let node = core.node();
     loop {
         // Skip states that do not contain this node: they are old ones, seen during log replay.
-        let other_cores = core.read_stale(|state| {
+        let other_cores = core.read_local(|state| {
             let is_member = state.view().member(node).is_some();
             is_member.then(|| core_peers(state, node))
         });
-        if let Some(other_cores) = other_cores.value {
+        if let Some(other_cores) = other_cores {
             let update = identity.update_membership(|membership| {
                 if membership.node == node {
                     membership.peers = other_cores;
@@ -479,7 +478,6 @@ struct Services {
     log_server: Arc<LogServer>,
     admission: Arc<AdmissionService>,
     control: Arc<ControlService>,
-
     feed: Arc<FeedServer>,
     /// Receives the MQTT messages that other nodes forward to this one.
     forward_handler: Arc<dyn ForwardHandler>,

@@ -416,25 +416,21 @@ impl Joiner {
         };
         // `read_stale` reads the local copy of the cluster state. That is enough, because the check
         // passes only for a sole member, and then no other node has a newer copy.
-        active
-            .core()
-            .read_stale(|state| {
-                let other_members = state.view().members().count().saturating_sub(1);
-                if other_members > 0 {
-                    let cluster = state.view().cluster();
-                    let cluster =
-                        cluster.map_or_else(String::new, |cluster| cluster.name.to_string());
-                    return Err(JoinError::InCluster {
-                        cluster,
-                        other_members,
-                    });
-                }
-                match describe_user_data(state) {
-                    Some(summary) if !may_wipe => Err(JoinError::HasData { summary }),
-                    _ => Ok(()),
-                }
-            })
-            .value
+        active.core().read_local(|state| {
+            let other_members = state.view().members().count().saturating_sub(1);
+            if other_members > 0 {
+                let cluster = state.view().cluster();
+                let cluster = cluster.map_or_else(String::new, |cluster| cluster.name.to_string());
+                return Err(JoinError::InCluster {
+                    cluster,
+                    other_members,
+                });
+            }
+            match describe_user_data(state) {
+                Some(summary) if !may_wipe => Err(JoinError::HasData { summary }),
+                _ => Ok(()),
+            }
+        })
     }
 }
 

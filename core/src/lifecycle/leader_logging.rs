@@ -55,8 +55,8 @@ pub(crate) async fn run(core: Core) {
         match tracker.observe(leader, Instant::now()) {
             Some(LeaderEvent::Established(leader)) => {
                 // Looks the name up in the local cluster state, without contacting the leader.
-                let leader_name = core.read_stale(|state| name_or_id(state, leader));
-                let (leader, term) = (leader_name.value, metrics.term);
+                let leader_name = core.read_local(|state| name_or_id(state, leader));
+                let (leader, term) = (leader_name, metrics.term);
                 tracing::info!(leader, term, "cluster leader established");
             }
             Some(LeaderEvent::NoLeader) => {

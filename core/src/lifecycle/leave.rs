@@ -32,30 +32,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const ABORT_JOIN_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) struct Leaver {
-    context: Arc<NodeContext>,
-    identity: Arc<IdentityStore>,
-    operation: OperationStatus,
-    lifecycle: Arc<Lifecycle>,
-    joiner: Arc<Joiner>,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) operation: OperationStatus,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) joiner: Arc<Joiner>,
 }
 
 impl Leaver {
-    pub(crate) const fn new(
-        context: Arc<NodeContext>,
-        identity: Arc<IdentityStore>,
-        operation: OperationStatus,
-        lifecycle: Arc<Lifecycle>,
-        joiner: Arc<Joiner>,
-    ) -> Self {
-        Self {
-            context,
-            identity,
-            operation,
-            lifecycle,
-            joiner,
-        }
-    }
-
     /// Starts leaving the cluster, or cancels a pending join.
     pub(crate) async fn leave(self: &Arc<Self>) -> Result<(), LeaveError> {
         let leaver = Arc::clone(self);
@@ -218,11 +202,8 @@ impl Leaver {
         let stored_peers = identity
             .membership()
             .map(|membership| membership.peers.clone());
-        let current_peers = active.core().read_stale(|state| core_peers(state, node));
-        let cores = stored_peers
-            .into_iter()
-            .flatten()
-            .chain(current_peers.value);
+        let current_peers = active.core().read_local(|state| core_peers(state, node));
+        let cores = stored_peers.into_iter().flatten().chain(current_peers);
         let cores: BTreeSet<NodeId> = cores.map(|core| core.node).collect();
         let request = ControlRequest::Leave { node };
         let request = &request;
@@ -249,8 +230,7 @@ pub(crate) async fn force_leave(active: &ActiveMember, name: NodeName) -> Result
     while let Some(node) = target {
         let is_removed = active
             .core()
-            .read_stale(|state| state.view().member(node).is_none())
-            .value;
+            .read_local(|state| state.view().member(node).is_none());
         if is_removed {
             break;
         }
@@ -279,13 +259,13 @@ async fn check_quorum(active: &ActiveMember) -> Result<(), LeaveError> {
 }
 
 fn find_member_id(active: &ActiveMember, name: &NodeName) -> Option<NodeId> {
-    let read = active.core().read_stale(|state| {
+    let read = active.core().read_local(|state| {
         let mut members = state.view().members();
         members
             .find(|member| member.name == *name)
             .map(|member| member.id)
     });
-    read.value
+    read
 }
 
 /// Waits for up to a second, or until about `deadline`, and returns whether this node was

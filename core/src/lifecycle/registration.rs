@@ -91,14 +91,12 @@ async fn register_and_watch_state(
         let node = core.node();
         // A stale read only delays detection: a removed node leaves a tombstone in the cluster
         // state, and a down record counts only if it is for this incarnation.
-        let (is_removed, is_down) = core
-            .read_stale(|state| {
-                let member = state.view().member(node);
-                let is_down = member
-                    .is_some_and(|member| !member.is_up() && member.incarnation == incarnation);
-                (state.has_tombstone(node), is_down)
-            })
-            .value;
+        let (is_removed, is_down) = core.read_local(|state| {
+            let member = state.view().member(node);
+            let is_down =
+                member.is_some_and(|member| !member.is_up() && member.incarnation == incarnation);
+            (state.has_tombstone(node), is_down)
+        });
         if is_removed {
             return IncarnationStatus::Removed;
         }
@@ -126,9 +124,9 @@ async fn probe_for_removal(peers: &Peers) {
     if core.metrics().voters.contains(&node) {
         return;
     }
-    let cores = core.read_stale(|state| core_peers(state, node));
+    let cores = core.read_local(|state| core_peers(state, node));
     // Only the connection attempt matters, not the peer's status report.
-    for peer in cores.value {
+    for peer in cores {
         peers.fetch_report(peer.node).await;
     }
 }

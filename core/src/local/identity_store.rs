@@ -3,8 +3,9 @@
 //! A write runs to completion even if its caller is cancelled. Otherwise two writes could overlap
 //! and leave the older identity on disk.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::Incarnation;
 use quorate_transport::Subject;
 
@@ -30,16 +31,16 @@ impl IdentityStore {
     }
 
     pub(crate) fn get(&self) -> NodeIdentity {
-        self.lock().clone()
+        self.current.lock().clone()
     }
 
     pub(crate) fn membership(&self) -> Option<Membership> {
-        self.lock().membership().cloned()
+        self.current.lock().membership().cloned()
     }
 
     /// Whether a join is pending, so that the node is about to abandon its own cluster.
     pub(crate) fn is_joining(&self) -> bool {
-        self.lock().pending_join.is_some()
+        self.current.lock().pending_join.is_some()
     }
 
     /// Applies `modify` to the identity and persists it. The in-memory copy changes only after the
@@ -63,7 +64,7 @@ impl IdentityStore {
             let save = move |platform: &dyn Platform| platform.save_identity(&to_save);
             let result = run_blocking(&store.platform, save).await;
             if result.is_ok() {
-                *store.lock() = next;
+                *store.current.lock() = next;
             }
             drop(write_guard);
             result
@@ -93,10 +94,6 @@ impl IdentityStore {
     /// Waits for any write that is in progress.
     pub(crate) async fn flush(&self) {
         drop(self.write_lock.lock().await);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, NodeIdentity> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -130,15 +127,10 @@ fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
             configured: settings.roles,
         });
     }
-    // `cluster_name` is the cluster's actual name, and `configured_cluster_name` is the name that
-    // was in this node's configuration when it joined. They can differ, because a node may keep the
-    // configuration of a cluster that it had formed earlier. Either name is accepted.
+    // A joined node may keep the configuration of a cluster that it had formed earlier.
     if let Some(membership) = identity.membership()
-        && ![
-            &membership.cluster_name,
-            &membership.configured_cluster_name,
-        ]
-        .contains(&&settings.cluster_name)
+        && settings.cluster_name != membership.cluster_name
+        && settings.cluster_name != membership.configured_cluster_name
     {
         return Err(NodeError::ClusterNameMismatch {
             stored: membership.cluster_name.clone(),

@@ -1,7 +1,8 @@
 //! Creates, opens and deletes the Raft stores of a core.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use quorate_raft_store::{Engine, StoreError};
 
@@ -30,7 +31,7 @@ impl Stores {
         run_blocking(&self.platform, move |platform| {
             let store = platform.open_store(node)?;
             store.sync()?;
-            *stores.lock_prepared() = Some((node, store));
+            *stores.prepared.lock() = Some((node, store));
             Ok(())
         })
         .await
@@ -38,14 +39,10 @@ impl Stores {
 
     /// Opens the store of `node`, reusing the handle from `create_store` if there is one.
     pub(crate) fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
-        match self.lock_prepared().take() {
+        match self.prepared.lock().take() {
             Some((prepared_for, store)) if prepared_for == node => Ok(store),
             _ => self.platform.open_store(node),
         }
-    }
-
-    fn lock_prepared(&self) -> MutexGuard<'_, Option<(NodeId, Arc<dyn Engine>)>> {
-        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Deletes the stores of all node IDs except the one in `identity`.

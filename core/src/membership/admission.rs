@@ -27,32 +27,18 @@ use rustls_pki_types::CertificateDer;
 use crate::local::context::NodeContext;
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
-use crate::membership::certificates::{oldest_authority, trusted_authorities};
+use crate::membership::certificates::{load_authority, trusted_authorities};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
 
 pub(crate) struct AdmissionService {
-    context: Arc<NodeContext>,
-    identity: Arc<IdentityStore>,
-    core: Core,
-    cluster: ClusterId,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) core: Core,
+    pub(crate) cluster: ClusterId,
 }
 
 impl AdmissionService {
-    pub(crate) const fn new(
-        context: Arc<NodeContext>,
-        identity: Arc<IdentityStore>,
-        core: Core,
-        cluster: ClusterId,
-    ) -> Self {
-        Self {
-            context,
-            identity,
-            core,
-            cluster,
-        }
-    }
-
     fn timeout(&self) -> Duration {
         self.core.config().timing.admission_timeout
     }
@@ -219,7 +205,7 @@ impl AdmissionService {
             _ => None,
         };
         // The list is only a hint, so this core's local state will do, even if it is out of date.
-        let read = self.core.read_stale(|state| {
+        let read = self.core.read_local(|state| {
             let cluster = state.view().cluster();
             let cluster_name = cluster.ok_or_else(not_formed)?.name.clone();
             Ok(KnownCores {
@@ -229,7 +215,7 @@ impl AdmissionService {
                 cookie_proof,
             })
         });
-        read.value
+        read
     }
 
     /// Commits the candidate as a member and returns its credentials.
@@ -267,12 +253,9 @@ impl AdmissionService {
         state: &ClusterState,
         candidate: &Candidate,
     ) -> Result<Admitted, AdmissionRefusal> {
-        let (Some(cluster), Some(authority)) = (
-            state.view().cluster(),
-            oldest_authority(self.cluster, state),
-        ) else {
-            return Err(not_formed());
-        };
+        let cluster = state.view().cluster().ok_or_else(not_formed)?;
+        let (oldest, _) = state.authorities().next().ok_or_else(not_formed)?;
+        let authority = load_authority(self.cluster, state, oldest).ok_or_else(not_formed)?;
         let identity = PeerIdentity::for_node(self.cluster, candidate.id, candidate.roles);
         let authority = authority.map_err(unavailable)?;
         let key = NodePublicKey::new(candidate.key);

@@ -121,12 +121,11 @@ impl Cleaner {
         let now = self.time.now();
         // Members that are `retiring` are already leaving. A stale local read is safe here, because
         // `force_leave` looks the member up again and refuses if it responds.
-        let members = self.peers.core().read_stale(|state| {
+        let members = self.peers.core().read_local(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
             members.cloned().collect::<Vec<_>>()
         });
         let members = members
-            .value
             .into_iter()
             .map(|member| observed.with_observed_liveness(member, now));
         let members: Vec<Member> = members.collect();

@@ -120,16 +120,13 @@ impl Certificates {
             tokio::time::sleep(self.context.settings.timing.certificate_check).await;
             let membership = self.identity.membership();
             let node = self.peers.core().node();
-            let Some(membership) = membership
-                .as_ref()
-                .filter(|membership| membership.node == node)
-            else {
+            let Some(membership) = &membership.filter(|membership| membership.node == node) else {
                 return;
             };
             let now = self.context.clock.now();
             // `read_stale` reads this core's copy of the cluster state, which may miss recent
             // commits. A later check picks those up.
-            let cluster_cas = self.peers.core().read_stale(trusted_authorities).value;
+            let cluster_cas = self.peers.core().read_local(trusted_authorities);
             let result = match next_action(&membership.credentials, &cluster_cas, now) {
                 CredentialAction::UpToDate => continue,
                 CredentialAction::UpdateTrust => {
@@ -169,10 +166,7 @@ impl Certificates {
         node: NodeId,
         current: &HeldCredentials,
     ) -> Result<Option<IssuedCredentials>, String> {
-        let (now, signer) = (
-            self.context.clock.now(),
-            self.signing_ca_serial.load(Relaxed),
-        );
+        let (now, signer) = (self.context.clock.now(), self.signing_ca_serial());
         let issue = |state: &ClusterState| {
             let cluster_cas = trusted_authorities(state);
             let mut trusted = current.trusted.clone();
@@ -200,14 +194,14 @@ impl Certificates {
                 issued: now,
             }))
         };
-        self.peers.core().read_stale(issue).value
+        self.peers.core().read_local(issue)
     }
 
     /// Whether every other core, and every replicant that is up, reports that it trusts the newest
     /// CA.
     async fn is_trusted_by_all(&self, cluster_cas: &[(u32, Vec<u8>)]) -> bool {
         let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
-        let peers = self.peers.core().read_stale(|state| {
+        let peers = self.peers.core().read_local(|state| {
             let members = state.view().members();
             let peers = members.filter(|member| member.id != self.peers.core().node());
             // A replicant that is down need not be waited for: if it cannot connect when it
@@ -215,7 +209,7 @@ impl Certificates {
             let required = peers.filter(|member| member.roles.is_core() || member.is_up());
             required.map(|member| member.id).collect::<Vec<_>>()
         });
-        for node in peers.value {
+        for node in peers {
             let report = self.peers.fetch_report(node).await;
             // `trusted` is the serial of the newest CA that the node trusts.
             if report.is_none_or(|report| report.trusted < newest) {
@@ -235,14 +229,9 @@ impl Certificates {
         signer: u32,
     ) -> Result<(), NodeError> {
         let (cluster, now) = (membership.cluster, self.context.clock.now());
-        let load_signer = |state: &_| load_authority(cluster, state, signer);
-        let Some(authority) = self
-            .peers
-            .core()
-            .read_stale(load_signer)
-            .value
-            .transpose()?
-        else {
+        let core = self.peers.core();
+        let authority = core.read_local(|state| load_authority(cluster, state, signer));
+        let Some(authority) = authority.transpose()? else {
             return Ok(());
         };
         let key = NodeKey::restore(membership.credentials.key.as_bytes())?;
@@ -286,36 +275,20 @@ pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
-/// Loads the oldest CA, which every member trusts even during a rotation.
-pub(crate) fn oldest_authority(
-    cluster: ClusterId,
-    state: &ClusterState,
-) -> Option<Result<CertificateAuthority, CaError>> {
-    let first = state.authorities().next()?;
-    Some(restore_authority(cluster, first))
-}
-
 /// Loads the CA with the given serial from the cluster state.
-fn load_authority(
+pub(crate) fn load_authority(
     cluster: ClusterId,
     state: &ClusterState,
     serial: u32,
 ) -> Option<Result<CertificateAuthority, CaError>> {
-    let entry = state
-        .authorities()
-        .find(|(ca_serial, _)| *ca_serial == serial)?;
-    Some(restore_authority(cluster, entry))
-}
-
-fn restore_authority(
-    cluster: ClusterId,
-    (serial, authority): (
-        u32,
-        &quorate_model::cluster::authority::CertificateAuthority,
-    ),
-) -> Result<CertificateAuthority, CaError> {
-    let certificate = authority.certificate.clone();
-    CertificateAuthority::restore(cluster, serial, certificate, authority.key.as_bytes())
+    let (_, stored) = state.authorities().find(|(other, _)| *other == serial)?;
+    let (certificate, key) = (stored.certificate.clone(), stored.key.as_bytes());
+    Some(CertificateAuthority::restore(
+        cluster,
+        serial,
+        certificate,
+        key,
+    ))
 }
 
 /// Whether two thirds of the certificate's lifetime have passed, or it is not valid yet because the

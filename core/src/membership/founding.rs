@@ -96,12 +96,8 @@ pub(crate) async fn run(
             return context.fail(error);
         }
     }
-    let commands = match initial_commands(
-        &context.settings,
-        identity.get().incarnation,
-        &membership,
-        &ca_key,
-    ) {
+    let incarnation = identity.get().incarnation;
+    let commands = match initial_commands(&context.settings, incarnation, &membership, &ca_key) {
         Ok(commands) => commands,
         Err(error) => {
             return context.fail(format!("failed to form the cluster: {error}"));
@@ -180,6 +176,5 @@ fn initial_commands(
 
 /// Whether this core has applied the cluster's first entry, which includes its first CA.
 pub(crate) fn is_formed(core: &Core) -> bool {
-    core.read_stale(|state| state.authorities().next().is_some())
-        .value
+    core.read_local(|state| state.authorities().next().is_some())
 }

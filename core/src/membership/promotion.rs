@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_model::ids::Origin;
 use quorate_model::message_log::LogLayout;
 use tokio::time::Instant;
 
@@ -21,6 +22,7 @@ use crate::membership::operation::{
 use crate::message_log::shards::Shards;
 use crate::metrics::CoreMetrics;
 use crate::peers::client::{Peers, REPORT_TIMEOUT};
+use crate::state::members::is_live;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -35,6 +37,7 @@ pub(crate) async fn run(
 ) {
     status.publish_join_progress(MembershipOperation::new(OperationStep::CatchingUp));
     let (core, incarnation) = (peers.core(), identity.get().incarnation);
+    let node = core.node();
     let mut was_registered = false;
     // Zero until the leader has reported it.
     let mut leader_last_index = 0;
@@ -42,19 +45,16 @@ pub(crate) async fn run(
     loop {
         let metrics = core.metrics();
         // A stale read only delays completion.
-        let is_up = core.read_stale(|state| {
-            let member = state.view().member(core.node());
-            member.is_some_and(|member| member.is_up() && member.incarnation == incarnation)
-        });
-        if is_up.value && !was_registered {
+        let is_up = core.read_local(|state| is_live(state, Origin { node, incarnation }));
+        if is_up && !was_registered {
             was_registered = true;
             context.fault_point(FaultPoint::JoinAnnounced);
         }
         // The layout, which includes the number of shards, is a setting in the cluster state.
         // Without it there are no shards to wait for.
-        let has_message_log = core.read_stale(|state| LogLayout::from_view(state.view()).is_some());
-        let has_joined_shards = !has_message_log.value || shards.is_voter_in_all();
-        if is_up.value && metrics.voters.contains(&core.node()) && has_joined_shards {
+        let has_message_log = core.read_local(|state| LogLayout::from_view(state.view()).is_some());
+        let has_joined_shards = !has_message_log || shards.is_voter_in_all();
+        if is_up && metrics.voters.contains(&node) && has_joined_shards {
             break;
         }
         // The timeout for fetching the leader's status report doubles as the refresh interval.
@@ -65,8 +65,7 @@ pub(crate) async fn run(
                 .unwrap_or(leader_last_index);
         }
         let applied_index = metrics.applied.map_or(0, |applied| applied.get());
-        let is_caught_up =
-            is_up.value && applied_index >= leader_last_index && leader_last_index > 0;
+        let is_caught_up = is_up && applied_index >= leader_last_index && leader_last_index > 0;
         let operation = MembershipOperation {
             step: if is_caught_up {
                 OperationStep::Promoting

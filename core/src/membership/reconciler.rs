@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
 
@@ -61,10 +61,7 @@ impl ReconciledGroup {
     /// linearizable read and gets an empty list if that fails.
     async fn members(&self, core: &Core) -> Vec<Member> {
         match self {
-            Self::Metadata => {
-                let members = core.read_stale(|state| state.view().members().cloned().collect());
-                members.value
-            }
+            Self::Metadata => core.read_local(|state| state.view().members().cloned().collect()),
             Self::Shard(_) => {
                 let members = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
                     let members = state.view().members().filter(|member| !member.retiring);
@@ -83,20 +80,12 @@ enum RoundOutcome {
 }
 
 pub(crate) struct Reconciler {
-    peers: Peers,
-    shards: Arc<Shards>,
-    platform: Arc<dyn Platform>,
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 impl Reconciler {
-    pub(crate) fn new(peers: Peers, shards: Arc<Shards>, platform: Arc<dyn Platform>) -> Self {
-        Self {
-            peers,
-            shards,
-            platform,
-        }
-    }
-
     /// Reconciles `target` whenever this core is its leader. `changed` signals membership changes.
     pub(crate) async fn run(
         self: Arc<Self>,
@@ -105,13 +94,11 @@ impl Reconciler {
     ) {
         loop {
             let delay = match self.reconcile_once(&target).await {
-                RoundOutcome::Progressed => Duration::ZERO,
+                RoundOutcome::Progressed => continue,
                 RoundOutcome::Blocked => RETRY_INTERVAL,
                 RoundOutcome::Idle => IDLE_INTERVAL,
             };
-            if delay.is_zero() {
-                continue;
-            }
+
             tokio::select! {
                 biased;
                 result = changed.changed() => if result.is_err() { return },
@@ -266,13 +253,12 @@ pub(crate) async fn is_majority_reachable(peers: &Peers, voters: &BTreeSet<NodeI
 }
 
 fn target_voter_count(members: &[Member]) -> usize {
-    let should_vote =
-        |member: &&Member| member.roles.is_core() && !member.retiring && member.is_up();
+    let should_vote = |member: &&Member| member.is_staying_core() && member.is_up();
     members.iter().filter(should_vote).count()
 }
 
 fn describe_step(core: &Core, step: &ReconcileStep) -> String {
-    let description = core.read_stale(|state| {
+    let description = core.read_local(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
             ReconcileStep::AddLearner(node) => format!("add {} as a learner", name(node)),
@@ -286,12 +272,12 @@ fn describe_step(core: &Core, step: &ReconcileStep) -> String {
             }
         }
     });
-    description.value
+    description
 }
 
 fn is_core(core: &Core, node: NodeId) -> bool {
-    let member = core.read_stale(|state| state.view().member(node).map(|member| member.roles));
-    member.value.is_some_and(|roles| roles.is_core())
+    let member = core.read_local(|state| state.view().member(node).map(|member| member.roles));
+    member.is_some_and(|roles| roles.is_core())
 }
 
 async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
@@ -314,13 +300,8 @@ async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
 /// The nodes whose replicated index is within `MAX_PROMOTION_LAG` of the leader's last entry.
 fn caught_up_nodes(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
     let last_index = metrics.last_log.map_or(0, |last| last.get());
-    let is_caught_up = |matched_index: &Option<quorate_model::ids::Revision>| {
-        matched_index
-            .is_some_and(|matched_index| matched_index.get() + MAX_PROMOTION_LAG >= last_index)
-    };
-    let matched = metrics
-        .matched
-        .iter()
-        .filter(|(_, matched_index)| is_caught_up(matched_index));
-    matched.map(|(node, _)| *node).collect()
+    let is_caught_up = |index: Revision| index.get() + MAX_PROMOTION_LAG >= last_index;
+    let matched = metrics.matched.iter();
+    let caught_up = matched.filter(|(_, index)| index.is_some_and(is_caught_up));
+    caught_up.map(|(node, _)| *node).collect()
 }

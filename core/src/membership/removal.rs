@@ -20,20 +20,12 @@ use crate::peers::client::{Peers, not_allowed, unavailable};
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) struct RemovalService {
-    peers: Peers,
-    shards: Arc<Shards>,
-    platform: Arc<dyn Platform>,
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 impl RemovalService {
-    pub(crate) fn new(peers: Peers, shards: Arc<Shards>, platform: Arc<dyn Platform>) -> Self {
-        Self {
-            peers,
-            shards,
-            platform,
-        }
-    }
-
     /// Starts the voluntary removal of `node`, unless that would lose the quorum. The leader cannot
     /// remove itself: it is told to transfer leadership first.
     pub(crate) async fn leave(&self, node: NodeId) -> Result<ControlResponse, ControlRefusal> {
@@ -86,19 +78,12 @@ impl RemovalService {
         requested_by: NodeId,
     ) -> Result<ControlResponse, ControlRefusal> {
         let command = Command::RetireMember { node, requested_by };
-        let committed = self
-            .peers
-            .core()
-            .propose_with_timeout(command, COMMIT_TIMEOUT)
-            .await;
-        match committed.map_err(unavailable)?.reply.into_result() {
-            Err(rejection) => Err(not_allowed(rejection)),
-            Ok(_) => {
-                // Tests may crash or pause the node here.
-                self.platform.fault_point(FaultPoint::LeaveMarked);
-                Ok(ControlResponse::Leaving)
-            }
-        }
+        let core = self.peers.core();
+        let committed = core.propose_with_timeout(command, COMMIT_TIMEOUT).await;
+        let reply = committed.map_err(unavailable)?.reply;
+        reply.into_result().map_err(not_allowed)?;
+        self.platform.fault_point(FaultPoint::LeaveMarked);
+        Ok(ControlResponse::Leaving)
     }
 
     /// Probes the voters and returns which of them are reachable. Fails unless this core is the
@@ -110,14 +95,10 @@ impl RemovalService {
             return Err(ControlRefusal::NotLeader { leader });
         }
         // Members that are already leaving do not count towards the quorum.
-        let retiring: BTreeSet<NodeId> = self
-            .peers
-            .core()
-            .read_stale(|state| {
-                let members = state.view().members().filter(|member| member.retiring);
-                members.map(|member| member.id).collect()
-            })
-            .value;
+        let retiring: BTreeSet<NodeId> = self.peers.core().read_local(|state| {
+            let members = state.view().members().filter(|member| member.retiring);
+            members.map(|member| member.id).collect()
+        });
         let voters: BTreeSet<NodeId> = metrics.voters.difference(&retiring).copied().collect();
         let probes = voters.iter().map(|node| async move {
             let is_reachable = self.peers.is_reachable(*node).await;
@@ -132,16 +113,11 @@ impl RemovalService {
         &self,
         predicate: impl Fn(&Member) -> bool,
     ) -> Result<Option<Member>, ControlRefusal> {
-        let read = self
-            .peers
-            .core()
-            .read_with_timeout(COMMIT_TIMEOUT, |state| {
-                state
-                    .view()
-                    .members()
-                    .find(|member| predicate(member))
-                    .cloned()
-            });
+        let core = self.peers.core();
+        let read = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
+            let mut members = state.view().members();
+            members.find(|member| predicate(member)).cloned()
+        });
         Ok(read.await.map_err(unavailable)?.value)
     }
 }

@@ -50,14 +50,14 @@ fn transfer_target(core: &Core, shard: &Shard) -> Option<(NodeId, Revision)> {
         return None;
     }
     // An outdated member list can at worst delay a transfer or cause a needless one.
-    let cores = core.read_stale(|state| {
+    let cores = core.read_local(|state| {
         let staying = state
             .view()
             .members()
             .filter(|member| member.is_staying_core());
         staying.map(|member| member.id).collect::<BTreeSet<_>>()
     });
-    let staying_cores: Vec<NodeId> = cores.value.into_iter().collect();
+    let staying_cores: Vec<NodeId> = cores.into_iter().collect();
     // Wait while a core that joined or left has yet to be added to or removed from the shard.
     if staying_cores.is_empty() || staying_cores.len() != metrics.voters.len() {
         return None;

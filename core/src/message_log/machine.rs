@@ -8,13 +8,11 @@
 //! unreadable); the Raft log is *purged* later. A `Revision` is a Raft index.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use quorate_model::ids::{Offset, Revision, Timestamp};
 use quorate_model::message_log::{ShardSnapshot, ShardState, read_messages};
-use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Command};
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
 use tokio::sync::watch;
@@ -166,11 +164,7 @@ impl Machine for ShardMachine {
     type State = ShardState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
-        let batch = match self.batch_cache.take(payload) {
-            Some(batch) => batch,
-            None => wire::decode_batch(payload)
-                .map_err(|error| MachineError::new(format!("entry {index}: {error}")))?,
-        };
+        let batch = self.batch_cache.take_or_decode(index, payload)?;
         let revision = Revision::new(index);
         let mut applied = self.state.apply(revision, &batch, payload);
         let outcomes = std::mem::take(&mut applied.outcomes);
@@ -255,14 +249,6 @@ impl SnapshotPoint {
 impl SnapshotEncoder for ShardSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
-    }
-}
-
-impl fmt::Debug for ShardMachine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ShardMachine")
-            .field("revision", &self.state.revision())
-            .finish_non_exhaustive()
     }
 }
 

@@ -35,6 +35,7 @@ use crate::message_log::{EntryRange, FilterSet, Shard};
 use crate::peers::client::Peers;
 use crate::raft::propose::proposer::ProposeError;
 use crate::state::core::Core;
+use crate::state::members::is_live;
 
 /// How long a request is held when there are no new messages.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(500);
@@ -51,15 +52,11 @@ const MAX_CATCH_UP_FILTER_BYTES: usize = 1 << 20;
 const CACHED_TOPICS: usize = 64;
 
 pub(crate) struct LogServer {
-    peers: Peers,
-    shards: Arc<Shards>,
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
 }
 
 impl LogServer {
-    pub(crate) const fn new(peers: Peers, shards: Arc<Shards>) -> Self {
-        Self { peers, shards }
-    }
-
     pub(crate) async fn handle(&self, from: &KnownPeer, request: &[u8]) -> Bytes {
         let response = match LogRequest::decode(request) {
             Ok(LogRequest::Propose { shard, request }) => self.propose(from, shard, &request).await,
@@ -105,11 +102,8 @@ impl LogServer {
     /// that, because a node's certificate can outlive its membership. A node that is marked down
     /// has no routes, so its reads would silently skip messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
-        let is_live = self.peers.core().read_stale(|state| {
-            let member = state.view().member(from.node);
-            member.is_some_and(|member| member.is_up() && member.incarnation == from.incarnation)
-        });
-        match is_live.value {
+        let core = self.peers.core();
+        match core.read_local(|state| is_live(state, from.origin())) {
             true => Ok(()),
             false => Err(FeedRefusal::unavailable(
                 "this incarnation of the node is not up in this core's view",
@@ -134,21 +128,21 @@ impl LogServer {
         request: GroupFetchRequest,
     ) -> Result<LogResponse, FeedRefusal> {
         let is_forwarded = request.origin != from.origin();
-        let is_allowed = self.peers.core().read_stale(|state| {
-            let member = |node| state.view().member(node);
-            let requester = member(request.origin.node);
-            let is_core = member(from.node).is_some_and(|member| member.roles.is_core());
-            let is_live = requester.is_some_and(|member| {
-                member.is_up() && member.incarnation == request.origin.incarnation
-            });
-            is_live && (is_core || !is_forwarded)
+        let is_allowed = self.peers.core().read_local(|state| {
+            let sender = state.view().member(from.node);
+            let is_core = sender.is_some_and(|member| member.roles.is_core());
+            is_live(state, request.origin) && (is_core || !is_forwarded)
         });
-        if !is_allowed.value {
+        if !is_allowed {
             let detail = String::from("the requesting incarnation is not up in this core's view");
             return Err(FeedRefusal::Unavailable { detail });
         }
         let shard = self.shard(request.fetch.shard)?;
         fetch::serve(&self.peers, &shard, request, is_forwarded).await
+    }
+
+    async fn wait_for_shard(&self, number: u8) -> Result<Shard, FeedRefusal> {
+        self.shards.wait_for(number).await.ok_or_else(no_shard)
     }
 
     pub(crate) async fn write_local(
@@ -162,11 +156,7 @@ impl LogServer {
     }
 
     pub(crate) async fn read_local(&self, read: LogRead) -> Result<MessageBatch, FeedRefusal> {
-        let shard = self
-            .shards
-            .wait_for(read.shard)
-            .await
-            .ok_or_else(no_shard)?;
+        let shard = self.wait_for_shard(read.shard).await?;
         let core = self.peers.core();
         serve_read(&shard, core, core.node(), &read).await
     }
@@ -175,11 +165,7 @@ impl LogServer {
         &self,
         fetch: GroupFetch,
     ) -> Result<Assignment, FeedRefusal> {
-        let shard = self
-            .shards
-            .wait_for(fetch.shard)
-            .await
-            .ok_or_else(no_shard)?;
+        let shard = self.wait_for_shard(fetch.shard).await?;
         let origin = shard.replica.group().origin();
         let request = GroupFetchRequest { origin, fetch };
         // `false`: the request was not forwarded by another core.
@@ -197,7 +183,7 @@ impl LogServer {
         shard: u8,
         from: Offset,
     ) -> Result<MessageBatch, FeedRefusal> {
-        let shard = self.shards.wait_for(shard).await.ok_or_else(no_shard)?;
+        let shard = self.wait_for_shard(shard).await?;
         // No routes are consulted, so there is no need to stop at messages from later revisions.
         let max_revision = Revision::new(u64::MAX);
         let mut select =
@@ -221,11 +207,10 @@ async fn serve_read(
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
     // `applied` counts entries, so `>` means that the entry at index `min_revision` is applied.
-    let mut applied = core.watch_applied();
-    let caught_up = applied.wait_for(|applied| *applied > read.min_revision.get());
-    let caught_up = tokio::time::timeout_at(deadline, caught_up);
-    let caught_up = matches!(caught_up.await, Ok(Ok(_)));
-    if !caught_up {
+    let caught_up = core
+        .replica()
+        .wait_applied(read.min_revision.get().saturating_add(1));
+    if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
         return Ok(MessageBatch::empty(read.from));
     }
     if !read.sessions.is_empty() {
@@ -238,7 +223,7 @@ async fn serve_read(
     // `entries.select` stops at the first message published under a later revision than this core
     // has applied, because the routes for that message may still be missing here.
     let mut select = |entries: &EntryRange| {
-        let selected = core.read_stale(|state| {
+        core.read_local(|state| {
             let view = state.view();
             entries.select(state.revision(), MAX_READ_BYTES, |topic| {
                 // A `LogReader` is a node whose persistent sessions read the topic from the log.
@@ -248,8 +233,7 @@ async fn serve_read(
                         .cached_targets(topic, &mut cache, is_reader)
                         .contains(&true)
             })
-        });
-        selected.value
+        })
     };
     let deadline = if read.no_wait {
         Instant::now()
@@ -283,7 +267,7 @@ async fn catch_up(
     let (mut from, mut filters, mut skipped) = (None, Vec::new(), Vec::new());
     // The filters are valid as of this revision, so the scan stops at the first message that was
     // published under a later one.
-    let revision = core.read_stale(|state| {
+    let revision = core.read_local(|state| {
         let mut bytes = 0;
         for (index, (client, offset)) in (0..).zip(sessions) {
             let has_capacity =
@@ -309,7 +293,7 @@ async fn catch_up(
     let scan_deadline = Instant::now() + SCAN_TIME_LIMIT;
     let scan = shard.collect(
         from,
-        revision.value,
+        revision,
         &mut filter_set,
         CATCH_UP_BYTES,
         scan_deadline,

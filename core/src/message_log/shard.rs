@@ -12,11 +12,11 @@
 //! message may match a subscription that is missing from the filters.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
@@ -49,7 +49,7 @@ const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
-    pub(crate) replica: Replica,
+    pub(crate) replica: Arc<Replica>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
     /// The shard's Raft state machine, which indexes the messages by offset and by topic.
@@ -129,25 +129,22 @@ impl Shard {
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         // Deletes the entries of trimmed messages from the Raft log.
-        let purge_task = purge::run(Arc::clone(builder.group()), Arc::clone(&machine), applied);
-        builder.spawn("shard log purge", purge_task);
+        let group = Arc::clone(builder.replica.group());
+        let purge_task = purge::run(group, Arc::clone(&machine), applied);
+        builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
             dispatcher: Arc::default(),
             machine,
-            log: Arc::new(Mutex::new(Some(builder.log()))),
+            log: Arc::new(Mutex::new(Some(builder.log.clone()))),
             replica: builder.run(),
         })
     }
 
     /// Returns once the shard's tasks have stopped and its files are closed.
     pub(crate) async fn shutdown(&self) {
-        self.lock_log().take();
+        self.log.lock().take();
         self.replica.shutdown().await;
-    }
-
-    fn lock_log(&self) -> MutexGuard<'_, Option<LogReader>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Hashes of all applied entries and of the state, equal on all cores at the same log index.
@@ -222,14 +219,10 @@ impl Shard {
             // revisions here are indices into the shard's own Raft log, not the cluster state's.
             let end = offsets.first_entry_from(range.end);
             let end = end.unwrap_or_else(|| state.revision().next());
-            (
-                from,
-                first_entry,
-                end,
-                offsets.discarded_from(first_entry.first_offset),
-            )
+            let discarded = offsets.discarded_from(first_entry.first_offset);
+            (from, first_entry, end, discarded)
         };
-        let log = self.lock_log().clone().ok_or(StoreError::Stopped)?;
+        let log = self.log.lock().clone().ok_or(StoreError::Stopped)?;
         let entries = log.payloads(first_entry.revision.get(), end.get(), max_bytes)?;
         let first_offset = first_entry.first_offset;
         Ok((!entries.is_empty()).then_some(EntryRange {
@@ -336,11 +329,6 @@ impl Shard {
         let range = machine.topics().find(from, revision, &filters.terms);
         range.unwrap_or_else(|| machine.state().next_offset().max(from)..Offset::MAX)
     }
-
-    /// Handles a Raft RPC from this shard's replica on another core.
-    pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
-        self.replica.handle(from, request).await
-    }
 }
 
 impl EntryRange {
@@ -405,14 +393,5 @@ impl EntryRange {
             }
         }
         Ok(offset)
-    }
-}
-
-impl fmt::Debug for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shard")
-            .field("number", &self.number)
-            .field("replica", &self.replica)
-            .finish()
     }
 }

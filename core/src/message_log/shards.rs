@@ -11,6 +11,7 @@ use quorate_model::message_log::LogLayout;
 use quorate_model::protocol::control::{ControlRequest, ControlResponse, ShardLeaderReport};
 use quorate_transport::Service;
 use tokio::sync::{Mutex, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::clock::WallClock;
 use crate::local::error::NodeError;
@@ -24,8 +25,8 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 #[derive(Default)]
 pub(crate) struct Shards {
     open: watch::Sender<Vec<Shard>>,
-    /// Set on shutdown, after which no shards are opened.
-    is_closed: watch::Sender<bool>,
+    /// Cancelled on shutdown, after which no shards are opened.
+    closed: CancellationToken,
     /// Held while shards are being opened, so that shutdown waits for that to finish.
     open_lock: Mutex<()>,
     /// Messages that this core has dropped from session backlogs to enforce retention limits.
@@ -44,10 +45,10 @@ impl Shards {
     /// Waits until the shards are open. Returns `None` if there is no such shard, or after
     /// shutdown.
     pub(crate) async fn wait_for(&self, number: u8) -> Option<Shard> {
-        let (mut open, mut is_closed) = (self.open.subscribe(), self.is_closed.subscribe());
+        let mut open = self.open.subscribe();
         tokio::select! {
             biased;
-            _ = is_closed.wait_for(|is_closed| *is_closed) => return None,
+            () = self.closed.cancelled() => return None,
             _ = open.wait_for(|open| !open.is_empty()) => {}
         }
         self.get(number)
@@ -85,7 +86,7 @@ impl Shards {
         let target = split_shard_number(message)
             .and_then(|(number, request)| Some((self.get(number)?, request)));
         match target {
-            Some((shard, request)) => shard.handle(from, request).await,
+            Some((shard, request)) => shard.replica.handle(from, request).await,
             // The shard is not open on this core, or the message names no valid shard.
             None => PeerResponse::Refused(Refusal::Stopped).encode(),
         }
@@ -104,13 +105,11 @@ impl Shards {
 
     /// The numbers of the shards for which no reachable core is a leader with a quorum.
     pub(crate) async fn leaderless(&self, peers: &Peers) -> Vec<usize> {
-        let reports = self
-            .collect_leader_reports(peers)
-            .await
-            .into_iter()
-            .enumerate();
-        let leaderless = reports.filter(|(_, reports)| reports.is_empty());
-        leaderless.map(|(number, _)| number).collect()
+        let reports = self.collect_leader_reports(peers).await;
+        let numbers = 0..reports.len();
+        numbers
+            .filter(|number| reports[*number].is_empty())
+            .collect()
     }
 
     /// Asks this core and every other core that is up for the shards that it leads. A core that
@@ -118,18 +117,13 @@ impl Shards {
     /// a shard has no report if no leader was found, and several if more than one core believes
     /// that it leads.
     async fn collect_leader_reports(&self, peers: &Peers) -> Vec<Vec<ShardLeaderReport>> {
-        let (layout, others) = peers
-            .core()
-            .read_stale(|state| {
-                let cores = state
-                    .view()
-                    .members()
-                    .filter(|member| member.roles.is_core());
-                let others = cores.filter(|core| core.is_up() && core.id != peers.core().node());
-                let others: Vec<NodeId> = others.map(|core| core.id).collect();
-                (LogLayout::from_view(state.view()), others)
-            })
-            .value;
+        let (layout, others) = peers.core().read_local(|state| {
+            let members = state.view().members();
+            let cores = members.filter(|member| member.roles.is_core());
+            let others = cores.filter(|core| core.is_up() && core.id != peers.core().node());
+            let others: Vec<NodeId> = others.map(|core| core.id).collect();
+            (LogLayout::from_view(state.view()), others)
+        });
         let calls = others.iter().map(|other| async {
             let request = ControlRequest::LedShards;
             match peers.call(*other, &request, REPORT_TIMEOUT).await {
@@ -166,7 +160,7 @@ impl Shards {
         clock: Arc<dyn WallClock>,
     ) -> Result<(), NodeError> {
         let _guard = self.open_lock.lock().await;
-        if *self.is_closed.borrow() {
+        if self.closed.is_cancelled() {
             return Ok(());
         }
         let node = peers.core().node();
@@ -200,7 +194,7 @@ impl Shards {
 
     /// Returns once all shards have closed their files.
     pub(crate) async fn shutdown(&self) {
-        self.is_closed.send_replace(true);
+        self.closed.cancel();
         let _guard = self.open_lock.lock().await;
         for shard in self.open.send_replace(Vec::new()) {
             shard.shutdown().await;

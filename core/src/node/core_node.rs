@@ -93,13 +93,13 @@ impl CoreNode {
             operation.clone(),
             Arc::clone(&lifecycle),
         ));
-        let leaver = Arc::new(Leaver::new(
-            Arc::clone(&context),
-            Arc::clone(&identity),
-            operation.clone(),
-            Arc::clone(&lifecycle),
-            Arc::clone(&joiner),
-        ));
+        let leaver = Arc::new(Leaver {
+            context: Arc::clone(&context),
+            identity: Arc::clone(&identity),
+            operation: operation.clone(),
+            lifecycle: Arc::clone(&lifecycle),
+            joiner: Arc::clone(&joiner),
+        });
         let node = Self {
             context,
             identity,
@@ -199,9 +199,7 @@ impl CoreNode {
     /// Whether the cluster has committed to removing this node.
     fn is_retiring(&self) -> bool {
         self.core().is_some_and(|core| {
-            let retiring =
-                core.read_stale(|state| Some(state.view().member(core.node())?.retiring));
-            retiring.value == Some(true)
+            core.read_local(|state| Some(state.view().member(core.node())?.retiring)) == Some(true)
         })
     }
 
@@ -309,10 +307,8 @@ impl CoreNode {
         role: TokenRole,
         lifetime: Duration,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
-        self.in_cluster()?
-            .queries
-            .create_token(role, lifetime)
-            .await
+        let active = self.in_cluster()?;
+        active.queries.create_token(role, lifetime).await
     }
 
     /// Returns the current time, against which to compare expiry times, and all join tokens.
@@ -352,8 +348,7 @@ impl CoreNode {
     /// Returns the name of `node`, or `None` if it is not a member.
     pub fn member_name(&self, node: NodeId) -> Option<String> {
         self.core()?
-            .read_stale(|state| members::member_name(state, node))
-            .value
+            .read_local(|state| members::member_name(state, node))
     }
 }
 
@@ -365,9 +360,9 @@ impl CoreNode {
         self.active().is_some_and(|active| {
             let layout = active
                 .core()
-                .read_stale(|state| LogLayout::from_view(state.view()));
+                .read_local(|state| LogLayout::from_view(state.view()));
             // Without a layout, there is no log to open.
-            layout.value.is_none() || active.shards.are_open()
+            layout.is_none() || active.shards.are_open()
         })
     }
 

@@ -110,11 +110,8 @@ impl Peers {
         request: &ControlRequest,
         timeout: Duration,
     ) -> Result<ControlResponse, ControlRefusal> {
-        match self
-            .call(node, request, timeout)
-            .await
-            .map_err(unavailable)?
-        {
+        let response = self.call(node, request, timeout).await;
+        match response.map_err(unavailable)? {
             ControlResponse::Refused(refusal) => Err(refusal),
             response => Ok(response),
         }

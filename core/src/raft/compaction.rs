@@ -1,6 +1,5 @@
 //! Raft log compaction: decides when to take a snapshot and how much of the log to purge.
 
-use std::fmt;
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -39,7 +38,7 @@ impl Compactor {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut stop = self.group.watch_stop();
+        let stop = self.group.stop.clone();
         let mut metrics = self.group.raft.data_metrics();
         // The index of the latest snapshot for which the log has been purged.
         let mut purged_snapshot = None;
@@ -54,7 +53,10 @@ impl Compactor {
             }
             purged_snapshot = latest_snapshot;
             let log_bytes = self.meter.log_bytes_since_snapshot();
-            let threshold = self.snapshot_threshold_bytes();
+            let config = &self.group.config.compaction;
+            let snapshot_bytes = self.meter.snapshot_bytes();
+            let entries = self.meter.log_entries_since_snapshot();
+            let threshold = config.min_log_bytes.max(snapshot_bytes);
             // openraft ignores the trigger while it is still building an earlier snapshot, so
             // trigger again once the log has grown by another `threshold` bytes.
             let is_building =
@@ -62,7 +64,7 @@ impl Compactor {
                     snapshot_at_trigger == latest_snapshot
                         && log_bytes <= log_bytes_at_trigger.saturating_add(threshold)
                 });
-            if !is_building && self.is_snapshot_due(log_bytes) {
+            if !is_building && is_snapshot_due(config, log_bytes, entries, snapshot_bytes) {
                 last_trigger = Some((latest_snapshot, log_bytes));
                 if self.group.raft.trigger().snapshot().await.is_err() {
                     return;
@@ -70,7 +72,7 @@ impl Compactor {
             }
             tokio::select! {
                 biased;
-                () = stop.stopped() => return,
+                () = stop.cancelled() => return,
                 changed = metrics.changed() => if changed.is_err() { return },
                 changed = self.applied.changed() => if changed.is_err() { return },
             }
@@ -84,41 +86,17 @@ impl Compactor {
         }
     }
 
-    fn is_snapshot_due(&self, log_bytes: u64) -> bool {
-        let config = &self.group.config.compaction;
-        let entries = self.meter.log_entries_since_snapshot();
-        is_snapshot_due(config, log_bytes, entries, self.meter.snapshot_bytes())
-    }
-
-    /// The log size above which a snapshot is due regardless of the entry count.
-    fn snapshot_threshold_bytes(&self) -> u64 {
-        let config = &self.group.config.compaction;
-        config.min_log_bytes.max(self.meter.snapshot_bytes())
-    }
-
-    /// How many entries to keep below a snapshot, bounded by count and bytes.
-    fn tail_entries(&self) -> u64 {
-        let config = &self.group.config.compaction;
-        config
-            .tail_entries
-            .min(config.tail_bytes / self.average_entry_bytes)
-    }
-
     /// Purges the log up to the snapshot index minus the tail. Fails if openraft has stopped.
     async fn purge_below(&self, snapshot: Option<u64>) -> Result<(), ()> {
-        let Some(snapshot) = snapshot else {
+        let config = &self.group.config.compaction;
+        let tail = config
+            .tail_entries
+            .min(config.tail_bytes / self.average_entry_bytes);
+        let Some(purge_index) = snapshot.and_then(|index| index.checked_sub(tail)) else {
             return Ok(());
         };
-        let tail = self.tail_entries();
-        let Some(purge_index) = snapshot.checked_sub(tail) else {
-            return Ok(());
-        };
-        self.group
-            .raft
-            .trigger()
-            .purge_log(purge_index)
-            .await
-            .map_err(drop)
+        let trigger = self.group.raft.trigger();
+        trigger.purge_log(purge_index).await.map_err(drop)
     }
 }
 
@@ -131,14 +109,6 @@ fn is_snapshot_due(
 ) -> bool {
     let exceeds_minimum = bytes > config.min_log_bytes || entries > config.min_log_entries;
     exceeds_minimum && bytes > snapshot_bytes
-}
-
-impl fmt::Debug for Compactor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Compactor")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

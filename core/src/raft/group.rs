@@ -1,7 +1,6 @@
 //! State shared by all tasks of one Raft replica: the openraft handle, calls to the leader and the
 //! shutdown signal.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use quorate_model::ids::{NodeId, Origin};
 use quorate_transport::Link;
-use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::config::CoreConfig;
 use crate::raft::peer::{Peer, PeerError};
@@ -23,12 +22,9 @@ pub(crate) struct Group {
     pub(crate) raft: Raft,
     /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
-    stop: watch::Sender<bool>,
+    /// Cancelled when the replica shuts down.
+    pub(crate) stop: CancellationToken,
 }
-
-/// Lets a task wait for the replica to shut down.
-#[derive(Debug, Clone)]
-pub(crate) struct StopSignal(watch::Receiver<bool>);
 
 /// Why a call to the leader failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,7 +55,7 @@ impl Group {
             config,
             raft,
             link,
-            stop: watch::Sender::new(false),
+            stop: CancellationToken::new(),
         }
     }
 
@@ -92,11 +88,8 @@ impl Group {
         leader: NodeId,
         request: Bytes,
     ) -> Result<PeerResponse, LeaderCallError> {
-        let peer = Peer::new(
-            leader,
-            Arc::clone(&self.link),
-            self.config.limits.message_bytes,
-        );
+        let max_message_bytes = self.config.limits.message_bytes;
+        let peer = Peer::new(leader, Arc::clone(&self.link), max_message_bytes);
         let result = tokio::select! {
             biased;
             result = peer.call_encoded(request, self.call_timeout()) => result,
@@ -133,13 +126,8 @@ impl Group {
     /// Hands the leadership to `successor`, and waits for at most a leader lease until another node
     /// leads. Writes are refused meanwhile. If the transfer fails, an ordinary election follows.
     pub(crate) async fn transfer_leadership_to(&self, successor: NodeId) {
-        if self
-            .raft
-            .trigger()
-            .transfer_leader(successor.get())
-            .await
-            .is_ok()
-        {
+        let trigger = self.raft.trigger();
+        if trigger.transfer_leader(successor.get()).await.is_ok() {
             let replaced = self.wait_for_other_leader(self.node());
             let _ = tokio::time::timeout(self.config.leader_lease(), replaced).await;
         }
@@ -175,25 +163,6 @@ impl Group {
             hint: None,
             failures: 0,
         }
-    }
-
-    pub(crate) fn watch_stop(&self) -> StopSignal {
-        StopSignal(self.stop.subscribe())
-    }
-
-    pub(crate) fn is_stopping(&self) -> bool {
-        *self.stop.borrow()
-    }
-
-    pub(crate) fn stop(&self) {
-        self.stop.send_replace(true);
-    }
-}
-
-impl StopSignal {
-    pub(crate) async fn stopped(&mut self) {
-        // A dropped sender means that the group is gone, which also counts as stopped.
-        let _ = self.0.wait_for(|is_stopping| *is_stopping).await;
     }
 }
 
@@ -240,13 +209,5 @@ impl LeaderSearch {
             },
             () = tokio::time::sleep(delay) => {}
         }
-    }
-}
-
-impl fmt::Debug for Group {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Group")
-            .field("node", &self.config.node)
-            .finish_non_exhaustive()
     }
 }

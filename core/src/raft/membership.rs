@@ -5,8 +5,6 @@
 //! missing step.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -73,7 +71,7 @@ pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<()
     }
 }
 
-pub(crate) async fn add_learner(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
+pub(crate) async fn add_learner(group: &Group, node: NodeId) -> Result<(), MembershipError> {
     retry_until_timeout(group, async || {
         let Some(metrics) = committed_leader_metrics(group)? else {
             return Ok(Attempt::Retry);
@@ -90,7 +88,7 @@ pub(crate) async fn add_learner(group: &Arc<Group>, node: NodeId) -> Result<(), 
 
 /// Makes `voters` the set of voters, once the new ones have caught up as learners.
 pub(crate) async fn change_voters(
-    group: &Arc<Group>,
+    group: &Group,
     voters: &BTreeSet<NodeId>,
 ) -> Result<(), MembershipError> {
     if voters.is_empty() {
@@ -116,7 +114,7 @@ pub(crate) async fn change_voters(
 }
 
 /// Removes a learner from the group.
-pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), MembershipError> {
+pub(crate) async fn remove(group: &Group, node: NodeId) -> Result<(), MembershipError> {
     retry_until_timeout(group, async || {
         let Some(metrics) = committed_leader_metrics(group)? else {
             return Ok(Attempt::Retry);
@@ -130,18 +128,15 @@ pub(crate) async fn remove(group: &Arc<Group>, node: NodeId) -> Result<(), Membe
         if membership.voter_ids().any(|voter| voter == node.get()) {
             return Err(MembershipError::StillVoter { node });
         }
-        propose_change(
-            group,
-            ChangeMembers::RemoveNodes(BTreeSet::from([node.get()])),
-        )
-        .await
+        let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]));
+        propose_change(group, change).await
     })
     .await
 }
 
 /// Repeats `attempt` until it is done, fails permanently or times out. If a lagging learner caused
 /// the timeout, that is reported instead of `Timeout`.
-async fn retry_until_timeout<F, Fut>(group: &Arc<Group>, attempt: F) -> Result<(), MembershipError>
+async fn retry_until_timeout<F, Fut>(group: &Group, attempt: F) -> Result<(), MembershipError>
 where
     F: Fn() -> Fut,
     Fut: Future<Output = Result<Attempt, MembershipError>>,
@@ -165,7 +160,7 @@ where
 
 /// Submits `change` to openraft and waits for it to be committed.
 async fn propose_change(
-    group: &Arc<Group>,
+    group: &Group,
     change: ChangeMembers<u64, EmptyNode>,
 ) -> Result<Attempt, MembershipError> {
     // `true` is openraft's `retain`: a demoted voter stays in the group as a learner.
@@ -207,8 +202,8 @@ fn committed_leader_metrics(group: &Group) -> Result<Option<RaftMetrics>, Member
     Ok(is_committed.then_some(metrics))
 }
 
-/// Fails if this node is no longer in the group. A removed leader stays leader until its next
-/// heartbeat, and openraft would let it change the membership in the meantime.
+/// Fails if this node is no longer in the group. A removed leader steps down only after a
+/// delay (`removed_leader_step_down`), and must not change the membership in the meantime.
 fn check_self_is_member(group: &Group, metrics: &RaftMetrics) -> Result<(), MembershipError> {
     if all_nodes(metrics).contains(&group.node()) {
         return Ok(());
@@ -217,7 +212,7 @@ fn check_self_is_member(group: &Group, metrics: &RaftMetrics) -> Result<(), Memb
 }
 
 /// Returns all voters and learners.
-pub(crate) fn all_nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
+fn all_nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
     let nodes = metrics.membership_config.nodes();
     nodes.map(|(node, _)| NodeId::new(*node)).collect()
 }

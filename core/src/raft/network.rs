@@ -1,6 +1,5 @@
 //! openraft's network layer: sends Raft's RPCs to the other members of the group.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,11 +101,8 @@ impl PeerNetwork {
         } else {
             self.heartbeat_interval * 3
         };
-        match self
-            .peer
-            .call_encoded(append.request.clone(), timeout)
-            .await?
-        {
+        let request = append.request.clone();
+        match self.peer.call_encoded(request, timeout).await? {
             PeerResponse::Appended => Ok(AppendEntriesResponse::Success),
             // An append to the start of the log cannot conflict; openraft would panic.
             PeerResponse::Conflict if append.prev_log_id.is_some() => {
@@ -235,14 +231,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(self.heartbeat_interval)))
-    }
-}
-
-impl fmt::Debug for PeerNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerNetwork")
-            .field("peer", &self.peer)
-            .finish_non_exhaustive()
     }
 }
 

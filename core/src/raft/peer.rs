@@ -1,6 +1,5 @@
 //! Typed RPC client for one Raft peer: encodes requests, and decodes and validates responses.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,28 +62,19 @@ impl Peer {
             }));
         }
         let encoded_response = self.link.call(self.node, request, timeout).await?;
-        match PeerResponse::decode(&encoded_response, self.max_message_bytes) {
-            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(self.refusal_error(refusal)),
-            Ok(response) => match check::check_response(&response) {
-                Ok(()) => Ok(response),
-                Err(refusal) => Err(self.refusal_error(refusal)),
-            },
-        }
-    }
-
-    pub(crate) fn refusal_error(&self, refusal: Refusal) -> PeerError {
         let node = self.node;
-        PeerError::Refused { node, refusal }
+        let refused = |refusal| PeerError::Refused { node, refusal };
+        match PeerResponse::decode(&encoded_response, self.max_message_bytes) {
+            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(refused(refusal)),
+            Ok(response) => {
+                check::check_response(&response).map_err(refused)?;
+                Ok(response)
+            }
+        }
     }
 
     pub(crate) fn unexpected_response(&self) -> PeerError {
         PeerError::UnexpectedResponse { node: self.node }
-    }
-}
-
-impl fmt::Debug for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Peer({})", self.node)
     }
 }
 

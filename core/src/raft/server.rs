@@ -9,7 +9,6 @@
 //! candidate sends its own vote where the Raft paper sends its term and ID. Votes are ordered, by
 //! term first, so a sender is out of date if this node's vote is higher.
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,7 +29,7 @@ use crate::raft::snapshot::receiver::{SnapshotReceiver, ValidatorFactory};
 use crate::raft::types::{LogId, Snapshot, TypeConfig, Vote};
 use crate::raft::wire::check;
 use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, SnapshotBegin};
-use crate::raft::wire::raft::{WireLogId, WireVote};
+use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
     /// This node's handle to the Raft group: its openraft instance and configuration.
@@ -62,11 +61,8 @@ impl PeerServer {
 
     /// Returns the encoded response to `request`. Malformed input gets a `Refused` response.
     pub(crate) async fn handle(&self, from: NodeId, request: &[u8]) -> Bytes {
-        let response = match self.serve(from, request).await {
-            Ok(response) => response,
-            Err(refusal) => PeerResponse::Refused(refusal),
-        };
-        response.encode()
+        let response = self.serve(from, request).await;
+        response.unwrap_or_else(PeerResponse::Refused).encode()
     }
 
     async fn serve(&self, from: NodeId, request: &[u8]) -> Result<PeerResponse, Refusal> {
@@ -83,11 +79,8 @@ impl PeerServer {
             }
             PeerRequest::SnapshotBegin(begin) => self.begin_snapshot(from, begin).await,
             PeerRequest::SnapshotChunk(chunk) => {
-                let index = self
-                    .snapshot_receiver
-                    .lock()
-                    .await
-                    .receive_chunk(from, chunk)?;
+                let mut snapshot_receiver = self.snapshot_receiver.lock().await;
+                let index = snapshot_receiver.receive_chunk(from, chunk)?;
                 Ok(PeerResponse::SnapshotNext { index })
             }
             PeerRequest::SnapshotFinish { transfer_id } => {
@@ -117,14 +110,11 @@ impl PeerServer {
 
     async fn append(&self, from: NodeId, append: Append) -> Result<PeerResponse, Refusal> {
         check::check_append(from, &append)?;
+        let entries = append.entries.into_iter().map(WireEntry::into_entry);
         let request = AppendEntriesRequest::<TypeConfig> {
             vote: append.vote.into(),
             prev_log_id: append.prev_log_id.map(LogId::from),
-            entries: append
-                .entries
-                .into_iter()
-                .map(|entry| entry.into_entry())
-                .collect(),
+            entries: entries.collect(),
             leader_commit: append.leader_commit.map(LogId::from),
         };
         match self.group.raft.append_entries(request).await {
@@ -199,12 +189,7 @@ impl PeerServer {
     /// Queues a proposal and waits for its outcome. The node that made the proposal need not be the
     /// sender: peers also relay requests from nodes outside the Raft group.
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
-        if bytes.len() > MAX_REQUEST_BYTES {
-            return Err(Refusal::TooLarge {
-                bytes: bytes.len() as u64,
-                limit: MAX_REQUEST_BYTES as u64,
-            });
-        }
+        Refusal::check_size(bytes.len(), MAX_REQUEST_BYTES)?;
         let request = wire::decode_request(bytes)?;
         // Passing the encoded length saves the queue from estimating the request's size.
         let submission = self.leader_queue.submit(request, Some(bytes.len()));
@@ -228,14 +213,6 @@ fn vote_response(
         granted: response.vote_granted,
         last_log_id: response.last_log_id.as_ref().map(WireLogId::from),
     })
-}
-
-impl fmt::Debug for PeerServer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerServer")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

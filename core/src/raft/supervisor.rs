@@ -1,6 +1,5 @@
 //! Supervises a Raft replica's background tasks and reports the first fatal error.
 
-use std::fmt;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -8,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use quorate_raft_store::StoreHealth;
-use tokio::sync::watch;
+use tokio::sync::SetOnce;
 
 use crate::raft::group::Group;
 
@@ -31,7 +30,7 @@ pub(crate) struct Supervisor {
     group: Arc<Group>,
     /// Reports the first error of the replica's storage.
     health: StoreHealth,
-    failure: Arc<watch::Sender<Option<CoreFailure>>>,
+    failure: Arc<SetOnce<CoreFailure>>,
     tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,
 }
 
@@ -40,16 +39,17 @@ impl Supervisor {
         Self {
             group,
             health,
-            failure: Arc::new(watch::Sender::new(None)),
+            failure: Arc::new(SetOnce::new()),
             tasks: Vec::new(),
         }
     }
 
-    /// The channel on which `run` publishes the first failure.
-    pub(crate) fn failure(&self) -> Arc<watch::Sender<Option<CoreFailure>>> {
+    /// Where `run` publishes the first failure.
+    pub(crate) fn failure(&self) -> Arc<SetOnce<CoreFailure>> {
         Arc::clone(&self.failure)
     }
 
+    /// Spawns a task that must run until shutdown. If it exits earlier, the replica fails.
     pub(crate) fn spawn(
         &mut self,
         name: &'static str,
@@ -60,14 +60,10 @@ impl Supervisor {
 
     /// Runs until the node stops and all its tasks have ended.
     pub(crate) async fn run(self) {
-        let Self {
-            group,
-            health,
-            failure,
-            tasks,
-        } = self;
-        let mut stop = group.watch_stop();
-        let mut running: FuturesUnordered<_> = tasks
+        let (group, health) = (self.group, self.health);
+        let stop = group.stop.clone();
+        let mut running: FuturesUnordered<_> = self
+            .tasks
             .into_iter()
             .map(|(name, task)| async move {
                 // Returning early is as much a failure as panicking.
@@ -77,7 +73,7 @@ impl Supervisor {
             .collect();
         let first_failure = tokio::select! {
             biased;
-            () = stop.stopped() => None,
+            () = stop.cancelled() => None,
             error = health.failed() => Some(CoreFailure::Store(error.to_string())),
             // A storage error also stops Raft, so prefer it as the root cause.
             fatal = wait_for_raft_failure(&group) => Some(match health.error() {
@@ -87,10 +83,10 @@ impl Supervisor {
             Some(name) = running.next() => Some(CoreFailure::Task(name)),
         };
         // Tasks are expected to exit during shutdown, so that is not reported as a failure.
-        if first_failure.is_some() && !group.is_stopping() {
-            failure.send_replace(first_failure);
+        if let Some(failure) = first_failure.filter(|_| !stop.is_cancelled()) {
+            let _ = self.failure.set(failure);
         }
-        stop.stopped().await;
+        stop.cancelled().await;
         while running.next().await.is_some() {}
     }
 }
@@ -107,13 +103,5 @@ async fn wait_for_raft_failure(group: &Group) -> String {
         if metrics.changed().await.is_err() {
             return String::from("the Raft task panicked");
         }
-    }
-}
-
-impl fmt::Debug for Supervisor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Supervisor")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
     }
 }

@@ -35,3 +35,9 @@ pub(crate) fn current_leader(metrics: &ServerMetrics) -> Option<u64> {
     let leader = metrics.current_leader;
     leader.filter(|_| !is_self || metrics.state == ServerState::Leader)
 }
+
+/// The current term, if this node is the leader.
+pub(crate) fn leader_term(metrics: &ServerMetrics) -> Option<u64> {
+    let is_leader = current_leader(metrics) == Some(metrics.id);
+    is_leader.then_some(metrics.vote.leader_id.term)
+}

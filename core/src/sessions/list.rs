@@ -104,7 +104,7 @@ pub(crate) async fn list(
         listing.sessions.truncate(limit);
     }
     // A session without an expiry time is connected: look up its node.
-    core.read_stale(|state| {
+    core.read_local(|state| {
         for session in listing
             .sessions
             .iter_mut()

@@ -28,9 +28,7 @@ pub(crate) async fn run(core: Core) {
 /// `round` counts the offers made so far. Returns the new count.
 async fn check(core: &Core, mut round: usize) -> usize {
     let now = core.entry_time();
-    if core
-        .read_stale(|state| state.has_expired_sessions(now))
-        .value
+    if core.read_local(|state| state.has_expired_sessions(now))
         && let Err(error) = core
             .propose_with_timeout(Command::ExpireSessions, COMMIT_TIMEOUT)
             .await
@@ -66,7 +64,7 @@ fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
         return None;
     }
     let now = core.entry_time();
-    let publisher = core.read_stale(|state| {
+    let publisher = core.read_local(|state| {
         if !state.has_due_wills(now) {
             return None;
         }
@@ -76,5 +74,5 @@ fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
         let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
         serving.get(round % serving.len().max(1)).copied()
     });
-    publisher.value
+    publisher
 }

@@ -10,11 +10,10 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_model::ids::{NodeId, Revision, Timestamp};
-use quorate_model::protocol::feed::FeedRefusal;
+use quorate_model::ids::{NodeId, Timestamp};
 use quorate_model::state::ClusterState;
-use quorate_model::state::command::{Command, Request};
-use quorate_model::state::reply::Reply;
+use quorate_model::state::command::Command;
+use quorate_model::state::reply::Replies;
 use quorate_raft_store::Engine;
 use quorate_transport::{Link, MemoryNetwork};
 use tokio::sync::watch;
@@ -25,8 +24,8 @@ use crate::metrics::CoreMetrics;
 use crate::raft::compaction::Compactor;
 use crate::raft::io_mode::IoMode;
 use crate::raft::membership::{self, FormError, MembershipError};
-use crate::raft::propose::proposer::{Committed, CommittedMany, ProposeError};
-use crate::raft::read::reader::{self, Read, ReadError, Reader, Stale};
+use crate::raft::propose::proposer::{Committed, ProposeError};
+use crate::raft::read::reader::{self, Read, ReadError, Stale};
 use crate::raft::read::rounds::ReadRounds;
 use crate::raft::replica::{Replica, ReplicaBuilder, ReplicaState, StartError};
 use crate::raft::snapshot::receiver::cluster_state_validator;
@@ -38,10 +37,10 @@ use crate::state::observer::ApplyObserver;
 #[derive(Clone)]
 pub struct Core {
     /// This node's instance of the Raft group, with its store and background tasks.
-    replica: Replica,
+    replica: Arc<Replica>,
     machine: SharedMachine,
-    /// Decides when a read may query `machine`.
-    reader: Arc<Reader>,
+    /// Batches the read-index requests of this node's readers.
+    local_reads: ReadRounds,
 }
 
 impl Core {
@@ -73,25 +72,23 @@ impl Core {
         };
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
-        let group = Arc::clone(builder.group());
+        let group = Arc::clone(builder.replica.group());
         // The meter reports the sizes of the log and the snapshot, which decide when to compact.
-        let compactor = Compactor::new(Arc::clone(&group), builder.meter(), applied.clone());
-        builder.spawn("compaction", compactor.run());
+        let compactor = Compactor::new(Arc::clone(&group), builder.meter.clone(), applied);
+        builder.supervisor.spawn("compaction", compactor.run());
         // A linearizable read needs a read index from the leader. Reads made on this node queue in
         // `local_reads`, and each round fetches one index for all that are waiting. `leader_reads`
         // is a separate queue, for the read-index requests that this node answers as leader.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
-        let (read_group, leader_reads) = (Arc::clone(&group), builder.leader_reads());
+        let (read_group, leader_reads) = (Arc::clone(&group), builder.replica.leader_reads.clone());
         let fetch_read_index =
             move || reader::fetch_read_index(Arc::clone(&read_group), leader_reads.clone());
-        builder.spawn(
-            "local read rounds",
-            round_runner.run(group.watch_stop(), fetch_read_index),
-        );
+        let rounds = round_runner.run(group.stop.clone(), fetch_read_index);
+        builder.supervisor.spawn("local read rounds", rounds);
         Ok(Self {
             replica: builder.run(),
             machine,
-            reader: Arc::new(Reader::new(group, applied, local_reads)),
+            local_reads,
         })
     }
 
@@ -132,13 +129,9 @@ impl Core {
         command: Command,
         timeout: Duration,
     ) -> Result<Committed, ProposeError> {
-        let replies = self
-            .replica
-            .propose_with_timeout(vec![command], timeout)
-            .await?;
-        let revision = replies.revision;
-        let reply: Option<Reply> = replies.replies.into_iter().next();
-        let Some(reply) = reply else {
+        let proposal = self.replica.propose_with_timeout(vec![command], timeout);
+        let Replies { revision, replies } = proposal.await?;
+        let Some(reply) = replies.into_iter().next() else {
             panic!("a command at revision {revision} has no reply");
         };
         Ok(Committed { revision, reply })
@@ -147,26 +140,11 @@ impl Core {
     /// Commits the commands in order, in one entry, and waits until this node has applied them, so
     /// that local reads see their effects. There is no timeout; if the future is dropped, the
     /// outcome is unknown.
-    pub async fn propose_many(
-        &self,
-        commands: Vec<Command>,
-    ) -> Result<CommittedMany, ProposeError> {
-        let replies = self.replica.propose_and_wait_applied(commands).await?;
-        Ok(CommittedMany {
-            revision: replies.revision,
-            replies: replies.replies,
-        })
-    }
-
-    /// Forwards the request of a replicant (a node outside the Raft group) to the leader and
-    /// returns the encoded outcome. `encoded` is the request as received. The error type belongs to
-    /// the *feed*, the protocol that replicants use to follow the state and to send requests.
-    pub(crate) async fn relay(
-        &self,
-        request: Request,
-        encoded: &[u8],
-    ) -> Result<Vec<u8>, FeedRefusal> {
-        self.replica.relay(request, encoded).await
+    pub async fn propose_many(&self, commands: Vec<Command>) -> Result<Replies, ProposeError> {
+        let replies = self.replica.propose(commands).await?;
+        // The leader responds before its followers have applied the entry.
+        let is_applied = self.replica.wait_applied(replies.revision.get() + 1).await;
+        is_applied.then_some(replies).ok_or(ProposeError::Stopped)
     }
 
     /// Linearizable read: runs `query` on a state that includes everything committed before the
@@ -184,18 +162,37 @@ impl Core {
         timeout: Duration,
         query: impl FnOnce(&ClusterState) -> T,
     ) -> Result<Read<T>, ReadError> {
-        self.reader.read(timeout, || self.query(query)).await
+        let catch_up = async {
+            let read_index = reader::read_index(self.replica.group(), &self.local_reads).await?;
+            let is_applied = self.replica.wait_applied(read_index).await;
+            is_applied.then_some(()).ok_or(ReadError::Stopped)
+        };
+        let caught_up = tokio::time::timeout(timeout, catch_up).await;
+        caught_up.map_err(|_| ReadError::Timeout)??;
+        let (revision, value) = self.read_local(|state| (state.revision(), query(state)));
+        Ok(Read { revision, value })
     }
 
     /// Runs `query` on the local state, which may miss recent writes.
     pub fn read_stale<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> Stale<T> {
-        self.reader.read_stale(|| self.query(query))
+        let (revision, value) = self.read_local(|state| (state.revision(), query(state)));
+        let group = self.replica.group();
+        let leader = group.leader();
+        let exceeds_lease = |elapsed| elapsed > group.config.leader_lease();
+        let is_isolated = leader.is_none()
+            || (leader == Some(group.node())
+                && group.since_quorum_ack().is_some_and(exceeds_lease));
+        Stale {
+            revision,
+            value,
+            leader,
+            is_isolated,
+        }
     }
 
-    fn query<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> (Revision, T) {
-        let machine = machine::read(&self.machine);
-        let state = machine.state();
-        (state.revision(), query(state))
+    /// Like [`Self::read_stale`], but returns only the value.
+    pub(crate) fn read_local<T>(&self, query: impl FnOnce(&ClusterState) -> T) -> T {
+        query(machine::read(&self.machine).state())
     }
 
     pub(crate) fn config(&self) -> &CoreConfig {

@@ -6,12 +6,10 @@
 //! persistent sessions.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::wire;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
@@ -83,11 +81,7 @@ impl Machine for ClusterMachine {
     type State = ClusterState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
-        let batch = match self.batch_cache.take(payload) {
-            Some(batch) => batch,
-            None => wire::decode_batch(payload)
-                .map_err(|error| MachineError::new(format!("entry {index}: {error}")))?,
-        };
+        let batch = self.batch_cache.take_or_decode(index, payload)?;
         let applied = self.state.apply(Revision::new(index), &batch, payload);
         assert_eq!(
             applied.outcomes.len(),
@@ -162,14 +156,6 @@ impl Machine for ClusterMachine {
 impl SnapshotEncoder for ClusterSnapshotEncoder {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
         self.0.next_chunk()
-    }
-}
-
-impl fmt::Debug for ClusterMachine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterMachine")
-            .field("revision", &self.state.revision())
-            .finish_non_exhaustive()
     }
 }
 

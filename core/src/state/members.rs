@@ -1,6 +1,6 @@
 //! Lookups in the member table.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Origin};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::PeerHint;
 
@@ -20,4 +20,10 @@ pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> 
     let members = state.view().members();
     let cores = members.filter(|member| member.roles.is_core() && member.id != except);
     cores.map(PeerHint::from).collect()
+}
+
+/// Whether `origin` is the current incarnation of a member that is up.
+pub(crate) fn is_live(state: &ClusterState, origin: Origin) -> bool {
+    let member = state.view().member(origin.node);
+    member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
 }

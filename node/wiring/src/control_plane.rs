@@ -18,10 +18,11 @@
 //! holds the request until some arrive or a short timeout passes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_broker::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, VisibilityWait,
 };
@@ -34,7 +35,7 @@ use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::handle::{ClusterHandle, unavailable};
+use crate::handle::{ClusterHandle, committed, unavailable};
 
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
 /// time and batches the rest itself.
@@ -54,7 +55,6 @@ pub struct ClusterControlPlane {
     cluster: ClusterHandle,
     /// The queue that `run_proposer` drains.
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
-    /// Entered to spawn tasks, because the broker calls from its own threads, outside the runtime.
     runtime: Handle,
     /// Backoff for failed `read_log` calls.
     read_backoff: ShardBackoff,
@@ -75,7 +75,7 @@ impl ShardBackoff {
     /// Resets the shard's backoff after a success, and sleeps for its next delay after a failure.
     async fn pace(&self, shard: u8, succeeded: bool) {
         let delay = {
-            let mut shards = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shards = self.0.lock();
             if succeeded {
                 shards.remove(&shard);
                 return;
@@ -107,6 +107,12 @@ impl ClusterControlPlane {
             visibility_wait,
         };
         (Arc::new(plane), task)
+    }
+
+    /// Spawns a detached task. The broker calls from its own threads, outside the runtime.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.runtime.enter();
+        drop(quorate_core::spawn(task));
     }
 }
 
@@ -146,37 +152,31 @@ impl ControlPlane for ClusterControlPlane {
                 .visibility_wait
                 .max(self.cluster.timing().failover_timeout),
         };
-        let _entered = self.runtime.enter();
         // Detached: the timeout bounds the task.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let visible = cluster.wait_until_visible(revision);
             callback(tokio::time::timeout(wait, visible).await.is_ok());
-        }));
+        });
     }
 
     fn write_log(&self, shard: u8, commands: Vec<Command>, callback: ProposalCallback) {
         let cluster = self.cluster.clone();
-        let _entered = self.runtime.enter();
         // Detached: the write is retried until it commits, or fails when the node stops.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let result = cluster.write_log(shard, commands).await;
-            callback(result.map(|committed| Committed {
-                revision: committed.revision,
-                replies: committed.replies,
-            }));
-        }));
+            callback(result.map(committed));
+        });
     }
 
     fn read_log(&self, read: LogRead, callback: ReadCallback) {
         let (backoff, shard) = (self.read_backoff.clone(), read.shard);
         let cluster = self.cluster.clone();
-        let _entered = self.runtime.enter();
         // Detached: the core's long-poll timeout bounds the task.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let result = cluster.read_log(read).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);
-        }));
+        });
     }
 
     /// Asks a shard's leader for more messages to deliver to this node's subscribers in a group.
@@ -184,17 +184,16 @@ impl ControlPlane for ClusterControlPlane {
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
         let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
         let (cluster, permits) = (self.cluster.clone(), Arc::clone(&self.fetch_permits));
-        let _entered = self.runtime.enter();
         // Detached: the broker has at most one fetch outstanding per group and shard, which bounds
         // the number of these tasks.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             // The permit is held during the backoff too, which bounds the retry rate. `acquire`
             // cannot fail, because the semaphore is never closed.
             let _permit = permits.acquire().await;
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);
-        }));
+        });
     }
 }
 

@@ -25,6 +25,7 @@ use quorate_replicant::Replicant;
 /// isolated node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
 
+#[derive(Clone)]
 pub enum ClusterHandle {
     Core(CoreNode),
     Replicant(Replicant),
@@ -42,25 +43,15 @@ impl ClusterHandle {
     /// time limit. Fails if the node has not joined the cluster yet, or if its incarnation ends
     /// because it stops or loses its lease.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
-        match self {
+        let replies = match self {
             Self::Core(node) => {
-                // The handle to the node's Raft state machine, which exists only in a cluster.
                 let core = node.core();
                 let core = core.ok_or_else(|| unavailable("this node is not in a cluster"))?;
-                let committed = core.propose_many(commands).await.map_err(unavailable)?;
-                Ok(Committed {
-                    revision: committed.revision,
-                    replies: committed.replies,
-                })
+                core.propose_many(commands).await.map_err(unavailable)
             }
-            Self::Replicant(node) => {
-                let committed = node.propose(commands).await.map_err(unavailable)?;
-                Ok(Committed {
-                    revision: committed.revision,
-                    replies: committed.replies,
-                })
-            }
-        }
+            Self::Replicant(node) => node.propose(commands).await.map_err(unavailable),
+        };
+        replies.map(committed)
     }
 
     /// Commits the commands to a message log shard exactly once, retrying without a time limit.
@@ -132,13 +123,11 @@ impl ClusterHandle {
     pub fn cores(&self) -> Vec<NodeId> {
         let node = match self {
             Self::Core(node) => {
-                // The membership holds this node's ID, and is `None` outside a cluster.
-                let identity = node.identity();
-                let membership = identity.membership();
-                return membership
-                    .map(|membership| membership.node)
-                    .into_iter()
-                    .collect();
+                let own_id = node
+                    .identity()
+                    .membership()
+                    .map(|membership| membership.node);
+                return own_id.into_iter().collect();
             }
             Self::Replicant(node) => node,
         };
@@ -147,11 +136,8 @@ impl ClusterHandle {
         node.view(|view| {
             // Skip cores that are leaving the cluster.
             let members = view.members().filter(|member| member.is_staying_core());
-            cores.extend(
-                members
-                    .map(|core| core.id)
-                    .filter(|core| Some(*core) != upstream),
-            );
+            let members = members.map(|core| core.id);
+            cores.extend(members.filter(|core| Some(*core) != upstream));
         });
         cores
     }
@@ -225,17 +211,12 @@ impl ClusterHandle {
     }
 }
 
-impl Clone for ClusterHandle {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Core(node) => Self::Core(node.clone()),
-            Self::Replicant(node) => Self::Replicant(node.clone()),
-        }
-    }
-}
-
 pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
     Unavailable {
         reason: reason.to_string(),
     }
+}
+
+pub(crate) fn committed(Replies { revision, replies }: Replies) -> Committed {
+    Committed { revision, replies }
 }

@@ -12,11 +12,11 @@
 //! node is *isolated* if another node is ready to serve, or if it cannot reach a majority of the
 //! other nodes that it probes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use quorate_broker::{Peers, ServingLease};
 use quorate_core::ApplyObserver;
 use quorate_core::CoreNode;
@@ -82,10 +82,11 @@ impl BrokerObserver {
 
     /// Whether the broker should see this state. Always `false` before a cluster is formed.
     fn observe(&self, state: &ClusterState) -> bool {
-        state
-            .view()
-            .cluster()
-            .is_some_and(|cluster| lock(&self.last_observed).observe(cluster.id, state.revision()))
+        state.view().cluster().is_some_and(|cluster| {
+            self.last_observed
+                .lock()
+                .observe(cluster.id, state.revision())
+        })
     }
 }
 
@@ -112,14 +113,14 @@ impl ApplyObserver for BrokerObserver {
         let notices: Vec<Notice> = notices.map(|(_, notice)| notice.clone()).collect();
         if !notices.is_empty() {
             // The broker is notified now; the future only tracks completion and is awaited later.
-            lock(&self.pending).push(self.peers.apply_notices(notices));
+            self.pending.lock().push(self.peers.apply_notices(notices));
         }
     }
 
     /// Resolves once the broker has finished the work for the entries applied so far. The core
     /// awaits this before it reports its progress to the Raft leader.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        let pending = std::mem::take(&mut *lock(&self.pending));
+        let pending = std::mem::take(&mut *self.pending.lock());
         join_all(pending).map(drop).boxed()
     }
 
@@ -145,7 +146,7 @@ impl ApplyObserver for BrokerObserver {
                 // because without a leader nothing waits for this node's progress reports.
                 let _ = tokio::time::timeout(RESYNC_TIMEOUT, resync).await;
             };
-            lock(&self.pending).push(resync.boxed());
+            self.pending.lock().push(resync.boxed());
         }
     }
 }
@@ -168,11 +169,6 @@ impl ViewObserver for BrokerObserver {
     fn resync(&self) -> BoxFuture<'static, ()> {
         self.peers.resync()
     }
-}
-
-/// Ignores poisoning: no code panics while holding these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Keeps the broker fenced whenever the node lacks a valid lease or has yet to resync, since other

@@ -241,16 +241,9 @@ impl Backlog {
         let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
         // `need` is the part of the log that the session still needs; `need.next` holds its
         // committed cursors, one per shard.
-        let same_length = self.shards.len() == session.need.next.len();
-        let cursors_unchanged = || {
-            session
-                .need
-                .next
-                .iter()
-                .zip(&self.shards)
-                .all(is_same_cursor)
-        };
-        same_length && (self.epoch == session.epoch || cursors_unchanged())
+        let cursors = &session.need.next;
+        let cursors_unchanged = || cursors.iter().zip(&self.shards).all(is_same_cursor);
+        self.shards.len() == cursors.len() && (self.epoch == session.epoch || cursors_unchanged())
     }
 
     /// Updates the counts and applies the quota. Returns the number of messages to drop and the new
@@ -263,13 +256,8 @@ impl Backlog {
         (revision, deadline): (Revision, Instant),
     ) -> Result<(u64, Vec<(u8, Offset)>), StoreError> {
         if !self.is_valid_for(session) {
-            self.shards = session
-                .need
-                .next
-                .iter()
-                .copied()
-                .map(ShardBacklog::starting_at)
-                .collect();
+            let cursors = session.need.next.iter().copied();
+            self.shards = cursors.map(ShardBacklog::starting_at).collect();
         }
         self.epoch = session.epoch;
         // Each topic filter is paired with the revision at which the session subscribed to it.
@@ -312,12 +300,8 @@ impl Backlog {
         }
         let changes = self.shards.iter().zip(before).zip(0..);
         let cursors = changes.filter(|((counts, before), _)| counts.cursor > before.cursor);
-        Ok((
-            dropped,
-            cursors
-                .map(|((counts, _), shard)| (shard, counts.cursor))
-                .collect(),
-        ))
+        let cursors = cursors.map(|((counts, _), shard)| (shard, counts.cursor));
+        Ok((dropped, cursors.collect()))
     }
 
     fn exceeds(&self, quota: BacklogQuota) -> bool {
@@ -350,13 +334,8 @@ impl Backlog {
         // `horizon` is the time at which the earliest incomplete head ends. Newer messages are
         // kept.
         let incomplete = heads.iter().filter(|head| !head.is_complete);
-        let horizon: Option<Timestamp> = incomplete
-            .map(|head| {
-                head.messages
-                    .last()
-                    .map_or_else(Timestamp::default, |message| message.time)
-            })
-            .min();
+        let ends = incomplete.map(|head| head.messages.last().map(|message| message.time));
+        let horizon: Option<Timestamp> = ends.map(Option::unwrap_or_default).min();
         let oldest = heads.iter().enumerate().flat_map(|(shard, head)| {
             let messages = head.messages.iter();
             messages.map(move |message| (*message, shard))

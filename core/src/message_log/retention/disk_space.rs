@@ -35,8 +35,8 @@ async fn probe_flagged_cores(
     mut failed_probes: BTreeMap<NodeId, u32>,
 ) -> BTreeMap<NodeId, u32> {
     let core = peers.core();
-    let flagged = core.read_stale(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
-    let flagged = flagged.value;
+    let flagged = core.read_local(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
+    let flagged = flagged;
     failed_probes.retain(|node, _| flagged.contains(node));
     for node in flagged {
         let is_reachable = peers.is_reachable(node).await;
@@ -64,9 +64,7 @@ pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
         let Some(free_bytes) = platform.free_disk_bytes() else {
             continue;
         };
-        let is_raised = core
-            .read_stale(|state| full_disk.is_raised(state.view()))
-            .value;
+        let is_raised = core.read_local(|state| full_disk.is_raised(state.view()));
         // Hysteresis, so that the flag does not flap around the limit.
         let threshold = if is_raised {
             min_free_bytes + min_free_bytes / 4

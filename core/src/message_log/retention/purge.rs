@@ -23,7 +23,7 @@ pub(crate) async fn run(
     machine: Arc<RwLock<ShardMachine>>,
     mut applied: watch::Receiver<u64>,
 ) {
-    let mut stop = group.watch_stop();
+    let stop = group.stop.clone();
     let mut metrics = group.raft.data_metrics();
     let mut purged_index = None;
     // The snapshot index and purge point when a snapshot was last requested, to avoid repeating the
@@ -51,7 +51,7 @@ pub(crate) async fn run(
         }
         tokio::select! {
             biased;
-            () = stop.stopped() => return,
+            () = stop.cancelled() => return,
             changed = metrics.changed() => if changed.is_err() { return },
             changed = applied.changed() => if changed.is_err() { return },
         }

@@ -156,12 +156,8 @@ impl GroupDeliveryState {
     /// Applies the acked and in-flight offsets that a fetch reports, ignoring those beyond
     /// `log_end`. Returns whether the node released messages without acknowledging them.
     pub(crate) fn apply_report(&mut self, request: &GroupFetchRequest, log_end: Offset) -> bool {
-        for offset in request
-            .fetch
-            .acked
-            .iter()
-            .filter(|offset| **offset < log_end)
-        {
+        let fetch = &request.fetch;
+        for offset in fetch.acked.iter().filter(|offset| **offset < log_end) {
             self.in_flight.remove(offset);
             self.redelivery.remove(offset);
             if *offset >= self.next {
@@ -169,11 +165,7 @@ impl GroupDeliveryState {
             }
         }
         let holder = request.origin;
-        let held = request
-            .fetch
-            .in_flight
-            .iter()
-            .filter(|offset| **offset < log_end);
+        let held = fetch.in_flight.iter().filter(|offset| **offset < log_end);
         let held: BTreeSet<Offset> = held.copied().collect();
         let has_released = self.requeue(|offset, current_holder| {
             current_holder.node == holder.node && !held.contains(&offset)
@@ -190,14 +182,9 @@ impl GroupDeliveryState {
         }
         // A node keeps its share of the affinity keys only while it asks for affinity and can take
         // or still holds messages.
-        if request.fetch.affinity.is_none() {
+        if fetch.affinity.is_none() {
             self.consumers.remove(holder.node);
-        } else if request.fetch.capacity > 0
-            || self
-                .in_flight
-                .values()
-                .any(|current_holder| *current_holder == holder)
-        {
+        } else if fetch.capacity > 0 || self.in_flight.values().any(|other| *other == holder) {
             self.consumers.refresh(holder.node, Instant::now());
         }
         has_released
@@ -251,11 +238,7 @@ impl GroupDeliveryState {
     /// redeliveries. Returns `None` while the group is too far ahead of its oldest unacknowledged
     /// message.
     pub(crate) fn scan_start(&mut self, request: &GroupFetchRequest) -> Option<(Offset, bool)> {
-        let is_busy = |node| {
-            self.in_flight
-                .values()
-                .any(|current_holder| current_holder.node == node)
-        };
+        let is_busy = |node| self.in_flight.values().any(|holder| holder.node == node);
         self.consumers.expire(Instant::now(), is_busy);
         Some(match self.group_scan_start(&request.fetch.in_flight)? {
             (from, false) => (from.max(self.consumers.cursor(request.origin.node)), false),

@@ -7,9 +7,10 @@
 //! leader rebuilds it from the nodes' fetch requests.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::ids::Revision;
 use quorate_model::state::GroupCursor;
 use quorate_model::topic::filter::TopicFilter;
@@ -44,14 +45,14 @@ struct TermState {
 impl SharedDispatcher {
     /// Whether `start_term` has been called for this term or a later one.
     pub(crate) fn has_started_term(&self, term: u64) -> bool {
-        let current = self.lock();
+        let current = self.current.lock();
         current.as_ref().is_some_and(|current| current.term >= term)
     }
 
     /// Discards the state of earlier terms. `start_revision` must come from a linearizable read
     /// made in this term, so that it covers every group that an earlier leader may have served.
     pub(crate) fn start_term(&self, term: u64, start_revision: Revision) {
-        let mut current = self.lock();
+        let mut current = self.current.lock();
         if current.as_ref().is_none_or(|current| current.term < term) {
             *current = Some(TermState {
                 term,
@@ -70,7 +71,7 @@ impl SharedDispatcher {
         group: &TopicFilter,
         cursor: &GroupCursor,
     ) -> Option<DeliveryStateHandle> {
-        let mut current = self.lock();
+        let mut current = self.current.lock();
         let current = current.as_mut().filter(|current| current.term == term)?;
         let (started_at, start_revision) = (current.started_at, current.start_revision);
         let state = current.groups.entry(group.clone()).or_insert_with(|| {
@@ -87,7 +88,7 @@ impl SharedDispatcher {
     }
 
     pub(crate) fn groups(&self) -> Vec<(TopicFilter, DeliveryStateHandle)> {
-        let current = self.lock();
+        let current = self.current.lock();
         let groups = current.iter().flat_map(|current| &current.groups);
         groups
             .map(|(group, state)| (group.clone(), Arc::clone(state)))
@@ -95,7 +96,7 @@ impl SharedDispatcher {
     }
 
     pub(crate) fn group_count(&self) -> u32 {
-        let current = self.lock();
+        let current = self.current.lock();
         current
             .as_ref()
             .map_or(0, |current| current.groups.len() as u32)
@@ -103,13 +104,8 @@ impl SharedDispatcher {
 
     /// Drops the state of a group that no longer exists.
     pub(crate) fn remove(&self, group: &TopicFilter) {
-        if let Some(current) = &mut *self.lock() {
+        if let Some(current) = &mut *self.current.lock() {
             current.groups.remove(group);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<TermState>> {
-        // No code panics in the middle of an update while holding this lock.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -104,9 +104,9 @@ async fn serve_as_leader(
         (shard.replica.watch_applied(), core.watch_applied());
     // A revision is an index in the cluster state's Raft log. `applied` counts entries, so `>`
     // means that the entry at index `min_revision` is applied.
-    let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
-    let caught_up = tokio::time::timeout_at(deadline, caught_up);
-    if !matches!(caught_up.await, Ok(Ok(_))) {
+    let entry_count = request.fetch.min_revision.get().saturating_add(1);
+    let caught_up = core.replica().wait_applied(entry_count);
+    if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
         return Err(FeedRefusal::unavailable(
             "this core has not yet applied the revision that the fetch requires",
         ));
@@ -194,8 +194,8 @@ async fn delivery_state(
     group: &TopicFilter,
 ) -> Result<DeliveryStateHandle, FeedRefusal> {
     ensure_term_started(core, shard, term).await?;
-    let cursor = core.read_stale(|state| state.group_cursor(group, shard.number));
-    let cursor = cursor.value.ok_or_else(|| FeedRefusal::NotAllowed {
+    let cursor = core.read_local(|state| state.group_cursor(group, shard.number));
+    let cursor = cursor.ok_or_else(|| FeedRefusal::NotAllowed {
         detail: String::from("the message log has no cursor for this shared subscription"),
     })?;
     let state = shard.dispatcher.get_or_create(term, group, &cursor);
@@ -217,13 +217,13 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
 
 /// The nodes that have subscribers in the group.
 fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
-    let members = core.read_stale(|state| {
+    let members = core.read_local(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
         let nodes = nodes.map(|member| member.id);
         nodes.filter(|node| view.has_route(*node, group)).collect()
     });
-    members.value
+    members
 }
 
 /// Searches the shard for the group's messages, starting at `from`, and assigns them to the
@@ -237,13 +237,9 @@ async fn scan_and_assign(
 ) -> Result<MessageBatch, FeedRefusal> {
     // The search stops at the first message published under a later revision of the cluster state
     // than this core has applied.
-    let revision = core.read_stale(|_| ()).revision;
-    let candidates = shard.search(
-        from,
-        revision,
-        state.filters(),
-        Instant::now() + SCAN_TIME_LIMIT,
-    );
+    let revision = core.read_local(|state| state.revision());
+    let deadline = Instant::now() + SCAN_TIME_LIMIT;
+    let candidates = shard.search(from, revision, state.filters(), deadline);
     let candidates = candidates.await.map_err(FeedRefusal::unavailable)?;
     Ok(state.assign(&candidates, is_redelivery, request))
 }
@@ -270,7 +266,7 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     }
     // The nodes that are up. An incarnation is one run of a node, so the messages held by an
     // earlier run are requeued too.
-    let live = core.read_stale(|state| {
+    let live = core.read_local(|state| {
         let members = state.view().members().filter(|member| member.is_up());
         let origins = members.map(|member| Origin {
             node: member.id,
@@ -282,13 +278,13 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
     let (mut checkpointed, mut bytes) = (Vec::new(), 0);
     for (group, handle) in groups {
-        let exists = core.read_stale(|state| state.group_cursor(&group, shard.number).is_some());
-        if !exists.value {
+        let exists = core.read_local(|state| state.group_cursor(&group, shard.number).is_some());
+        if !exists {
             shard.dispatcher.remove(&group);
             continue;
         }
         let mut state = handle.lock().await;
-        if state.requeue_from_nodes(|origin| !live.value.contains(&origin)) {
+        if state.requeue_from_nodes(|origin| !live.contains(&origin)) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
         if bytes < MAX_CHECKPOINT_BYTES

@@ -211,14 +211,13 @@ async fn core_with_clients_marks_itself_down_on_shutdown() {
     let other = start_and_join(&joiner, &seed, &member).await;
     let count_up = || {
         let core = member.core().unwrap();
-        let up = core.read_stale(|state| {
+        core.read_local(|state| {
             state
                 .view()
                 .members()
                 .filter(|member| member.is_up())
                 .count()
-        });
-        up.value
+        })
     };
     wait_until("both nodes are up", || count_up() == 2).await;
     other.shutdown().await;

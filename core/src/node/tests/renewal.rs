@@ -198,7 +198,7 @@ async fn first_entry_after_outage_includes_the_downtime() {
     wait_until("the restarted node is up", || member.is_up()).await;
     let core = member.core().unwrap();
     let in_two_days = SystemClock.now().plus_millis(2 * 24 * 3_600_000);
-    assert!(core.read_stale(|state| state.time()).value > in_two_days);
+    assert!(core.read_local(|state| state.time()) > in_two_days);
     member.shutdown().await;
 }
 
@@ -210,5 +210,5 @@ async fn time_of_next_entry(member: &Node) -> Timestamp {
     let value = String::new();
     let command = Command::SetSetting { key, value };
     core.propose(command).await.unwrap();
-    core.read_stale(|state| state.time()).value
+    core.read_local(|state| state.time())
 }

@@ -221,8 +221,8 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
             let core = node.core().unwrap();
             // A core with too little disk space sets this flag in the cluster state. `read_stale`
             // reads the local copy without asking the leader.
-            let flag = core.read_stale(|state| FullDisk::is_any_active(state.view()));
-            flag.value == is_full && start.elapsed() > Duration::from_millis(2_100)
+            let flag = core.read_local(|state| FullDisk::is_any_active(state.view()));
+            flag == is_full && start.elapsed() > Duration::from_millis(2_100)
         })
         .await;
     }
@@ -281,8 +281,7 @@ async fn full_disk_of_a_stopped_core_is_ignored() {
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let sees_full_disk = |node: &Node| {
         let core = node.core().unwrap();
-        let flag = core.read_stale(|state| FullDisk::is_any_active(state.view()));
-        flag.value
+        core.read_local(|state| FullDisk::is_any_active(state.view()))
     };
     machines[2].set_free_bytes(99);
     wait_until("the low-disk flag is set", || sees_full_disk(&node1)).await;

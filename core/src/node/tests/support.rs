@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, Runtime};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
@@ -121,11 +122,11 @@ impl TestMachine {
 
     /// Makes the node bootstrap through `discovery`. Call this before its first start.
     pub(super) fn set_discovery(&self, discovery: Arc<dyn BootstrapDiscovery>) {
-        *self.discovery.lock().unwrap() = Some(discovery);
+        *self.discovery.lock() = Some(discovery);
     }
 
     fn bootstrap_mode(&self) -> BootstrapMode {
-        match self.discovery.lock().unwrap().clone() {
+        match self.discovery.lock().clone() {
             Some(discovery) => BootstrapMode::Discovery(discovery),
             None if self.roles.is_core() => BootstrapMode::SingleNode,
             None => BootstrapMode::Manual,
@@ -133,7 +134,7 @@ impl TestMachine {
     }
 
     pub(super) fn address(&self) -> String {
-        self.address.lock().unwrap().to_string()
+        self.address.lock().to_string()
     }
 
     pub(super) fn advance_days(&self, days: i64) {
@@ -146,33 +147,31 @@ impl TestMachine {
 
     /// Uses a new address from the next start on.
     pub(super) fn change_address(&self) {
-        *self.address.lock().unwrap() = free_address();
+        *self.address.lock() = free_address();
     }
 
     /// Uses the address of `other` from the next start on.
     pub(super) fn take_address_of(&self, other: &Self) {
-        *self.address.lock().unwrap() = *other.address.lock().unwrap();
+        *self.address.lock() = *other.address.lock();
     }
 
     /// Configures a cookie (shared join secret) that is the same on all machines with the same
     /// cluster name.
     pub(super) fn use_shared_cookie(&self) {
-        let cookie = CookieKey::derive(
-            "a cookie for many nodes",
-            self.cluster_name.lock().unwrap().as_str(),
-        );
-        *self.cookie.lock().unwrap() = Some(cookie);
+        let cookie =
+            CookieKey::derive("a cookie for many nodes", self.cluster_name.lock().as_str());
+        *self.cookie.lock() = Some(cookie);
     }
 
     /// Makes the disk fail to write the new identity of a node that was just admitted.
     pub(super) fn set_fail_join_write(&self, fails: bool) {
-        self.disk().fails_join_write = fails;
+        self.disk.lock().fails_join_write = fails;
     }
 
     /// Lets the failed identity write take effect after all, as if the write had succeeded and the
     /// node had then crashed.
     pub(super) fn apply_failed_write(&self) {
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         disk.identity = Some(
             disk.failed_write
                 .take()
@@ -182,15 +181,19 @@ impl TestMachine {
 
     /// Overwrites the identity, as restoring a backup would.
     pub(super) fn restore_identity(&self, identity: NodeIdentity) {
-        self.disk().identity = Some(identity);
+        self.disk.lock().identity = Some(identity);
     }
 
     pub(super) fn lose_stores(&self) {
-        self.disk().stores.clear();
+        self.disk.lock().stores.clear();
     }
 
     pub(super) fn stored_identity(&self) -> NodeIdentity {
-        self.disk().identity.clone().expect("no identity stored")
+        self.disk
+            .lock()
+            .identity
+            .clone()
+            .expect("no identity stored")
     }
 
     /// Pauses the node at a fault point, a named step of an operation such as a join. The returned
@@ -205,7 +208,7 @@ impl TestMachine {
         let resume_rx = Mutex::new(resume_rx);
         self.set_fault_hook(move |point| {
             if point == pause_point && reached_tx.try_send(()).is_ok() {
-                resume_rx.lock().unwrap().recv().unwrap();
+                resume_rx.lock().recv().unwrap();
             }
         });
         let was_reached = async move {
@@ -219,24 +222,20 @@ impl TestMachine {
     }
 
     fn set_fault_hook(&self, hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
-        *self.fault_hook.lock().unwrap() = Some(Arc::new(hook));
+        *self.fault_hook.lock() = Some(Arc::new(hook));
     }
 
     /// While this is set, the node blocks when it opens the message log's shards.
     pub(super) fn set_block_shard_open(&self, blocks: bool) {
-        self.disk().blocks_shard_open = blocks;
+        self.disk.lock().blocks_shard_open = blocks;
     }
 
     pub(super) fn set_free_bytes(&self, bytes: u64) {
-        self.disk().free_bytes = Some(bytes);
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap()
+        self.disk.lock().free_bytes = Some(bytes);
     }
 
     pub(super) fn set_cluster_name(&self, name: &str) {
-        *self.cluster_name.lock().unwrap() = ClusterName::new(name).unwrap();
+        *self.cluster_name.lock() = ClusterName::new(name).unwrap();
     }
 
     pub(super) async fn start(self: &Arc<Self>) -> Node {
@@ -260,10 +259,10 @@ impl TestMachine {
         let settings = NodeSettings {
             name: self.name.clone(),
             roles: self.roles,
-            cluster_name: self.cluster_name.lock().unwrap().clone(),
+            cluster_name: self.cluster_name.lock().clone(),
             advertise: vec![self.address()],
             version: String::from("test"),
-            cookie: self.cookie.lock().unwrap().clone(),
+            cookie: self.cookie.lock().clone(),
             // No external certificates: the cluster's own CA issues them.
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
@@ -299,11 +298,11 @@ struct TestPlatform(Arc<TestMachine>);
 
 impl Platform for TestPlatform {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
-        Ok(self.0.disk().identity.clone())
+        Ok(self.0.disk.lock().identity.clone())
     }
 
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         let stage = identity.membership().map(|membership| &membership.stage);
         if disk.fails_join_write && stage == Some(&MemberStage::Joining) {
             disk.failed_write = Some(identity.clone());
@@ -318,7 +317,7 @@ impl Platform for TestPlatform {
     }
 
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         Ok(disk.stores.entry(node).or_default().clone())
     }
 
@@ -328,10 +327,10 @@ impl Platform for TestPlatform {
         shard_count: u8,
     ) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.0.disk().blocks_shard_open && Instant::now() < deadline {
+        while self.0.disk.lock().blocks_shard_open && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         let engines = (0..shard_count).map(|shard| {
             let engine = disk.shards.entry((node, shard)).or_default().clone();
             engine as Arc<dyn Engine>
@@ -340,16 +339,16 @@ impl Platform for TestPlatform {
     }
 
     fn has_store(&self, node: NodeId) -> bool {
-        self.0.disk().stores.contains_key(&node)
+        self.0.disk.lock().stores.contains_key(&node)
     }
 
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
-        self.0.disk().stores.retain(|id, _| Some(*id) == node);
+        self.0.disk.lock().stores.retain(|id, _| Some(*id) == node);
         Ok(())
     }
 
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        socket(*self.0.address.lock().unwrap())
+        socket(*self.0.address.lock())
     }
 
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -362,7 +361,7 @@ impl Platform for TestPlatform {
     }
 
     fn free_disk_bytes(&self) -> Option<u64> {
-        self.0.disk().free_bytes
+        self.0.disk.lock().free_bytes
     }
 
     fn random(&self) -> u128 {
@@ -375,7 +374,7 @@ impl Platform for TestPlatform {
     }
 
     fn fault_point(&self, point: FaultPoint) {
-        let fault_hook = self.0.fault_hook.lock().unwrap().clone();
+        let fault_hook = self.0.fault_hook.lock().clone();
         if let Some(fault_hook) = fault_hook {
             fault_hook(point);
         }
@@ -462,7 +461,7 @@ pub(super) async fn admit_then_fail_disk(
     let token = create_core_token(member).await;
     let mut options = join_options(seed, token.clone());
     // A machine with a cookie joins with that instead of the token.
-    if machine.cookie.lock().unwrap().is_some() {
+    if machine.cookie.lock().is_some() {
         options.token = None;
     }
     node.join(options).await.unwrap();
@@ -489,9 +488,9 @@ pub(super) async fn admit_then_fail_disk(
 
 pub(super) fn member_names(node: &Node) -> Vec<NodeName> {
     let core = node.core().expect("the node should be in a cluster");
-    let names = core.read_stale(|state| {
+    let names = core.read_local(|state| {
         let members = state.view().members();
         members.map(|member| member.name.clone()).collect()
     });
-    names.value
+    names
 }

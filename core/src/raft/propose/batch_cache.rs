@@ -2,14 +2,16 @@
 //! are applied.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_model::protocol::wire;
 use quorate_model::state::command::Batch;
+use quorate_raft_store::MachineError;
 
 /// Lets the leader apply its own entries without decoding them. Decoding would allocate all of an
 /// entry's strings, such as topic filters, again; with the original batch, the state machine shares
-/// them with the code that proposed them. On a miss, the caller decodes the entry.
+/// them with the code that proposed them.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
     /// Encoded entries and their batches, in write order.
@@ -29,7 +31,7 @@ impl BatchCache {
     /// Stores `batch` under the key `encoded` for [`take`](Self::take), evicting the oldest if
     /// full.
     pub(crate) fn put(&self, encoded: Bytes, batch: Batch) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         if pending.len() >= self.capacity {
             pending.pop_front();
         }
@@ -38,19 +40,22 @@ impl BatchCache {
 
     /// Removes and returns the batch that was encoded as `encoded`. Older batches are dropped:
     /// entries are applied in order, so any that are still here were never committed.
-    pub(crate) fn take(&self, encoded: &[u8]) -> Option<Batch> {
-        let mut pending = self.lock();
+    fn take(&self, encoded: &[u8]) -> Option<Batch> {
+        let mut pending = self.pending.lock();
         let index = pending.iter().position(|(bytes, _)| bytes == encoded)?;
         pending.drain(..=index).next_back().map(|(_, batch)| batch)
     }
 
-    pub(crate) fn clear(&self) {
-        self.lock().clear();
+    /// Returns the batch in entry `index`, decoding `payload` unless the batch is cached.
+    pub(crate) fn take_or_decode(&self, index: u64, payload: &[u8]) -> Result<Batch, MachineError> {
+        let batch = self
+            .take(payload)
+            .map_or_else(|| wire::decode_batch(payload), Ok);
+        batch.map_err(|error| MachineError::new(format!("entry {index}: {error}")))
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Bytes, Batch)>> {
-        // No operation can panic halfway through an update, so poisoning is harmless.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn clear(&self) {
+        self.pending.lock().clear();
     }
 }
 

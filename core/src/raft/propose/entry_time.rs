@@ -6,9 +6,9 @@
 //! would stop sessions, tokens and retained messages from expiring, so the timestamps advance at
 //! half speed instead.
 
-use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::Timestamp;
 use tokio::time::Instant;
 
@@ -45,10 +45,7 @@ impl EntryTime {
     /// The timestamp that the state would have if an entry were applied now.
     pub(crate) fn now(&self) -> Timestamp {
         let state_time = (self.state_time)();
-        let mut behind_since = self
-            .behind_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut behind_since = self.behind_since.lock();
         next_timestamp(
             state_time,
             self.clock.now(),
@@ -78,12 +75,6 @@ fn next_timestamp(
         *behind_since = Some((now, state_time));
     }
     time.max(state_time)
-}
-
-impl fmt::Debug for EntryTime {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("EntryTime")
-    }
 }
 
 #[cfg(test)]

@@ -5,10 +5,8 @@
 //! By default one entry is in flight, and the requests that arrive from all nodes in the meantime
 //! are batched into the next.
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -23,11 +21,12 @@ use quorate_model::protocol::wire;
 use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::Payload;
 
+use crate::metrics::ProposalCounters;
 use crate::raft::group::Group;
 use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::propose::entry_time::EntryTime;
 use crate::raft::propose::leader_queue::{LeaderQueue, RequestKey};
-use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader};
+use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader, leader_term};
 use crate::raft::wire::message::Refusal;
 
 pub(crate) struct EntryWriter {
@@ -40,17 +39,10 @@ pub(crate) struct EntryWriter {
     /// Supplies each entry's timestamp. Nothing is written until its clock is ready, because a
     /// wrong timestamp would make expiries in the replicated state fire early or late.
     entry_time: Arc<EntryTime>,
-    counters: Arc<EntryCounters>,
+    counters: Arc<ProposalCounters>,
     server_metrics: ServerMetricsWatch,
     /// Entries that were submitted to openraft and whose results have not arrived yet.
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedEntry>>,
-}
-
-/// Totals of the entries written since startup.
-#[derive(Debug, Default)]
-pub(crate) struct EntryCounters {
-    pub(crate) entries: AtomicU64,
-    pub(crate) bytes: AtomicU64,
 }
 
 /// An entry that was applied, or that this leader failed to commit.
@@ -66,7 +58,7 @@ impl EntryWriter {
         leader_queue: Arc<LeaderQueue>,
         batch_cache: Arc<BatchCache>,
         entry_time: Arc<EntryTime>,
-        counters: Arc<EntryCounters>,
+        counters: Arc<ProposalCounters>,
     ) -> Self {
         Self {
             server_metrics: group.raft.server_metrics(),
@@ -81,8 +73,8 @@ impl EntryWriter {
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut stop = self.group.watch_stop();
-        let mut last_term = self.leader_term();
+        let stop = self.group.stop.clone();
+        let mut last_term = leader_term(&self.server_metrics.borrow_and_update());
         let max_in_flight = self.group.config.limits.entries_in_flight.max(1);
         let entry_time = Arc::clone(&self.entry_time);
         let mut clock_ready = pin!(entry_time.ready().fuse());
@@ -90,10 +82,10 @@ impl EntryWriter {
         loop {
             tokio::select! {
                 biased;
-                () = stop.stopped() => break,
+                () = stop.cancelled() => break,
                 Some(finished) = self.in_flight.next() => self.respond(finished),
                 Ok(()) = self.server_metrics.changed() => {
-                    let term = self.leader_term();
+                    let term = leader_term(&self.server_metrics.borrow_and_update());
                     // This node led in `last_term`, and has since lost that leadership.
                     if last_term.is_some() && term != last_term {
                         self.abandon_in_flight();
@@ -109,17 +101,10 @@ impl EntryWriter {
         self.leader_queue.close();
     }
 
-    /// The current term, if this node is the leader.
-    fn leader_term(&mut self) -> Option<u64> {
-        let metrics = self.server_metrics.borrow_and_update();
-        let is_leader = current_leader(&metrics) == Some(metrics.id);
-        is_leader.then_some(metrics.vote.leader_id.term)
-    }
-
-    /// Fails all queued and in-flight requests after losing leadership. openraft never reports on
-    /// an entry whose fate is left to the next leader, so the callers must retry with that leader.
-    /// A request that was committed after all is recognised by its sequence number and not applied
-    /// twice.
+    /// Fails all queued and in-flight requests after losing leadership. openraft reports on an
+    /// entry only once the next leader has committed or overwritten it, so the callers retry with
+    /// that leader instead. A request that was committed after all is recognised by its sequence
+    /// number and not applied twice.
     fn abandon_in_flight(&mut self) {
         self.in_flight = FuturesUnordered::new();
         self.batch_cache.clear();
@@ -135,26 +120,18 @@ impl EntryWriter {
             requests,
         };
         let encoded = wire::encode_batch(&batch);
-        if encoded.len() > MAX_ENTRY_BYTES {
-            let refusal = Refusal::TooLarge {
-                bytes: encoded.len() as u64,
-                limit: MAX_ENTRY_BYTES as u64,
-            };
-            return self.respond(FinishedEntry {
-                keys,
-                result: Err(refusal),
-            });
+        if let Err(refusal) = Refusal::check_size(encoded.len(), MAX_ENTRY_BYTES) {
+            let result = Err(refusal);
+            return self.respond(FinishedEntry { keys, result });
         }
         let encoded = Bytes::from(wire::compress_batch(encoded));
         self.counters.entries.fetch_add(1, Relaxed);
-        self.counters.bytes.fetch_add(encoded.len() as u64, Relaxed);
+
         self.batch_cache.put(encoded.clone(), batch);
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
         let (responder, receiver) = ProgressResponder::complete_only();
-        let submitted = self
-            .group
-            .raft
-            .client_write_ff(Payload(encoded), Some(responder));
+        let raft = &self.group.raft;
+        let submitted = raft.client_write_ff(Payload(encoded), Some(responder));
         if submitted.await.is_err() {
             let result = Err(Refusal::Stopped);
             return self.respond(FinishedEntry { keys, result });
@@ -198,13 +175,5 @@ impl EntryWriter {
                 }
             }
         }
-    }
-}
-
-impl fmt::Debug for EntryWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EntryWriter")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
     }
 }

@@ -2,9 +2,10 @@
 //! *request* holds the state machine commands of one node.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
 use quorate_model::ids::{Origin, Sequence};
 use quorate_model::limits::MAX_REQUESTS;
 use quorate_model::state::command::Request;
@@ -12,8 +13,9 @@ use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::RequestOutcome;
 use tokio::sync::{Notify, oneshot};
 
-use crate::config::{CoreLimits, MAX_REQUEST_BYTES};
+use crate::config::MAX_REQUEST_BYTES;
 use crate::raft::batching::wait_for_batch;
+use crate::raft::group::Group;
 use crate::raft::types::{ServerMetricsWatch, current_leader};
 use crate::raft::wire::message::Refusal;
 
@@ -40,11 +42,8 @@ pub(crate) struct RequestKey {
 /// Requests waiting to be written to the log, bounded by count and bytes; when full, new requests
 /// fail with `Overloaded`. A retry of a queued or in-flight request shares its result.
 pub(crate) struct LeaderQueue {
-    limits: CoreLimits,
-    /// openraft's metrics, which name the current leader.
+    group: Arc<Group>,
     server_metrics: ServerMetricsWatch,
-    /// This node's ID.
-    node: u64,
     state: Mutex<State>,
     arrived: Notify,
 }
@@ -73,11 +72,10 @@ impl RequestKey {
 }
 
 impl LeaderQueue {
-    pub(crate) fn new(limits: CoreLimits, node: u64, server_metrics: ServerMetricsWatch) -> Self {
+    pub(crate) fn new(group: Arc<Group>) -> Self {
         Self {
-            limits,
-            server_metrics,
-            node,
+            server_metrics: group.raft.server_metrics(),
+            group,
             state: Mutex::default(),
             arrived: Notify::new(),
         }
@@ -102,15 +100,10 @@ impl LeaderQueue {
         encoded_len: Option<usize>,
     ) -> Result<oneshot::Receiver<RequestResult>, Refusal> {
         let bytes = encoded_len.unwrap_or_else(|| request_bytes(&request));
-        if bytes > MAX_REQUEST_BYTES {
-            return Err(Refusal::TooLarge {
-                bytes: bytes as u64,
-                limit: MAX_REQUEST_BYTES as u64,
-            });
-        }
+        Refusal::check_size(bytes, MAX_REQUEST_BYTES)?;
         let key = RequestKey::from_request(&request);
         let (sender, receiver) = oneshot::channel();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(Refusal::Stopped);
         }
@@ -122,8 +115,9 @@ impl LeaderQueue {
             callers.push(sender);
             return Ok(receiver);
         }
-        if state.waiting.len() >= self.limits.leader_queue_requests
-            || state.bytes + bytes > self.limits.leader_queue_bytes
+        let limits = &self.group.config.limits;
+        if state.waiting.len() >= limits.leader_queue_requests
+            || state.bytes + bytes > limits.leader_queue_bytes
         {
             return Err(Refusal::Overloaded);
         }
@@ -136,7 +130,7 @@ impl LeaderQueue {
     /// Waits for requests and returns as many as fit into one entry.
     pub(crate) async fn next_batch(&self) -> Vec<Request> {
         loop {
-            let expected_len = self.lock().expected_len;
+            let expected_len = self.state.lock().expected_len;
             if self.len() > 0 {
                 wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.len()).await;
             }
@@ -149,7 +143,7 @@ impl LeaderQueue {
     }
 
     fn try_next_batch(&self) -> Vec<Request> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut bytes = 0;
         let mut batch = Vec::new();
         while let Some((_, next_size)) = state.waiting.front() {
@@ -169,13 +163,13 @@ impl LeaderQueue {
     /// Records how many requests are about to complete, so that the next batch briefly waits for
     /// their nodes to send new ones.
     pub(crate) fn expect_more(&self, requests: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.expected_len = state.waiting.len() + requests;
     }
 
     /// Sends `result` to all callers waiting for the request.
     pub(crate) fn respond(&self, key: RequestKey, result: &RequestResult) {
-        let callers = self.lock().callers.remove(&key).unwrap_or_default();
+        let callers = self.state.lock().callers.remove(&key).unwrap_or_default();
         for caller in callers {
             // The caller may have stopped waiting.
             let _ = caller.send(result.clone());
@@ -186,7 +180,7 @@ impl LeaderQueue {
     /// the same sequence number.
     pub(crate) fn refuse_all(&self, refusal: &Refusal) {
         let callers = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.waiting.clear();
             state.bytes = 0;
             state.expected_len = 0;
@@ -198,28 +192,21 @@ impl LeaderQueue {
     }
 
     pub(crate) fn close(&self) {
-        self.lock().is_closed = true;
+        self.state.lock().is_closed = true;
         self.refuse_all(&Refusal::Stopped);
     }
 
     /// The number of queued requests, excluding those in flight.
-    pub(crate) fn len(&self) -> usize {
-        self.lock().waiting.len()
+    fn len(&self) -> usize {
+        self.state.lock().waiting.len()
     }
 
     fn check_is_leader(&self) -> Result<(), Refusal> {
         let leader = current_leader(&self.server_metrics.borrow_watched());
-        if leader == Some(self.node) {
+        if leader == Some(self.group.node().get()) {
             return Ok(());
         }
         Err(Refusal::NotLeader { leader })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        match self.state.lock() {
-            Ok(state) => state,
-            Err(_) => panic!("leader queue mutex poisoned"),
-        }
     }
 }
 

@@ -11,19 +11,15 @@
 //! busy one sends whatever was queued while the previous request was in flight. A request keeps its
 //! sequence number across retries, so the cluster applies it once however often it arrives.
 
-use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
-use quorate_model::ids::{Origin, Revision, Sequence};
+use quorate_model::ids::{Revision, Sequence};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::{Command, Request};
+use quorate_model::state::command::Request;
 use quorate_model::state::reply::{Replies, Reply, RequestOutcome, RequestRejection};
-use tokio::sync::watch;
-use tokio::time::Instant;
 
+use crate::metrics::ProposalCounters;
 use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::propose::queue::{Proposal, ProposalQueue};
@@ -35,14 +31,6 @@ pub struct Committed {
     /// The revision (Raft log index) at which the command was first applied.
     pub revision: Revision,
     pub reply: Reply,
-}
-
-/// The result of several commands that were applied together in one entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommittedMany {
-    pub revision: Revision,
-    /// One reply per command, in order.
-    pub replies: Vec<Reply>,
 }
 
 /// Why a proposal produced no reply.
@@ -80,58 +68,8 @@ pub(crate) struct Proposer {
     /// Where requests wait to be written to the Raft log. Used directly when this node is the
     /// leader.
     leader_queue: Arc<LeaderQueue>,
-    counters: Arc<ProposerCounters>,
-    /// This node's ID and incarnation (run), which with the sequence number identify a request.
-    origin: Origin,
+    counters: Arc<ProposalCounters>,
     next_sequence: Sequence,
-}
-
-/// Totals since startup.
-#[derive(Debug, Default)]
-pub(crate) struct ProposerCounters {
-    pub(crate) requests: AtomicU64,
-    pub(crate) commands: AtomicU64,
-    pub(crate) retries: AtomicU64,
-}
-
-/// Queues `commands` and waits up to `timeout` for their replies.
-pub(crate) async fn propose(
-    queue: &ProposalQueue,
-    commands: Vec<Command>,
-    timeout: Duration,
-) -> Result<Replies, ProposeError> {
-    let mut handle = queue.push(commands)?;
-    let deadline = Instant::now() + timeout;
-    match tokio::time::timeout_at(deadline, &mut handle.reply).await {
-        Ok(Ok(outcome)) => outcome,
-        Ok(Err(_)) => Err(ProposeError::Stopped),
-        // Cancelling succeeds only while the commands are still queued.
-        Err(_) if queue.cancel(handle) => Err(ProposeError::NotSent),
-        Err(_) => Err(ProposeError::Timeout),
-    }
-}
-
-/// Queues `commands` and waits indefinitely. If the future is dropped, the outcome is unknown.
-pub(crate) async fn propose_without_timeout(
-    queue: &ProposalQueue,
-    commands: Vec<Command>,
-) -> Result<Replies, ProposeError> {
-    let handle = queue.push(commands)?;
-    handle.reply.await.map_err(|_| ProposeError::Stopped)?
-}
-
-/// Like `propose_without_timeout`, but also waits until this node has applied the entry, since the
-/// leader responds before its followers have done so. `applied` counts the applied entries, so it
-/// is the last applied index plus one.
-pub(crate) async fn propose_and_wait_applied(
-    queue: &ProposalQueue,
-    commands: Vec<Command>,
-    mut applied: watch::Receiver<u64>,
-) -> Result<Replies, ProposeError> {
-    let replies = propose_without_timeout(queue, commands).await?;
-    let applied_locally = applied.wait_for(|count| *count > replies.revision.get());
-    applied_locally.await.map_err(|_| ProposeError::Stopped)?;
-    Ok(replies)
 }
 
 impl Proposer {
@@ -139,35 +77,31 @@ impl Proposer {
         group: Arc<Group>,
         queue: Arc<ProposalQueue>,
         leader_queue: Arc<LeaderQueue>,
-        counters: Arc<ProposerCounters>,
+        counters: Arc<ProposalCounters>,
     ) -> Self {
-        let origin = group.origin();
         Self {
             group,
             queue,
             leader_queue,
             counters,
-            origin,
             next_sequence: Sequence::new(1),
         }
     }
 
     /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
-        let mut stop = self.group.watch_stop();
+        let stop = self.group.stop.clone();
         loop {
             let proposals = tokio::select! {
                 biased;
-                () = stop.stopped() => break,
+                () = stop.cancelled() => break,
                 proposals = self.queue.next_batch() => proposals,
             };
             let (request, callers) = self.build_request(proposals);
             let outcome = tokio::select! {
                 biased;
-                () = stop.stopped() => {
-                    for caller in callers {
-                        caller.respond(Err(ProposeError::Stopped));
-                    }
+                () = stop.cancelled() => {
+                    distribute_replies(callers, Err(ProposeError::Stopped));
                     break;
                 }
                 outcome = self.submit(&request) => outcome,
@@ -195,12 +129,12 @@ impl Proposer {
         }
         let sequence = self.next_sequence;
         self.next_sequence = sequence.next();
-        self.counters.requests.fetch_add(1, Relaxed);
+
         self.counters
             .commands
             .fetch_add(commands.len() as u64, Relaxed);
         let request = Request {
-            origin: self.origin,
+            origin: self.group.origin(),
             sequence,
             commands,
         };
@@ -216,19 +150,15 @@ impl Proposer {
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
                 // `None`: a local request has no encoded length, so the queue estimates its size.
-                self.leader_queue
-                    .submit(request.clone(), None)
-                    .await
-                    .map_err(LeaderCallError::Refused)
+                let outcome = self.leader_queue.submit(request.clone(), None).await;
+                outcome.map_err(LeaderCallError::Refused)
             } else {
                 let message = encoded.get_or_insert_with(|| {
                     let request = wire::encode_request(request);
                     PeerRequest::Propose { request }.encode()
                 });
-                self.group
-                    .call_leader(leader, message.clone())
-                    .await
-                    .and_then(|response| decode_response(response, request))
+                let response = self.group.call_leader(leader, message.clone()).await;
+                response.and_then(|response| decode_response(response, request))
             };
             match attempt {
                 Ok(outcome) => return Ok(outcome),
@@ -252,13 +182,6 @@ struct Caller {
     reply: tokio::sync::oneshot::Sender<Result<Replies, ProposeError>>,
 }
 
-impl Caller {
-    fn respond(self, result: Result<Replies, ProposeError>) {
-        // The caller may have stopped waiting.
-        let _ = self.reply.send(result);
-    }
-}
-
 fn decode_response(
     response: PeerResponse,
     request: &Request,
@@ -276,20 +199,16 @@ fn decode_response(
     }
 }
 
-/// Splits a request's replies among its callers in order, or sends them all the error.
+/// Splits a request's replies among its callers in order, or sends them all the error. Callers
+/// that have stopped waiting are ignored.
 fn distribute_replies(callers: Vec<Caller>, outcome: Result<RequestOutcome, ProposeError>) {
-    let replies = match outcome {
-        Ok(Ok(replies)) => replies,
-        Ok(Err(rejection)) => {
-            let error = ProposeError::Rejected(rejection);
-            return callers
-                .into_iter()
-                .for_each(|caller| caller.respond(Err(error.clone())));
-        }
+    let replies = match outcome.and_then(|outcome| outcome.map_err(ProposeError::Rejected)) {
+        Ok(replies) => replies,
         Err(error) => {
-            return callers
-                .into_iter()
-                .for_each(|caller| caller.respond(Err(error.clone())));
+            for caller in callers {
+                let _ = caller.reply.send(Err(error.clone()));
+            }
+            return;
         }
     };
     let expected: usize = callers.iter().map(|caller| caller.command_count).sum();
@@ -302,15 +221,6 @@ fn distribute_replies(callers: Vec<Caller>, outcome: Result<RequestOutcome, Prop
     let mut remaining = replies.replies.into_iter();
     for caller in callers {
         let replies = remaining.by_ref().take(caller.command_count).collect();
-        caller.respond(Ok(Replies { revision, replies }));
-    }
-}
-
-impl fmt::Debug for Proposer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Proposer")
-            .field("origin", &self.origin)
-            .field("next", &self.next_sequence)
-            .finish_non_exhaustive()
+        let _ = caller.reply.send(Ok(Replies { revision, replies }));
     }
 }

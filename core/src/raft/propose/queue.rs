@@ -3,8 +3,8 @@
 //! request is in flight at a time.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard};
 
+use parking_lot::Mutex;
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::state::reply::Replies;
@@ -85,7 +85,7 @@ impl ProposalQueue {
             return Err(ProposeError::TooMany { commands, limit });
         }
         let (reply, receiver) = oneshot::channel();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(ProposeError::Stopped);
         }
@@ -114,7 +114,7 @@ impl ProposalQueue {
     /// Cancels a proposal. Returns `true` if it was still queued and so will never be applied.
     pub(crate) fn cancel(&self, mut handle: ProposalHandle) -> bool {
         // Close the channel under the lock, so that `try_next_batch` is sure to skip the proposal.
-        let state = self.lock();
+        let state = self.state.lock();
         handle.reply.close();
         handle.position >= state.total_popped
     }
@@ -122,14 +122,14 @@ impl ProposalQueue {
     /// Records that `callers` callers are about to get replies, so that the next request briefly
     /// waits for their next proposals.
     pub(crate) fn expect_more(&self, callers: usize) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.expected_len = state.waiting.len() + callers;
     }
 
     /// Waits for proposals and returns, in order, as many as fit into one request.
     pub(crate) async fn next_batch(&self) -> Vec<Proposal> {
         loop {
-            let expected_len = self.lock().expected_len;
+            let expected_len = self.state.lock().expected_len;
             if self.proposal_count() > 0 {
                 // Yield briefly, so that callers that have just had replies can join this batch.
                 wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.proposal_count()).await;
@@ -144,7 +144,7 @@ impl ProposalQueue {
 
     /// Rejects all future proposals and returns the queued ones.
     pub(crate) fn close(&self) -> Vec<Proposal> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed = true;
         state.commands = 0;
         state.bytes = 0;
@@ -152,15 +152,15 @@ impl ProposalQueue {
     }
 
     fn proposal_count(&self) -> usize {
-        self.lock().waiting.len()
+        self.state.lock().waiting.len()
     }
 
     pub(crate) fn command_count(&self) -> usize {
-        self.lock().commands
+        self.state.lock().commands
     }
 
     fn try_next_batch(&self) -> Vec<Proposal> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (mut commands, mut bytes) = (0, 0);
         let mut batch = Vec::new();
         while let Some(next) = state.waiting.front() {
@@ -184,12 +184,5 @@ impl ProposalQueue {
             batch.push(proposal);
         }
         batch
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        match self.state.lock() {
-            Ok(state) => state,
-            Err(_) => panic!("proposal queue mutex poisoned"),
-        }
     }
 }

@@ -53,9 +53,9 @@ pub(crate) async fn relay(
             Err(LeaderCallError::Refused(Refusal::TooLarge { bytes, limit })) => {
                 return Err(FeedRefusal::TooLarge { bytes, limit });
             }
-            Err(LeaderCallError::Refused(Refusal::Stopped)) if group.is_stopping() => {
-                let detail = String::from("the core relaying the request is stopping");
-                return Err(FeedRefusal::Unavailable { detail });
+            Err(LeaderCallError::Refused(Refusal::Stopped)) if group.stop.is_cancelled() => {
+                let detail = "the core relaying the request is stopping";
+                return Err(FeedRefusal::unavailable(detail));
             }
             Err(error) => search.record_failure(&error),
         }

@@ -5,15 +5,11 @@
 //! Concurrent reads share one request for a read index, both on this node and on the leader. Such a
 //! shared request is a *round*, and `ReadRounds::join` waits for the result of the next one.
 
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_model::ids::{NodeId, Revision};
-use tokio::sync::watch;
-use tokio::time::Instant;
 
 use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::read::rounds::{ReadIndex, ReadRounds};
@@ -50,80 +46,23 @@ pub enum ReadError {
     Stopped,
 }
 
-/// Serves reads of the cluster state on this node.
-pub(crate) struct Reader {
-    /// This node's handle to the Raft group.
-    group: Arc<Group>,
-    /// The number of entries that the state machine has applied.
-    applied: watch::Receiver<u64>,
-    /// Batches the read-index requests of this node's readers.
-    local_reads: ReadRounds,
-}
-
-impl Reader {
-    pub(crate) fn new(
-        group: Arc<Group>,
-        applied: watch::Receiver<u64>,
-        local_reads: ReadRounds,
-    ) -> Self {
-        Self {
-            applied,
-            group,
-            local_reads,
+/// Gets a read index from `local_reads`, retrying with backoff while there is no leader or no
+/// quorum.
+pub(crate) async fn read_index(
+    group: &Group,
+    local_reads: &ReadRounds,
+) -> Result<ReadIndex, ReadError> {
+    // `search` only paces the retries.
+    let mut search = group.search_leader();
+    loop {
+        match local_reads.join().await {
+            Ok(index) => return Ok(index),
+            // `Stopped` is final only if this node is shutting down; otherwise retry.
+            Err(Refusal::Stopped) if group.stop.is_cancelled() => return Err(ReadError::Stopped),
+            Err(Refusal::Overloaded) => return Err(ReadError::Overloaded),
+            Err(refusal) => search.record_failure(&LeaderCallError::Refused(refusal)),
         }
-    }
-
-    pub(crate) async fn read<T>(
-        &self,
-        timeout: Duration,
-        query: impl FnOnce() -> (Revision, T),
-    ) -> Result<Read<T>, ReadError> {
-        let caught_up = tokio::time::timeout_at(Instant::now() + timeout, self.catch_up());
-        caught_up.await.map_err(|_| ReadError::Timeout)??;
-        let (revision, value) = query();
-        Ok(Read { revision, value })
-    }
-
-    pub(crate) fn read_stale<T>(&self, query: impl FnOnce() -> (Revision, T)) -> Stale<T> {
-        let (revision, value) = query();
-        let leader = self.group.leader();
-        let exceeds_lease = |elapsed| elapsed > self.group.config.leader_lease();
-        Stale {
-            revision,
-            value,
-            leader,
-            is_isolated: leader.is_none()
-                || (leader == Some(self.group.node())
-                    && self.group.since_quorum_ack().is_some_and(exceeds_lease)),
-        }
-    }
-
-    /// Waits until this node has applied everything that was committed before the call.
-    async fn catch_up(&self) -> Result<(), ReadError> {
-        let index = self.read_index().await?;
-        let mut applied = self.applied.clone();
-        match applied.wait_for(|applied| *applied >= index).await {
-            Ok(_) => Ok(()),
-            Err(_) => Err(ReadError::Stopped),
-        }
-    }
-
-    /// Gets a read index, retrying with backoff while there is no leader or no quorum.
-    async fn read_index(&self) -> Result<ReadIndex, ReadError> {
-        // `search` only paces the retries: `next` backs off and waits until a leader is known.
-        let mut search = self.group.search_leader();
-        loop {
-            match self.local_reads.join().await {
-                Ok(index) => return Ok(index),
-                // `Stopped` is final only if this node is shutting down; otherwise retry.
-                Err(Refusal::Stopped) if self.group.is_stopping() => {
-                    return Err(ReadError::Stopped);
-                }
-                Err(Refusal::Overloaded) => return Err(ReadError::Overloaded),
-                Err(refusal) => search.record_failure(&LeaderCallError::Refused(refusal)),
-            }
-            search.next().await;
-        }
+        search.next().await;
     }
 }
 
@@ -137,10 +76,8 @@ pub(crate) async fn fetch_read_index(
     if leader == group.node() {
         return leader_reads.join().await;
     }
-    match group
-        .call_leader(leader, PeerRequest::ReadIndex.encode())
-        .await
-    {
+    let request = PeerRequest::ReadIndex.encode();
+    match group.call_leader(leader, request).await {
         Ok(PeerResponse::ReadIndex { read_index }) => Ok(read_index),
         Err(LeaderCallError::Refused(Refusal::NotLeader { leader })) => {
             Err(Refusal::NotLeader { leader })
@@ -164,13 +101,5 @@ pub(crate) async fn confirm_leadership(group: Arc<Group>) -> Result<ReadIndex, R
             Err(Refusal::NoQuorum)
         }
         Err(RaftError::Fatal(_)) => Err(Refusal::Stopped),
-    }
-}
-
-impl fmt::Debug for Reader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reader")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
     }
 }

@@ -1,10 +1,8 @@
 //! Batches concurrent linearizable reads into rounds, each of which makes one read-index request.
 
-use std::future::Future;
-
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
 
-use crate::raft::group::StopSignal;
 use crate::raft::wire::message::Refusal;
 
 /// The number of entries that a state machine must have applied before it serves a read.
@@ -44,31 +42,28 @@ impl ReadRounds {
 
 impl RoundRunner {
     /// Calls `fetch_read_index` once per round until the node stops.
-    pub(crate) async fn run<F, Fut>(mut self, mut stop: StopSignal, mut fetch_read_index: F)
-    where
-        F: FnMut() -> Fut,
-        Fut: Future<Output = Result<ReadIndex, Refusal>>,
-    {
-        loop {
-            let first = tokio::select! {
-                biased;
-                () = stop.stopped() => return,
-                first = self.pending.recv() => first,
-            };
-            let Some(first) = first else { return };
-            let mut readers = vec![first];
-            while let Ok(reader) = self.pending.try_recv() {
-                readers.push(reader);
+    pub(crate) async fn run<F: Future<Output = Result<ReadIndex, Refusal>>>(
+        mut self,
+        stop: CancellationToken,
+        mut fetch_read_index: impl FnMut() -> F,
+    ) {
+        let rounds = async move {
+            while let Some(first) = self.pending.recv().await {
+                let mut readers = vec![first];
+                while let Ok(reader) = self.pending.try_recv() {
+                    readers.push(reader);
+                }
+                let result = fetch_read_index().await;
+                for reader in readers {
+                    // The reader may have stopped waiting.
+                    let _ = reader.send(result.clone());
+                }
             }
-            let result = tokio::select! {
-                biased;
-                () = stop.stopped() => return,
-                result = fetch_read_index() => result,
-            };
-            for reader in readers {
-                // The reader may have stopped waiting.
-                let _ = reader.send(result.clone());
-            }
+        };
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => {}
+            () = rounds => {}
         }
     }
 }

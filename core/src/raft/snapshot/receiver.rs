@@ -218,17 +218,11 @@ impl SnapshotReceiver {
 impl Transfer {
     fn is_same_content(&self, begin: &SnapshotBegin) -> bool {
         let current = &self.begin;
-        (
-            current.transfer_id,
-            current.digest,
-            current.total_bytes,
-            current.chunk_count,
-        ) == (
-            begin.transfer_id,
-            begin.digest,
-            begin.total_bytes,
-            begin.chunk_count,
-        ) && current.meta == begin.meta
+        current.transfer_id == begin.transfer_id
+            && current.digest == begin.digest
+            && current.total_bytes == begin.total_bytes
+            && current.chunk_count == begin.chunk_count
+            && current.meta == begin.meta
     }
 }
 

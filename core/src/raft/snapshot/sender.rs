@@ -1,7 +1,7 @@
 //! Sends a Raft snapshot to one peer, chunk by chunk.
 //!
 //! ```text
-//! Begin (sizes, digest) -> Next 0 -> Chunk 0 -> Next 1 -> ... -> Finish -> Installed
+//! Begin (sizes, digest) -> Next 0 -> Chunk 0 -> Next 1 -> ... -> Finish -> Finished
 //! ```
 //!
 //! Each response names the chunk that the receiver expects next, so retries are idempotent and an
@@ -52,24 +52,20 @@ pub(crate) async fn send(
             _ => return Err(peer.unexpected_response().into()),
         };
         min_index = next_index.saturating_add(1);
-        let request = if next_index == file.chunk_count() as u64 {
-            PeerRequest::SnapshotFinish { transfer_id }
+        response = if next_index == file.chunk_count() as u64 {
+            let finish = PeerRequest::SnapshotFinish { transfer_id };
+            call_with_retries(peer, &finish, INSTALL_TIMEOUT).await?
         } else {
-            let chunk_index = usize::try_from(next_index).unwrap_or(usize::MAX);
-            PeerRequest::SnapshotChunk(SnapshotChunk {
+            // The snapshot may just have been replaced, in which case the next attempt sends the
+            // new one. The store reports real disk failures itself.
+            let bytes = file.chunk(usize::try_from(next_index).unwrap_or(usize::MAX));
+            let chunk = PeerRequest::SnapshotChunk(SnapshotChunk {
                 transfer_id,
                 index: next_index,
-                bytes: file
-                    .chunk(chunk_index)
-                    .map_err(|error| chunk_read_error(&error))?
-                    .to_vec(),
-            })
+                bytes: bytes.map_err(|error| chunk_read_error(&error))?.to_vec(),
+            });
+            call_with_retries(peer, &chunk, CHUNK_TIMEOUT).await?
         };
-        let timeout = match request {
-            PeerRequest::SnapshotFinish { .. } => INSTALL_TIMEOUT,
-            _ => CHUNK_TIMEOUT,
-        };
-        response = call_with_retries(peer, &request, timeout).await?;
     }
 }
 
@@ -91,13 +87,10 @@ async fn call_with_retries(
 /// Derives the ID from the content, so that a new leader can resume a transfer of the same
 /// snapshot.
 fn transfer_id_from_digest(digest: u128) -> u64 {
-    let [low, high] = [digest, digest >> 64].map(|half| half & u128::from(u64::MAX));
-    u64::try_from(low ^ high).unwrap_or_default()
+    (digest ^ (digest >> 64)) as u64
 }
 
-/// Reports a failed chunk read as `Unreachable`, because openraft would shut down on a storage
-/// error. The snapshot may just have been replaced, in which case the next attempt sends the new
-/// one. The store reports real disk failures itself.
+/// Not a storage error, on which openraft would shut down.
 fn chunk_read_error(error: &quorate_raft_store::StoreError) -> StreamingError<TypeConfig> {
     Unreachable::new(error).into()
 }

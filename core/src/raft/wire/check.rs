@@ -82,11 +82,8 @@ pub(crate) fn check_snapshot(
         return malformed("the snapshot has no last log ID");
     }
     if begin.total_bytes > max_bytes {
-        let bytes = begin.total_bytes;
-        return Err(Refusal::TooLarge {
-            bytes,
-            limit: max_bytes,
-        });
+        let (bytes, limit) = (begin.total_bytes, max_bytes);
+        return Err(Refusal::TooLarge { bytes, limit });
     }
     // Each chunk costs memory beyond its payload. Only the last chunk of each state table may be
     // short; all others are far larger than `MIN_CHUNK_BYTES`.
@@ -158,11 +155,10 @@ fn check_body(entry: &WireEntry) -> Result<(), Refusal> {
     match &entry.body {
         WireBody::Blank => Ok(()),
         WireBody::Membership(membership) => check_membership(membership),
-        WireBody::Batch(bytes) if bytes.len() > MAX_ENTRY_BYTES => Err(Refusal::TooLarge {
-            bytes: bytes.len() as u64,
-            limit: MAX_ENTRY_BYTES as u64,
-        }),
-        WireBody::Batch(bytes) => Ok(wire::check_batch(bytes)?),
+        WireBody::Batch(bytes) => {
+            Refusal::check_size(bytes.len(), MAX_ENTRY_BYTES)?;
+            Ok(wire::check_batch(bytes)?)
+        }
     }
 }
 

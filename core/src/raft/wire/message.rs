@@ -163,12 +163,7 @@ impl PeerRequest {
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
-        if bytes.len() > limit {
-            return Err(Refusal::TooLarge {
-                bytes: bytes.len() as u64,
-                limit: limit as u64,
-            });
-        }
+        Refusal::check_size(bytes.len(), limit)?;
         Ok(frame::decode(REQUEST_FORMAT, bytes)?)
     }
 }
@@ -179,13 +174,19 @@ impl PeerResponse {
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
-        if bytes.len() > limit {
-            return Err(Refusal::TooLarge {
-                bytes: bytes.len() as u64,
-                limit: limit as u64,
-            });
-        }
+        Refusal::check_size(bytes.len(), limit)?;
         Ok(frame::decode(RESPONSE_FORMAT, bytes)?)
+    }
+}
+
+impl Refusal {
+    /// Fails with `TooLarge` if `bytes` exceeds `limit`.
+    pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<(), Self> {
+        let (bytes, limit) = (bytes as u64, limit as u64);
+        if bytes > limit {
+            return Err(Self::TooLarge { bytes, limit });
+        }
+        Ok(())
     }
 }
 
