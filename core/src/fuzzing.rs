@@ -82,7 +82,6 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use std::path::PathBuf;
 
     use proptest::prelude::*;
@@ -149,21 +148,16 @@ mod tests {
 
     #[test]
     fn golden_messages_have_valid_frames() {
+        // Frame errors name the magic bytes. Rejecting the content is acceptable.
+        let check = |result: Result<(), String>, magic: &str| {
+            let reason = result.err().unwrap_or_default();
+            assert!(!reason.contains(magic), "{reason}");
+        };
         for framed in golden_files("request") {
-            let refusal = peer_request(SENDER, &framed).err();
-            // Frame errors name the magic bytes (`QPRQ` for requests, `QPRS` for responses).
-            // Rejecting the content is acceptable.
-            let is_frame_valid = refusal
-                .as_deref()
-                .is_none_or(|reason| !reason.contains("QPRQ"));
-            assert!(is_frame_valid, "{refusal:?}");
+            check(peer_request(SENDER, &framed), "QPRQ");
         }
         for framed in golden_files("response") {
-            let refusal = peer_response(&framed).err();
-            let is_frame_valid = refusal
-                .as_deref()
-                .is_none_or(|reason| !reason.contains("QPRS"));
-            assert!(is_frame_valid, "{refusal:?}");
+            check(peer_response(&framed), "QPRS");
         }
     }
 }

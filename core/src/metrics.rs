@@ -35,8 +35,8 @@ pub struct CoreMetrics {
     pub proposals: ProposalMetrics,
 }
 
-/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft then refuses
-/// writes, but keeps reporting it as leader.
+/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft keeps
+/// reporting such a node as leader.
 const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {

@@ -152,21 +152,19 @@ impl ControlService {
         // An empty string is not a valid client ID; it means "from the beginning".
         let start_id = ClientId::new(start_id).ok();
         let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
-        let listing = self.peers.core().read_local(|state| ClientReports {
+        self.peers.core().read_local(|state| ClientReports {
             clients: state
                 .owners_from(start_id.as_ref())
                 .take(limit)
                 .map(|(client, owner)| (client.clone(), owner.node))
                 .collect(),
             total: state.owner_count() as u64,
-        });
-        listing
+        })
     }
 
     /// Returns this node's own status report.
     pub(crate) fn report(&self) -> NodeReport {
         let metrics = self.peers.core().metrics();
-
         NodeReport {
             node: metrics.node,
             name: self.context.settings.name.clone(),

@@ -230,13 +230,21 @@ mod tests {
         let mut ring = Ring::new(position(10), limit);
         for revision in 11..=end {
             let change_bytes = if revision % 2 == 0 { 10 } else { 0 };
-            ring.push(RingEntry {
-                position: position(revision),
-                changes: vec![revision as u8; change_bytes],
-                notices: Vec::new(),
-            });
+            append(&mut ring, 1, &vec![revision as u8; change_bytes]);
         }
         ring
+    }
+
+    fn entry(revision: u64, changes: &[u8], notices: Vec<(NodeId, Notice)>) -> RingEntry {
+        RingEntry {
+            position: position(revision),
+            changes: changes.to_vec(),
+            notices,
+        }
+    }
+
+    fn read_all(ring: &Ring, revision: u64) -> RingRange {
+        read_after(ring, revision, UNLIMITED).unwrap().unwrap()
     }
 
     fn read_after(
@@ -244,23 +252,18 @@ mod tests {
         revision: u64,
         max_bytes: usize,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        ring.read_after(
-            NODE,
-            Revision::new(revision),
-            position(revision).chain_hash,
-            0,
-            max_bytes,
-        )
+        let from = position(revision);
+        ring.read_after(NODE, from.revision, from.chain_hash, 0, max_bytes)
     }
 
     #[test]
     fn read_returns_all_entries_after_the_position() {
         let ring = ring(20, UNLIMITED);
-        let range = read_after(&ring, 10, UNLIMITED).unwrap().unwrap();
+        let range = read_all(&ring, 10);
         assert_eq!(range.end, position(20));
         let first_bytes: Vec<u8> = range.changes.iter().map(|changes| changes[0]).collect();
         assert_eq!(first_bytes, [12, 14, 16, 18, 20]);
-        let rest = read_after(&ring, 18, UNLIMITED).unwrap().unwrap();
+        let rest = read_all(&ring, 18);
         assert_eq!((rest.end, rest.changes.len()), (position(20), 1));
         assert_eq!(read_after(&ring, 20, UNLIMITED), Ok(None));
         // A replicant that previously polled another core may be ahead of this one.
@@ -276,10 +279,7 @@ mod tests {
             changes.extend(range.changes);
             revision = range.end.revision.get();
         }
-        assert_eq!(
-            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().changes,
-            changes
-        );
+        assert_eq!(read_all(&ring, 10).changes, changes);
     }
 
     #[test]
@@ -302,15 +302,8 @@ mod tests {
     #[test]
     fn large_entry_does_not_reset_the_ring() {
         let mut ring = ring(20, UNLIMITED);
-        ring.push(RingEntry {
-            position: position(21),
-            changes: vec![0; 32 << 20],
-            notices: Vec::new(),
-        });
-        assert_eq!(
-            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().end,
-            position(21)
-        );
+        append(&mut ring, 1, &vec![0; 32 << 20]);
+        assert_eq!(read_all(&ring, 10).end, position(21));
         assert_eq!(read_after(&ring, 21, UNLIMITED), Ok(None));
         assert_eq!(ring.end(), position(21));
     }
@@ -322,12 +315,9 @@ mod tests {
             epoch: Epoch::new(Revision::new(11)),
         };
         let mut ring = Ring::new(position(10), UNLIMITED);
-        ring.push(RingEntry {
-            position: position(11),
-            changes: Vec::new(),
-            notices: vec![(NODE, notice("a")), (NodeId::new(2), notice("b"))],
-        });
-        let range = read_after(&ring, 10, UNLIMITED).unwrap().unwrap();
+        let notices = vec![(NODE, notice("a")), (NodeId::new(2), notice("b"))];
+        ring.push(entry(11, &[], notices));
+        let range = read_all(&ring, 10);
         assert_eq!(range.notices, [notice("a")]);
     }
 
@@ -352,11 +342,7 @@ mod tests {
                 },
                 epoch: Epoch::new(Revision::new(1)),
             };
-            ring.push(RingEntry {
-                position: position(revision),
-                changes: Vec::new(),
-                notices: vec![(NODE, will)],
-            });
+            ring.push(entry(revision, &[], vec![(NODE, will)]));
         }
         assert!(ring.bytes > 10_000);
         let range = read_after(&ring, 10, 3_500).unwrap().unwrap();
@@ -366,20 +352,12 @@ mod tests {
     #[test]
     #[should_panic(expected = "a gap in the feed")]
     fn push_panics_on_a_revision_gap() {
-        ring(12, UNLIMITED).push(RingEntry {
-            position: position(14),
-            changes: Vec::new(),
-            notices: Vec::new(),
-        });
+        ring(12, UNLIMITED).push(entry(14, &[], Vec::new()));
     }
 
     fn append(ring: &mut Ring, entries: usize, changes: &[u8]) {
         for _ in 0..entries {
-            ring.push(RingEntry {
-                position: position(ring.end().revision.get() + 1),
-                changes: changes.to_vec(),
-                notices: Vec::new(),
-            });
+            ring.push(entry(ring.end().revision.get() + 1, changes, Vec::new()));
         }
     }
 
@@ -388,15 +366,8 @@ mod tests {
         let mut ring = ring(12, 10);
         let changes: Vec<u8> = (0..250).collect();
         append(&mut ring, 1, &changes);
-        let read = |offset| {
-            ring.read_after(
-                NODE,
-                Revision::new(12),
-                position(12).chain_hash,
-                offset,
-                100,
-            )
-        };
+        let from = position(12);
+        let read = |offset| ring.read_after(NODE, from.revision, from.chain_hash, offset, 100);
         for offset in [0, 100] {
             let page = read(offset).unwrap().unwrap();
             assert_eq!((page.end, page.changes.len()), (position(12), 0));
@@ -418,10 +389,7 @@ mod tests {
             append(&mut ring, 10, &[]);
             ring.renew_pin(NODE);
         }
-        assert_eq!(
-            read_after(&ring, 10, UNLIMITED).unwrap().unwrap().end,
-            position(60)
-        );
+        assert_eq!(read_all(&ring, 10).end, position(60));
         ring.pin(NODE, Revision::new(60));
         assert_eq!(ring.bytes, ring.max_bytes);
     }

@@ -55,9 +55,9 @@ pub(crate) async fn run(core: Core) {
         match tracker.observe(leader, Instant::now()) {
             Some(LeaderEvent::Established(leader)) => {
                 // Looks the name up in the local cluster state, without contacting the leader.
-                let leader_name = core.read_local(|state| name_or_id(state, leader));
-                let (leader, term) = (leader_name, metrics.term);
-                tracing::info!(leader, term, "cluster leader established");
+                let leader = core.read_local(|state| name_or_id(state, leader));
+
+                tracing::info!(leader, term = metrics.term, "cluster leader established");
             }
             Some(LeaderEvent::NoLeader) => {
                 let (voters, term) = (metrics.voters.len(), metrics.term);
@@ -83,29 +83,21 @@ mod tests {
     fn logs_each_leader_change_once_and_ignores_short_elections() {
         let (node1, node2) = (NodeId::new(1), NodeId::new(2));
         let (mut tracker, start) = (LeaderTracker::default(), Instant::now());
-        let mut observe = |leader, after_ms| {
+        for (after_ms, leader, expected) in [
+            (0, None, None),
+            (500, Some(node1), Some(LeaderEvent::Established(node1))),
+            (1_000, Some(node1), None),
+            (1_500, None, None),
+            (2_000, Some(node1), None),
+            (2_500, None, None),
+            (3_000, Some(node2), Some(LeaderEvent::Established(node2))),
+            (3_500, None, None),
+            (6_500, None, Some(LeaderEvent::NoLeader)),
+            (7_000, None, None),
+            (7_500, Some(node2), Some(LeaderEvent::Established(node2))),
+        ] {
             let now = start + Duration::from_millis(after_ms);
-            tracker.observe(leader, now)
-        };
-        assert_eq!(observe(None, 0), None);
-        assert_eq!(
-            observe(Some(node1), 500),
-            Some(LeaderEvent::Established(node1))
-        );
-        assert_eq!(observe(Some(node1), 1_000), None);
-        assert_eq!(observe(None, 1_500), None);
-        assert_eq!(observe(Some(node1), 2_000), None);
-        assert_eq!(observe(None, 2_500), None);
-        assert_eq!(
-            observe(Some(node2), 3_000),
-            Some(LeaderEvent::Established(node2))
-        );
-        assert_eq!(observe(None, 3_500), None);
-        assert_eq!(observe(None, 6_500), Some(LeaderEvent::NoLeader));
-        assert_eq!(observe(None, 7_000), None);
-        assert_eq!(
-            observe(Some(node2), 7_500),
-            Some(LeaderEvent::Established(node2))
-        );
+            assert_eq!(tracker.observe(leader, now), expected, "{after_ms} ms");
+        }
     }
 }

@@ -259,13 +259,12 @@ async fn check_quorum(active: &ActiveMember) -> Result<(), LeaveError> {
 }
 
 fn find_member_id(active: &ActiveMember, name: &NodeName) -> Option<NodeId> {
-    let read = active.core().read_local(|state| {
+    active.core().read_local(|state| {
         let mut members = state.view().members();
         members
             .find(|member| member.name == *name)
             .map(|member| member.id)
-    });
-    read
+    })
 }
 
 /// Waits for up to a second, or until about `deadline`, and returns whether this node was

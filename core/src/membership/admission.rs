@@ -205,7 +205,7 @@ impl AdmissionService {
             _ => None,
         };
         // The list is only a hint, so this core's local state will do, even if it is out of date.
-        let read = self.core.read_local(|state| {
+        self.core.read_local(|state| {
             let cluster = state.view().cluster();
             let cluster_name = cluster.ok_or_else(not_formed)?.name.clone();
             Ok(KnownCores {
@@ -214,8 +214,7 @@ impl AdmissionService {
                 cores: core_peers(state, node),
                 cookie_proof,
             })
-        });
-        read
+        })
     }
 
     /// Commits the candidate as a member and returns its credentials.

@@ -311,59 +311,35 @@ mod tests {
 
     use super::*;
 
-    fn test_ca(serial: u32) -> (u32, Vec<u8>) {
-        (serial, vec![1])
-    }
-
-    fn stored_credentials(authorities: Vec<(u32, Vec<u8>)>) -> StoredCredentials {
-        StoredCredentials {
-            key: SecretKey::new(Vec::new()),
-            certificate: Vec::new(),
-            authorities,
-            issued_at: Timestamp::new(0),
-        }
-    }
-
     #[test]
     fn new_ca_is_trusted_before_switching_certificate() {
+        use CredentialAction::{Renew, SwitchCa, UpToDate, UpdateTrust};
+        let cas = |serials: &[u32]| -> Vec<(u32, Vec<u8>)> {
+            serials.iter().map(|serial| (*serial, vec![1])).collect()
+        };
+        assert_eq!(with_signer_first(cas(&[1, 2]), 2), cas(&[2, 1]));
         // Certificates are valid for 90 days, so renewal is due after 60.
-        let day_ms = 24 * 3600 * 1000;
-        let at_day = |days: u64| Timestamp::new(days * day_ms);
-        let (old_only, both) = (vec![test_ca(1)], vec![test_ca(1), test_ca(2)]);
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(59)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(61)),
-            CredentialAction::Renew
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &[], at_day(61)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only), &both, at_day(1)),
-            CredentialAction::UpdateTrust
-        );
-        assert_eq!(
-            next_action(&stored_credentials(both.clone()), &both, at_day(1)),
-            CredentialAction::SwitchCa
-        );
-        // Renewal does not wait for the switch, which a node that is down can delay indefinitely.
-        assert_eq!(
-            next_action(&stored_credentials(both.clone()), &both, at_day(61)),
-            CredentialAction::Renew
-        );
-        let rotated = with_signer_first(both.clone(), 2);
-        assert_eq!(rotated, [test_ca(2), test_ca(1)]);
-        assert_eq!(
-            next_action(&stored_credentials(rotated.clone()), &both, at_day(1)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(rotated), &[test_ca(2)], at_day(1)),
-            CredentialAction::UpdateTrust
-        );
+        let cases: [(&[u32], &[u32], u64, CredentialAction); 8] = [
+            (&[1], &[1], 59, UpToDate),
+            (&[1], &[1], 61, Renew),
+            (&[1], &[], 61, UpToDate),
+            (&[1], &[1, 2], 1, UpdateTrust),
+            (&[1, 2], &[1, 2], 1, SwitchCa),
+            // Renewal does not wait for the switch, which a node that is down can delay for ever.
+            (&[1, 2], &[1, 2], 61, Renew),
+            (&[2, 1], &[1, 2], 1, UpToDate),
+            (&[2, 1], &[2], 1, UpdateTrust),
+        ];
+        for (stored, cluster, day, expected) in cases {
+            let credentials = StoredCredentials {
+                key: SecretKey::new(Vec::new()),
+                certificate: Vec::new(),
+                authorities: cas(stored),
+                issued_at: Timestamp::new(0),
+            };
+            let now = Timestamp::new(day * 24 * 3_600_000);
+            let action = next_action(&credentials, &cas(cluster), now);
+            assert_eq!(action, expected, "{stored:?} in {cluster:?} on day {day}");
+        }
     }
 }

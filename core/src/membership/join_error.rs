@@ -116,132 +116,58 @@ mod tests {
 
     #[test]
     fn only_definite_refusal_ends_a_possibly_admitted_join() {
+        use RetryDecision::{GiveUp, Retry, WaitForOperator};
         let core = || String::from("core1:4370");
         let refused = |refusal| AdmissionError::Refused {
             core: core(),
             refusal,
         };
-        let transient = refused(AdmissionRefusal::Unavailable {
-            detail: String::new(),
-        });
-        let detail = String::new;
-        let connection_error = || JoinConnectionError::Closed(String::new());
-        // Each case: the error, then the decision before and after the node may have been admitted.
-        for (error, before_admission, after_admission) in [
-            (transient, RetryDecision::Retry, RetryDecision::Retry),
-            (
-                refused(AdmissionRefusal::InvalidProof),
-                RetryDecision::GiveUp,
-                RetryDecision::GiveUp,
-            ),
-            (
-                refused(AdmissionRefusal::Token(TokenRefusal::Unknown)),
-                RetryDecision::GiveUp,
-                RetryDecision::GiveUp,
-            ),
-            (
-                refused(AdmissionRefusal::WrongCookie),
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                refused(AdmissionRefusal::UntrustedCertificate { reason: detail() }),
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                refused(AdmissionRefusal::Protocol(NoCommonProtocol {
-                    ours: PROTOCOLS,
-                    theirs: PROTOCOLS,
-                })),
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::Connection {
-                    core: core(),
-                    error: connection_error(),
-                },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::NoResponse {
-                    core: core(),
-                    error: connection_error(),
-                },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::InvalidResponse {
-                    core: core(),
-                    detail: detail(),
-                },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::NotACore { core: core() },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::SelfConnection { core: core() },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::ExternalCertificateRequired { core: core() },
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                refused(AdmissionRefusal::NotInCluster),
-                RetryDecision::GiveUp,
-                RetryDecision::Retry,
-            ),
-            (
-                AdmissionError::NoProof,
-                RetryDecision::GiveUp,
-                RetryDecision::WaitForOperator,
-            ),
-        ] {
-            let error = JoinError::from(error);
-            assert_eq!(
-                error.retry_decision(false, false),
-                before_admission,
-                "{error}"
-            );
-            assert_eq!(
-                error.retry_decision(true, false),
-                after_admission,
-                "{error}"
-            );
-            // An earlier transient error causes the same retries as a possible admission, but never
-            // a wait for the operator.
-            let after_transient_error = match after_admission {
-                RetryDecision::WaitForOperator => before_admission,
-                decision => decision,
-            };
-            assert_eq!(
-                error.retry_decision(false, true),
-                after_transient_error,
-                "{error}"
-            );
-        }
-        let has_data = JoinError::HasData {
-            summary: String::new(),
+        // The decisions at first, after a possible admission, and after a transient error.
+        let check = |error: JoinError, expected: [RetryDecision; 3]| {
+            let decisions = [(false, false), (true, false), (false, true)]
+                .map(|(admitted, transient)| error.retry_decision(admitted, transient));
+            assert_eq!(decisions, expected, "{error}");
         };
-        for saw_transient_error in [false, true] {
-            assert_eq!(
-                has_data.retry_decision(false, saw_transient_error),
-                RetryDecision::GiveUp
-            );
-            assert_eq!(
-                has_data.retry_decision(true, saw_transient_error),
-                RetryDecision::WaitForOperator
-            );
+        let detail = String::new;
+        let transient = refused(AdmissionRefusal::Unavailable { detail: detail() });
+        check(transient.into(), [Retry; 3]);
+        for definite in [
+            AdmissionRefusal::InvalidProof,
+            AdmissionRefusal::Token(TokenRefusal::Unknown),
+        ] {
+            check(refused(definite).into(), [GiveUp; 3]);
         }
+        let closed = || JoinConnectionError::Closed(String::new());
+        for inconclusive in [
+            refused(AdmissionRefusal::WrongCookie),
+            refused(AdmissionRefusal::NotInCluster),
+            refused(AdmissionRefusal::UntrustedCertificate { reason: detail() }),
+            refused(AdmissionRefusal::Protocol(NoCommonProtocol {
+                ours: PROTOCOLS,
+                theirs: PROTOCOLS,
+            })),
+            AdmissionError::Connection {
+                core: core(),
+                error: closed(),
+            },
+            AdmissionError::NoResponse {
+                core: core(),
+                error: closed(),
+            },
+            AdmissionError::InvalidResponse {
+                core: core(),
+                detail: detail(),
+            },
+            AdmissionError::NotACore { core: core() },
+            AdmissionError::SelfConnection { core: core() },
+            AdmissionError::ExternalCertificateRequired { core: core() },
+        ] {
+            check(inconclusive.into(), [GiveUp, Retry, Retry]);
+        }
+        let needs_operator = [GiveUp, WaitForOperator, GiveUp];
+        check(AdmissionError::NoProof.into(), needs_operator);
+        let has_data = JoinError::HasData { summary: detail() };
+        assert_eq!(has_data.retry_decision(true, true), WaitForOperator);
+        check(has_data, needs_operator);
     }
 }

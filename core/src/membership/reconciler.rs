@@ -98,7 +98,6 @@ impl Reconciler {
                 RoundOutcome::Blocked => RETRY_INTERVAL,
                 RoundOutcome::Idle => IDLE_INTERVAL,
             };
-
             tokio::select! {
                 biased;
                 result = changed.changed() => if result.is_err() { return },
@@ -258,7 +257,7 @@ fn target_voter_count(members: &[Member]) -> usize {
 }
 
 fn describe_step(core: &Core, step: &ReconcileStep) -> String {
-    let description = core.read_local(|state| {
+    core.read_local(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
             ReconcileStep::AddLearner(node) => format!("add {} as a learner", name(node)),
@@ -271,8 +270,7 @@ fn describe_step(core: &Core, step: &ReconcileStep) -> String {
                 format!("remove learner {}", name(node))
             }
         }
-    });
-    description
+    })
 }
 
 fn is_core(core: &Core, node: NodeId) -> bool {

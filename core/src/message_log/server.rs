@@ -206,10 +206,8 @@ async fn serve_read(
     }
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     // Wait until this core has applied the reader's subscriptions, or messages would be skipped.
-    // `applied` counts entries, so `>` means that the entry at index `min_revision` is applied.
-    let caught_up = core
-        .replica()
-        .wait_applied(read.min_revision.get().saturating_add(1));
+    let entry_count = read.min_revision.get().saturating_add(1);
+    let caught_up = core.replica().wait_applied(entry_count);
     if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
         return Ok(MessageBatch::empty(read.from));
     }

@@ -78,8 +78,8 @@ impl Peer {
     }
 }
 
-/// openraft retries a `Network` error at once and an `Unreachable` error after a backoff. A call
-/// that timed out has already waited; all other errors need the backoff to avoid a busy loop.
+/// openraft backs off after one `Unreachable` error, but only after repeated `Network` errors. A
+/// call that timed out has already waited; all other errors need the backoff to avoid a busy loop.
 impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {

@@ -229,7 +229,7 @@ impl Replica {
         handle.reply.await.map_err(|_| ProposeError::Stopped)?
     }
 
-    /// Waits until this node has applied `count` entries. Returns `false` if the replica stops first.
+    /// Waits until this node has applied `count` entries. Fails if the state machine is gone.
     pub(crate) async fn wait_applied(&self, count: u64) -> bool {
         let mut applied = self.watch_applied();
         applied.wait_for(|applied| *applied >= count).await.is_ok()

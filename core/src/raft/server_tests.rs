@@ -47,6 +47,15 @@ async fn start_follower() -> Core {
     starting.await.unwrap()
 }
 
+fn heartbeat(term: u64) -> PeerRequest {
+    PeerRequest::Append(Append {
+        vote: vote(term),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    })
+}
+
 async fn call(core: &Core, request: PeerRequest) -> PeerResponse {
     let response = core.handle(SENDER, request.encode()).await;
     PeerResponse::decode(&response, MAX_MESSAGE_BYTES).unwrap()
@@ -113,13 +122,8 @@ async fn repeated_finish_reports_snapshot_installed() {
 async fn rejected_snapshot_is_not_reported_as_installed() {
     let core = start_follower().await;
     send_snapshot_without_finish(&core).await;
-    let heartbeat = Append {
-        vote: vote(6),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let response = call(&core, PeerRequest::Append(heartbeat)).await;
+
+    let response = call(&core, heartbeat(6)).await;
     assert_eq!(response, PeerResponse::Appended);
     // Despite its name, this response means "not installed" if its vote is higher than the
     // sender's.
@@ -145,13 +149,8 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
     send_snapshot_without_finish(&core).await;
     call(&core, FINISH).await;
     let leader_lease = core.config().leader_lease();
-    let heartbeat = Append {
-        vote: vote(6),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    call(&core, PeerRequest::Append(heartbeat)).await;
+
+    call(&core, heartbeat(6)).await;
     // Let the contact with the new leader expire, as it does during a pause.
     tokio::time::sleep(leader_lease + Duration::from_millis(1)).await;
 

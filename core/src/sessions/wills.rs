@@ -64,7 +64,7 @@ fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
         return None;
     }
     let now = core.entry_time();
-    let publisher = core.read_local(|state| {
+    core.read_local(|state| {
         if !state.has_due_wills(now) {
             return None;
         }
@@ -73,6 +73,5 @@ fn next_publisher(core: &Core, round: usize) -> Option<NodeId> {
         let serving = members.filter(|member| member.is_up() && member.roles.is_replicant());
         let serving: Vec<NodeId> = serving.map(|member| member.id).collect();
         serving.get(round % serving.len().max(1)).copied()
-    });
-    publisher
+    })
 }

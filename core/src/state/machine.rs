@@ -170,7 +170,6 @@ pub(crate) fn read(machine: &RwLock<ClusterMachine>) -> RwLockReadGuard<'_, Clus
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::ids::Incarnation;
 
     use super::*;

@@ -7,10 +7,11 @@
 //! applied twice.
 
 use std::path::Path;
-use std::sync::atomic::AtomicU32;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
+use bytes::Bytes;
 use quorate_core::MemoryNetwork;
 use quorate_faults::files::wait_until_unlocked;
 use quorate_model::limits::MAX_RETAINED_PAYLOAD_BYTES;
@@ -29,21 +30,11 @@ fn open_sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
     Arc::new(SledEngine::open(&path).unwrap())
 }
 
-async fn start_three_cores(network: &MemoryNetwork) -> Vec<TestCore> {
-    let mut cores = Vec::new();
-    for id in 1..=3 {
-        cores.push(start(config(id, 1), Arc::new(MemoryEngine::new()), network).await);
-    }
-    cores
-}
-
 /// A leader that proposes a command stores the caller's string allocation rather than a decoded
 /// copy. The string here is a topic filter, stored as a *route* to a subscribing node.
 #[tokio::test]
 async fn leader_shares_proposed_strings_with_its_state() {
-    let network = MemoryNetwork::default();
-    let cores = start_three_cores(&network).await;
-    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let (network, cores) = start_cluster(|_| ()).await;
     let leader = find_leader(&cores).unwrap();
     let filter = TopicFilter::new("a/long/filter/that/is/nowhere/else").unwrap();
     let add_route = Command::AddRoute {
@@ -58,16 +49,10 @@ async fn leader_shares_proposed_strings_with_its_state() {
         let stored_filter = read.await.unwrap().value;
         assert_eq!(stored_filter, filter);
         let is_same_allocation = std::ptr::eq(stored_filter.as_str(), filter.as_str());
-        assert_eq!(
-            is_same_allocation,
-            core.node() == leader.node(),
-            "{}",
-            core.node()
-        );
+        let node = core.node();
+        assert_eq!(is_same_allocation, node == leader.node(), "{node}");
     }
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,10 +71,7 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
         let committed = core.propose(set_setting("writer", &value)).await.unwrap();
         assert_eq!(committed.reply, Reply::Done);
         for reader in &cores {
-            assert_eq!(
-                read_setting(reader, "writer").await.as_deref(),
-                Some(&*value)
-            );
+            assert_eq!(read_setting(reader, "writer").await, value);
         }
     }
 
@@ -99,55 +81,40 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
     cores.retain(|core| core.node() != old_leader);
     stop(leader, &network).await;
     for core in &cores {
-        core.propose(set_setting("after", &core.node().to_string()))
-            .await
-            .unwrap();
+        write_setting(core, "after", &core.node().to_string()).await;
     }
     let last_value = cores.last().unwrap().node().to_string();
-    assert_eq!(
-        read_setting(&cores[0], "after").await,
-        Some(last_value.clone())
-    );
-    for core in cores.drain(..) {
-        stop(core, &network).await;
-    }
+    assert_eq!(read_setting(&cores[0], "after").await, last_value);
+    stop_all(std::mem::take(&mut cores), &network).await;
 
     // Restart all nodes from disk. Their incarnation (restart counter) is now 2.
     for id in 1..=3 {
         cores.push(start(config(id, 2), open_sled(dir.path(), id), &network).await);
     }
     for core in &cores {
-        assert_eq!(read_setting(core, "after").await, Some(last_value.clone()));
+        assert_eq!(read_setting(core, "after").await, last_value);
         // Announce the new incarnation to the cluster.
         core.propose(member_up(2)).await.unwrap();
-        core.propose(set_setting("again", "yes")).await.unwrap();
+        write_setting(core, "again", "yes").await;
     }
-    let expected = state_hashes(&cores[0]).await;
     for core in &cores {
-        assert_eq!(state_hashes(core).await, expected);
+        assert_same_state(&cores[0], core).await;
     }
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 /// Single-threaded, so that batching does not depend on how fast the callers are spawned.
 #[tokio::test]
 async fn concurrent_proposals_are_batched() {
-    let network = MemoryNetwork::default();
-    let cores = start_three_cores(&network).await;
-    form_cluster(&cores[0], &[1, 2, 3]).await;
+    let (network, cores) = start_cluster(|_| ()).await;
     let mut callers = Vec::new();
     for number in 0..300_usize {
         let core = cores[number % 3].clone();
-        callers.push(tokio::spawn(async move {
-            core.propose(claim(&format!("client{number}")))
-                .await
-                .unwrap()
-        }));
+        let command = claim(&format!("client{number}"));
+        callers.push(tokio::spawn(async move { core.propose(command).await }));
     }
     for caller in callers {
-        let committed = caller.await.unwrap();
+        let committed = caller.await.unwrap().unwrap();
         let Reply::Claimed { epoch } = committed.reply else {
             panic!("{committed:?}");
         };
@@ -167,9 +134,7 @@ async fn concurrent_proposals_are_batched() {
         .await
         .unwrap();
     assert_eq!(committed_many.replies, [Reply::Done, Reply::Done]);
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 /// The leader applies a request but its responses are lost. The retries must return the original
@@ -178,70 +143,52 @@ async fn concurrent_proposals_are_batched() {
 async fn retried_request_is_applied_once() {
     let network = MemoryNetwork::default();
     let drop_count = Arc::new(AtomicU32::new(0));
-    let is_lossy = Arc::new(Mutex::new(false));
+    let is_lossy = Arc::new(AtomicBool::new(false));
     let mut cores = Vec::new();
     for id in 1..=3 {
         let (drop_count, is_lossy) = (Arc::clone(&drop_count), Arc::clone(&is_lossy));
-        let link = LossyLink {
-            inner: network.link(node(id)),
-            requests: Mutex::default(),
-            // Only proposals contain the magic bytes of an encoded request.
-            should_drop_response: Box::new(move |request| {
-                let is_proposal = request.windows(4).any(|bytes| bytes == b"QREQ");
-                is_proposal && *is_lossy.lock().unwrap() && drop_count.fetch_add(1, SeqCst) < 3
-            }),
+        // Only proposals contain the magic bytes of an encoded request.
+        let should_drop = move |request: &Bytes| {
+            let is_proposal = request.windows(4).any(|bytes| bytes == b"QREQ");
+            is_proposal && is_lossy.load(SeqCst) && drop_count.fetch_add(1, SeqCst) < 3
         };
         let engine = Arc::new(MemoryEngine::new());
-        cores.push(start_with_link(config(id, 1), engine, &network, Arc::new(link)).await);
+        cores.push(start_lossy(config(id, 1), engine, &network, should_drop).await);
     }
     form_cluster(&cores[0], &[1, 2, 3]).await;
-    *is_lossy.lock().unwrap() = true;
+    is_lossy.store(true, SeqCst);
     let leader = find_leader(&cores).unwrap().node();
     let follower = cores.iter().find(|core| core.node() != leader).unwrap();
     let committed = follower.propose(claim("once")).await.unwrap();
-    assert!(
-        drop_count.load(SeqCst) >= 3,
-        "fewer responses were dropped than intended"
-    );
-    assert!(
-        matches!(committed.reply, Reply::Claimed { .. }),
-        "{committed:?}"
-    );
+    assert!(drop_count.load(SeqCst) >= 3);
+    let reply = committed.reply;
+    assert!(matches!(reply, Reply::Claimed { .. }), "{reply:?}");
     assert!(follower.metrics().proposals.retries >= 3);
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn form_rejects_non_member_and_second_call() {
-    let network = MemoryNetwork::default();
-    let cores = start_three_cores(&network).await;
+    let (network, cores) = start_cores(3, |_| ()).await;
     // `form` initialises the Raft group with the given members, which must include the caller.
     let error = cores[0].form(nodes(&[2, 3])).await.unwrap_err();
     assert_eq!(error, quorate_core::FormError::NotAMember { node: node(1) });
     form_cluster(&cores[0], &[1, 2, 3]).await;
     let error = cores[0].form(nodes(&[1, 2, 3])).await.unwrap_err();
     assert_eq!(error, quorate_core::FormError::AlreadyFormed);
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 /// Multi-megabyte entries replicate, and a lagging follower catches up over several appends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_entries_replicate_across_several_appends() {
-    let network = MemoryNetwork::default();
-    let mut cores = Vec::new();
-    for id in 1..=3 {
-        let mut config = config(id, 1);
+    let (network, cores) = start_cluster(|config| {
         config.store.replication_read_bytes = 1024 * 1024;
         // Never compact the log, so that the follower cannot catch up from a snapshot.
         config.compaction.min_log_bytes = u64::MAX;
         config.compaction.min_log_entries = u64::MAX;
-        cores.push(start(config, Arc::new(MemoryEngine::new()), &network).await);
-    }
-    form_cluster(&cores[0], &[1, 2, 3]).await;
+    })
+    .await;
     let retain = |number: usize, size: usize| Command::Retain {
         topic: TopicName::new(format!("topic/{number}")).unwrap(),
         message: Message {
@@ -257,10 +204,7 @@ async fn large_entries_replicate_across_several_appends() {
     assert_eq!(committed.reply, Reply::Done);
 
     let leader_core = find_leader(&cores).unwrap();
-    let follower = cores
-        .iter()
-        .find(|core| core.node() != leader_core.node())
-        .unwrap();
+    let follower = &all_except(&cores, &leader_core)[0];
     network.set_isolated(follower.node(), true);
     for number in 1..40 {
         leader_core
@@ -270,24 +214,8 @@ async fn large_entries_replicate_across_several_appends() {
     }
     network.set_isolated(follower.node(), false);
     let topic = TopicName::new("topic/39").unwrap();
-    let read = follower.read(|state| {
-        state
-            .view()
-            .retained(&topic)
-            .map(|retained| retained.message.bytes())
-    });
-    assert_eq!(
-        with_timeout("the follower to catch up", read)
-            .await
-            .unwrap()
-            .value,
-        Some(100 * 1024)
-    );
-    assert_eq!(
-        state_hashes(follower).await,
-        state_hashes(&leader_core).await
-    );
-    for core in cores {
-        stop(core, &network).await;
-    }
+    let read = follower.read(|state| Some(state.view().retained(&topic)?.message.bytes()));
+    assert_eq!(read.await.unwrap().value, Some(100 * 1024));
+    assert_same_state(follower, &leader_core).await;
+    stop_all(cores, &network).await;
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_core::{MemoryNetwork, ProposeError, ReadError};
+use quorate_core::{Core, MemoryNetwork, ProposeError, ReadError};
 use quorate_model::ids::NodeId;
 use quorate_raft_store::MemoryEngine;
 use tokio::runtime::Runtime;
@@ -22,19 +22,10 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_leader_serves_only_stale_reads() {
-    let network = MemoryNetwork::default();
-    let mut cores = Vec::new();
-    for id in 1..=3 {
-        cores.push(start(config(id, 1), Arc::new(MemoryEngine::new()), &network).await);
-    }
-    form_cluster(&cores[0], &[1, 2, 3]).await;
-    cores[0].propose(set_setting("k", "before")).await.unwrap();
+    let (network, cores) = start_cluster(|_| ()).await;
+    write_setting(&cores[0], "k", "before").await;
     let isolated = find_leader(&cores).unwrap();
-    let others: Vec<_> = cores
-        .iter()
-        .filter(|core| core.node() != isolated.node())
-        .cloned()
-        .collect();
+    let others = all_except(&cores, &isolated);
     network.set_isolated(isolated.node(), true);
 
     let in_flight = isolated.propose_with_timeout(set_setting("k", "timed out"), SHORT_TIMEOUT);
@@ -48,16 +39,8 @@ async fn isolated_leader_serves_only_stale_reads() {
     assert_eq!(read.unwrap_err(), ReadError::Timeout);
 
     // The majority keeps committing. The isolated node serves stale reads and flags them as such.
-    with_timeout(
-        "the majority to commit",
-        others[0].propose(set_setting("k", "after")),
-    )
-    .await
-    .unwrap();
-    assert_eq!(
-        read_setting(&others[1], "k").await.as_deref(),
-        Some("after")
-    );
+    write_setting(&others[0], "k", "after").await;
+    assert_eq!(read_setting(&others[1], "k").await, "after");
     wait_until("the leader to notice its isolation", || {
         isolated.read_stale(|_| ()).is_isolated.then_some(())
     })
@@ -68,29 +51,18 @@ async fn isolated_leader_serves_only_stale_reads() {
     // After healing, the old leader follows the new one. The proposal that timed out may have been
     // applied, but the one that was never sent must not be.
     network.set_isolated(isolated.node(), false);
-    with_timeout(
-        "a commit after healing",
-        isolated.propose(set_setting("healed", "yes")),
-    )
-    .await
-    .unwrap();
+    write_setting(&isolated, "healed", "yes").await;
     let value = read_setting(&isolated, "k").await;
-    assert!(
-        matches!(value.as_deref(), Some("after" | "timed out")),
-        "{value:?}"
-    );
-    let expected = state_hashes(&others[0]).await;
-    assert_eq!(state_hashes(&isolated).await, expected);
+    assert!(matches!(&*value, "after" | "timed out"), "{value:?}");
+    assert_same_state(&others[0], &isolated).await;
     let leader = isolated.metrics().leader;
     let stale = isolated.read_stale(|_| ());
     assert_eq!((stale.leader, stale.is_isolated), (leader, false));
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }
 
 /// The followers still receive the leader's heartbeats, so they never start an election unless the
-/// leader notices the fault and stops sending them.
+/// leader pauses them (`quorum_loss_probe_interval`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_with_inbound_traffic_blocked_is_replaced() {
     let network = MemoryNetwork::default();
@@ -98,30 +70,20 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
     for id in 1..=3 {
         let drop_responses = Arc::new(AtomicBool::new(false));
         drop_flags.push(Arc::clone(&drop_responses));
-        // The core's outgoing link, which loses all responses while its flag is set.
-        let link = LossyLink {
-            inner: network.link(node(id)),
-            requests: Default::default(),
-            should_drop_response: Box::new(move |_| drop_responses.load(Ordering::SeqCst)),
-        };
+        let should_drop = move |_: &Bytes| drop_responses.load(Ordering::SeqCst);
         let engine = Arc::new(MemoryEngine::new());
-        cores.push(start_with_link(config(id, 1), engine, &network, Arc::new(link)).await);
+        cores.push(start_lossy(config(id, 1), engine, &network, should_drop).await);
     }
     form_cluster(&cores[0], &[1, 2, 3]).await;
     let old_leader = find_leader(&cores).unwrap();
-    let is_old_leader = |core: &TestCore| core.node() == old_leader.node();
+    let is_old_leader = |core: &Core| core.node() == old_leader.node();
     let other = cores.iter().find(|core| !is_old_leader(core)).unwrap();
     // Block everything that is sent to the old leader: `detach` blocks requests, and the flag drops
     // the responses to its own calls.
     network.detach(old_leader.node());
     drop_flags[cores.iter().position(is_old_leader).unwrap()].store(true, Ordering::SeqCst);
 
-    with_timeout(
-        "a new leader to commit",
-        other.propose(set_setting("k", "after")),
-    )
-    .await
-    .unwrap();
+    write_setting(other, "k", "after").await;
     assert_ne!(other.metrics().leader, Some(old_leader.node()));
 
     // Restore inbound traffic; the old leader catches up as a follower.
@@ -129,13 +91,8 @@ async fn leader_with_inbound_traffic_blocked_is_replaced() {
         drop_responses.store(false, Ordering::SeqCst);
     }
     old_leader.attach_to(&network);
-    assert_eq!(
-        read_setting(&old_leader, "k").await.as_deref(),
-        Some("after")
-    );
-    for core in cores {
-        stop(core, &network).await;
-    }
+    assert_eq!(read_setting(&old_leader, "k").await, "after");
+    stop_all(cores, &network).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,25 +105,15 @@ async fn proposal_limits_are_enforced() {
     limited_config.limits.request_commands = 2;
     limited_config.limits.request_bytes = 4096;
     let core = start(limited_config, Arc::new(MemoryEngine::new()), &network).await;
-    let too_large = core
-        .propose(set_setting("k", &"x".repeat(5000)))
-        .await
-        .unwrap_err();
+    let large_command = set_setting("k", &"x".repeat(5000));
+    let too_large = core.propose(large_command).await.unwrap_err();
     assert!(
         matches!(too_large, ProposeError::TooLarge { limit: 4096, .. }),
         "{too_large:?}"
     );
-    let too_many = core
-        .propose_many(vec![set_setting("k", "v"); 3])
-        .await
-        .unwrap_err();
-    assert_eq!(
-        too_many,
-        ProposeError::TooMany {
-            commands: 3,
-            limit: 2
-        }
-    );
+    let (commands, limit) = (3, 2);
+    let too_many = core.propose_many(vec![set_setting("k", "v"); 3]).await;
+    assert_eq!(too_many, Err(ProposeError::TooMany { commands, limit }));
 
     // The Raft group is not initialised, so proposals pile up: one in flight and four queued.
     let propose = || {
@@ -201,8 +148,8 @@ async fn proposal_limits_are_enforced() {
 }
 
 /// One core for all cases of the property test.
-fn shared_core() -> &'static (Runtime, TestCore) {
-    static SHARED: OnceLock<(Runtime, TestCore)> = OnceLock::new();
+fn shared_core() -> &'static (Runtime, Core) {
+    static SHARED: OnceLock<(Runtime, Core)> = OnceLock::new();
     SHARED.get_or_init(|| {
         let runtime = Runtime::new().unwrap();
         let core = runtime.block_on(async {

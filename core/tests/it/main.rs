@@ -2,6 +2,7 @@
 //! binary to avoid compiling the Raft code once per test file.
 //!
 //! - `cluster`: replication, batching and failover.
+//! - `election`: elections and leader transfer.
 //! - `isolation`: partitions, overload and malformed requests.
 //! - `membership`: learners, voter changes and catch-up by snapshot.
 //! - `restart`: reads on a restarted leader.

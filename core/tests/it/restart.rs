@@ -3,17 +3,15 @@
 //! A core is one Raft member, and an engine is the key-value storage that survives its restart.
 //! `config` takes a node ID and the number of times that the node has been started.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_core::{MemoryNetwork, ReadError};
 use quorate_raft_store::{Engine, MemoryEngine, Tree, Write};
 
-use crate::support::{
-    LossyLink, config, find_leader, form_cluster, node, random_letters, read_setting, set_setting,
-    start, start_with_link, stop, wait_until,
-};
+use crate::support::*;
 
 /// Size of the last value written. Only an append request that carries this value is larger, which
 /// is how the test recognises such requests.
@@ -21,10 +19,9 @@ const LARGE_VALUE_BYTES: usize = 4 * 1024;
 /// The store key under which the commit index is persisted.
 const COMMIT_INDEX_KEY: &[u8] = b"committed";
 
-/// A restarted leader resumes its term without committing a new entry, and its stored commit index
-/// may be stale. Here that index precedes the last write, and the followers' acknowledgements of
-/// that write are dropped, so the leader cannot commit it again. Until it can, a read must wait
-/// rather than return the old value.
+/// The commit index on disk may be stale, so a restarted leader must not resume its term and serve
+/// reads at once. Here that index precedes the last write, and the followers' responses to appends
+/// of that write are dropped. A read must wait rather than return the old value.
 #[tokio::test]
 async fn restarted_leader_reads_its_acknowledged_writes() {
     let network = MemoryNetwork::default();
@@ -36,20 +33,15 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
         cores.push(start(config(id, 1), engine, &network).await);
     }
     form_cluster(&cores[0], &[1, 2, 3]).await;
-    let id = wait_until("a leader", || find_leader(&cores))
-        .await
-        .node()
-        .get();
+    let leader = wait_until("a leader", || find_leader(&cores)).await.node();
+    let id = leader.get();
     let leader_index = usize::try_from(id - 1).unwrap();
     let engine = engines.remove(leader_index);
     let leader_core = cores.remove(leader_index);
     // The commit index reaches the store only together with the next entry, so write twice to be
     // sure that one is stored.
     for value in ["older", "old"] {
-        leader_core
-            .propose(set_setting("key", value))
-            .await
-            .unwrap();
+        write_setting(&leader_core, "key", value).await;
     }
     let old_commit_index = Write::Put {
         tree: Tree::Meta,
@@ -58,25 +50,17 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
     };
     // Random, so that compression cannot make the entry small. The last argument is the seed.
     let value = random_letters(LARGE_VALUE_BYTES, 1);
-    leader_core
-        .propose(set_setting("key", &value))
-        .await
-        .unwrap();
+    write_setting(&leader_core, "key", &value).await;
     stop(leader_core, &network).await;
     // Roll the stored commit index back to before the last write.
     engine.write(vec![old_commit_index]).unwrap();
 
     let drop_responses = Arc::new(AtomicBool::new(true));
     let link_drop_responses = Arc::clone(&drop_responses);
-    // The leader's connection to its peers. `requests` records what it sends, and is unused here.
-    let link = Arc::new(LossyLink {
-        inner: network.link(node(id)),
-        requests: Mutex::default(),
-        should_drop_response: Box::new(move |request| {
-            link_drop_responses.load(Ordering::Relaxed) && request.len() > LARGE_VALUE_BYTES
-        }),
-    });
-    let core = start_with_link(config(id, 2), engine, &network, link).await;
+    let should_drop = move |request: &Bytes| {
+        link_drop_responses.load(Ordering::Relaxed) && request.len() > LARGE_VALUE_BYTES
+    };
+    let core = start_lossy(config(id, 2), engine, &network, should_drop).await;
     let short_timeout = Duration::from_secs(1);
     let early_read = core
         .read_with_timeout(short_timeout, |state| {
@@ -85,14 +69,12 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
         .await;
     match early_read {
         Err(ReadError::Timeout) => {}
-        // On a very slow machine another node may have become leader.
+        // A new election may already have committed the write again.
         Ok(read) if read.value.as_ref() == Some(&value) => {}
         stale => panic!("expected a timeout or the latest value, got {stale:?}"),
     }
     drop_responses.store(false, Ordering::Relaxed);
-    assert_eq!(read_setting(&core, "key").await, Some(value));
+    assert_eq!(read_setting(&core, "key").await, value);
     cores.push(core);
-    for core in cores {
-        stop(core, &network).await;
-    }
+    stop_all(cores, &network).await;
 }

@@ -4,8 +4,7 @@
 //! `MemoryNetwork`. A core receives requests only while it is attached to that network.
 
 use std::collections::BTreeSet;
-use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,15 +15,14 @@ use quorate_core::{
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::NodeName;
-use quorate_model::ids::{ClusterId, Digest, Incarnation, NodeId};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_model::session::client_id::ClientId;
+use quorate_model::state::ClusterState;
 use quorate_model::state::command::Command;
-use quorate_raft_store::Engine;
-
-pub(crate) type TestCore = Core;
+use quorate_raft_store::{Engine, MemoryEngine};
 
 /// Generous enough for a loaded machine; passing tests never wait this long.
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn node(id: u64) -> NodeId {
     NodeId::new(id)
@@ -52,34 +50,74 @@ pub(crate) async fn start(
     config: CoreConfig,
     engine: Arc<dyn Engine>,
     network: &MemoryNetwork,
-) -> TestCore {
+) -> Core {
     let link = network.link(config.node);
     start_with_link(config, engine, network, link).await
 }
 
-pub(crate) async fn start_with_link(
+async fn start_with_link(
     config: CoreConfig,
     engine: Arc<dyn Engine>,
     network: &MemoryNetwork,
     link: Arc<dyn Link>,
-) -> TestCore {
+) -> Core {
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     // `IoMode::Thread` runs storage I/O on a dedicated thread, as in production.
-    let core = Core::start(config, engine, IoMode::Thread, link, clock, observer)
-        .await
-        .unwrap();
+    let core = Core::start(config, engine, IoMode::Thread, link, clock, observer);
+    let core = core.await.unwrap();
     core.attach_to(network);
     core
 }
 
-pub(crate) async fn stop(core: TestCore, network: &MemoryNetwork) {
+/// Starts a core that loses the responses to the requests for which `should_drop_response` holds.
+pub(crate) async fn start_lossy(
+    config: CoreConfig,
+    engine: Arc<dyn Engine>,
+    network: &MemoryNetwork,
+    should_drop_response: impl Fn(&Bytes) -> bool + Send + Sync + 'static,
+) -> Core {
+    let link = LossyLink {
+        inner: network.link(config.node),
+        should_drop_response: Box::new(should_drop_response),
+    };
+    start_with_link(config, engine, network, Arc::new(link)).await
+}
+
+/// Starts cores 1 to `count` with empty in-memory stores.
+pub(crate) async fn start_cores(
+    count: u64,
+    adjust: fn(&mut CoreConfig),
+) -> (MemoryNetwork, Vec<Core>) {
+    let (network, mut cores) = (MemoryNetwork::default(), Vec::new());
+    for id in 1..=count {
+        let mut config = config(id, 1);
+        adjust(&mut config);
+        cores.push(start(config, Arc::new(MemoryEngine::new()), &network).await);
+    }
+    (network, cores)
+}
+
+/// Starts three cores and forms a cluster of them.
+pub(crate) async fn start_cluster(adjust: fn(&mut CoreConfig)) -> (MemoryNetwork, Vec<Core>) {
+    let (network, cores) = start_cores(3, adjust).await;
+    form_cluster(&cores[0], &[1, 2, 3]).await;
+    (network, cores)
+}
+
+pub(crate) async fn stop_all(cores: Vec<Core>, network: &MemoryNetwork) {
+    for core in cores {
+        stop(core, network).await;
+    }
+}
+
+pub(crate) async fn stop(core: Core, network: &MemoryNetwork) {
     network.detach(core.node());
     core.shutdown().await;
 }
 
 /// The membership record of core `id`: it is up, is not leaving (`retiring` is false) and has a
 /// dummy public key.
-pub(crate) fn member(id: u64) -> Member {
+fn member(id: u64) -> Member {
     Member {
         id: node(id),
         name: NodeName::new(format!("core{id}@127.0.0.1")).unwrap(),
@@ -94,7 +132,7 @@ pub(crate) fn member(id: u64) -> Member {
 }
 
 /// Initialises the Raft group, then creates the cluster with `ids` as its first members.
-pub(crate) async fn form_cluster(first: &TestCore, ids: &[u64]) {
+pub(crate) async fn form_cluster(first: &Core, ids: &[u64]) {
     first.form(nodes(ids)).await.unwrap();
     let command = Command::Form {
         id: ClusterId::new(1),
@@ -141,26 +179,31 @@ pub(crate) fn member_up(incarnation: u64) -> Command {
     }
 }
 
-pub(crate) async fn read_setting(core: &TestCore, key: &str) -> Option<String> {
-    let read = core
-        .read(|state| state.view().setting(key).map(str::to_owned))
-        .await;
-    read.unwrap().value
+pub(crate) async fn write_setting(core: &Core, key: &str, value: &str) {
+    core.propose(set_setting(key, value)).await.unwrap();
 }
 
-/// Returns the hash of the state's tables and the hash chained over all applied entries.
-pub(crate) async fn state_hashes(core: &TestCore) -> (Digest, Digest) {
-    let read = core
-        .read(|state| (state.digest(), state.chain_hash()))
-        .await;
-    read.unwrap().value
+/// Reads a setting that must exist, linearizably.
+pub(crate) async fn read_setting(core: &Core, key: &str) -> String {
+    let read = core.read(|state| state.view().setting(key).map(str::to_owned));
+    read.await.unwrap().value.expect("the setting should exist")
 }
 
-pub(crate) fn find_leader(cores: &[TestCore]) -> Option<TestCore> {
-    cores
-        .iter()
-        .find(|core| core.metrics().role == Role::Leader)
-        .cloned()
+/// Checks that both cores have the same tables and have applied the same entries.
+pub(crate) async fn assert_same_state(first: &Core, second: &Core) {
+    let hashes = |state: &ClusterState| (state.digest(), state.chain_hash());
+    let expected = first.read(hashes).await.unwrap().value;
+    assert_eq!(second.read(hashes).await.unwrap().value, expected);
+}
+
+pub(crate) fn all_except(cores: &[Core], excluded: &Core) -> Vec<Core> {
+    let others = cores.iter().filter(|core| core.node() != excluded.node());
+    others.cloned().collect()
+}
+
+pub(crate) fn find_leader(cores: &[Core]) -> Option<Core> {
+    let is_leader = |core: &&Core| core.metrics().role == Role::Leader;
+    cores.iter().find(is_leader).cloned()
 }
 
 /// Polls `check` until it returns a value. Panics after `TEST_TIMEOUT`.
@@ -179,18 +222,10 @@ pub(crate) async fn wait_until<T>(description: &str, mut check: impl FnMut() -> 
     }
 }
 
-pub(crate) async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(TEST_TIMEOUT, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("timed out after {TEST_TIMEOUT:?} waiting for {description}"),
-    }
-}
-
-/// A link that records its requests and can drop responses after the peer has handled the request.
-pub(crate) struct LossyLink {
-    pub(crate) inner: Arc<dyn Link>,
-    pub(crate) requests: Mutex<Vec<Bytes>>,
-    pub(crate) should_drop_response: Box<dyn Fn(&Bytes) -> bool + Send + Sync>,
+/// A link that can drop responses after the peer has handled the request.
+struct LossyLink {
+    inner: Arc<dyn Link>,
+    should_drop_response: Box<dyn Fn(&Bytes) -> bool + Send + Sync>,
 }
 
 impl Link for LossyLink {
@@ -201,7 +236,7 @@ impl Link for LossyLink {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let drop_response = (self.should_drop_response)(&request);
-        self.requests.lock().unwrap().push(request.clone());
+
         let call = self.inner.call(to, request, timeout);
         Box::pin(async move {
             let response = call.await;

@@ -36,7 +36,6 @@ async fn probe_flagged_cores(
 ) -> BTreeMap<NodeId, u32> {
     let core = peers.core();
     let flagged = core.read_local(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
-    let flagged = flagged;
     failed_probes.retain(|node, _| flagged.contains(node));
     for node in flagged {
         let is_reachable = peers.is_reachable(node).await;

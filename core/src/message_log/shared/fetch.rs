@@ -102,8 +102,6 @@ async fn serve_as_leader(
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let (mut shard_applied, mut state_applied) =
         (shard.replica.watch_applied(), core.watch_applied());
-    // A revision is an index in the cluster state's Raft log. `applied` counts entries, so `>`
-    // means that the entry at index `min_revision` is applied.
     let entry_count = request.fetch.min_revision.get().saturating_add(1);
     let caught_up = core.replica().wait_applied(entry_count);
     if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
@@ -217,13 +215,12 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
 
 /// The nodes that have subscribers in the group.
 fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
-    let members = core.read_local(|state| {
+    core.read_local(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
         let nodes = nodes.map(|member| member.id);
         nodes.filter(|node| view.has_route(*node, group)).collect()
-    });
-    members
+    })
 }
 
 /// Searches the shard for the group's messages, starting at `from`, and assigns them to the

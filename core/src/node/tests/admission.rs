@@ -28,16 +28,13 @@ use quorate_transport::admission::{
     JoinApplication, KnownCores, PeerHint, Proof,
 };
 use quorate_transport::{
-    CaFingerprint, Caller, CertificateAuthority, Credentials, Environment, Hello, JoinConnection,
-    JoinToken, NodeKey, NodePublicKey, PROTOCOLS, PeerDirectory, PeerIdentity, Serve, Service,
-    Transport, TransportConfig, TransportParts, Trust,
+    CaFingerprint, Caller, CertificateAuthority, Credentials, Environment, JoinConnection,
+    JoinToken, NodeKey, NodePublicKey, PROTOCOLS, PeerIdentity, Serve, Service, Transport,
+    TransportConfig, Trust,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 
-use super::support::{
-    TestMachine, create_core_token, free_address, member_names, socket, start_and_join,
-    start_single_node, wait_for_outcome, wait_until,
-};
+use super::support::*;
 use crate::clock::{SystemClock, WallClock};
 use crate::{JoinError, JoinOptions, OperationError, Phase};
 
@@ -66,14 +63,7 @@ async fn send_request(
     let connection = connection.await.unwrap();
     let application = JoinApplication {
         protocols: PROTOCOLS,
-        candidate: Candidate {
-            id: NodeId::new(9),
-            name: NodeName::new("joiner@127.0.0.1").unwrap(),
-            roles: Roles::Core,
-            key: *credentials.key.public().bytes(),
-            addresses: vec![free_address().to_string()],
-            version: String::from("test"),
-        },
+        candidate: fake_candidate(NodeId::new(9), Roles::Core, credentials.key),
         key_proof: credentials.signer.prove(connection.binding()).unwrap(),
         proof: Proof::Token {
             id: credentials.token.id,
@@ -93,19 +83,15 @@ async fn send_request(
 async fn node_id_is_bound_to_its_key() {
     let seed = TestMachine::new("seed");
     let member = start_single_node(&seed).await;
-    let (first_token, second_token) = (
-        create_core_token(&member).await,
-        create_core_token(&member).await,
-    );
+    let first_token = create_core_token(&member).await;
+    let second_token = create_core_token(&member).await;
     let (own_key, other_key) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
     let admit = |token, key, signer| {
         let credentials = PresentedCredentials { token, key, signer };
         send_request(&seed, credentials, AdmissionRequest::Admit)
     };
-    assert!(matches!(
-        admit(&first_token, &own_key, &own_key).await,
-        AdmissionResponse::Admitted(_)
-    ));
+    let response = admit(&first_token, &own_key, &own_key).await;
+    assert!(matches!(response, AdmissionResponse::Admitted(_)));
     // A second token does not allow another key to use the same node ID.
     let node = NodeId::new(9);
     let refusal = AdmissionRefusal::Rejected(Rejection::Join(JoinRefusal::KeyMismatch { node }));
@@ -119,10 +105,8 @@ async fn node_id_is_bound_to_its_key() {
     );
     // Once admitted, the node is recognised by its key, even after its token has been revoked.
     member.revoke_token(first_token.id).await.unwrap();
-    assert!(matches!(
-        admit(&first_token, &own_key, &own_key).await,
-        AdmissionResponse::Admitted(_)
-    ));
+    let response = admit(&first_token, &own_key, &own_key).await;
+    assert!(matches!(response, AdmissionResponse::Admitted(_)));
     member.shutdown().await;
 }
 
@@ -140,23 +124,16 @@ async fn listing_cores_requires_a_valid_token() {
         send_request(&seed, credentials, AdmissionRequest::ListCores)
     };
     let unknown = AdmissionRefusal::Token(TokenRefusal::Unknown);
-    assert_eq!(
-        list_cores(&forged_token).await,
-        AdmissionResponse::Refused(unknown.clone())
-    );
+    let response = list_cores(&forged_token).await;
+    assert_eq!(response, AdmissionResponse::Refused(unknown));
     let AdmissionResponse::Cores(known_cores) = list_cores(&token).await else {
         panic!("the token was refused");
     };
-    let names: Vec<_> = known_cores
-        .cores
-        .into_iter()
-        .map(|core| core.name)
-        .collect();
-    assert!(names.contains(&seed.name()) && names.contains(&other.name()));
+    let names: Vec<_> = known_cores.cores.iter().map(|core| &core.name).collect();
+    assert!(names.contains(&&seed.name()) && names.contains(&&other.name()));
     // Listing the cores did not admit the candidate.
     assert_eq!(member_names(&member).len(), 2);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// An admission service whose response to an `Admit` request is supplied by the test.
@@ -198,7 +175,6 @@ async fn start_fake_node(
     roles: Roles,
     service: FakeAdmissionService,
 ) -> (Transport, JoinOptions) {
-    let address = free_address();
     let key = NodeKey::generate().unwrap();
     let node = NodeId::new(1);
     let identity = PeerIdentity::for_node(CLUSTER, node, roles);
@@ -208,37 +184,21 @@ async fn start_fake_node(
         PrivatePkcs8KeyDer::from(key.bytes().to_vec()).into(),
         vec![authority.certificate().clone()],
     );
-    let transport = Transport::start(TransportParts {
-        config: TransportConfig::default(),
-        environment: Environment::system(1),
-        socket: socket(address).unwrap(),
-        credentials: credentials.unwrap(),
-        hello: Hello {
-            protocols: PROTOCOLS,
-            cluster: CLUSTER,
-            node,
-            incarnation: Incarnation::new(1),
-            name: NodeName::new("fake@127.0.0.1").unwrap(),
-            roles,
-            addresses: vec![address.to_string()],
-            version: String::from("test"),
-        },
-        directory: Arc::<PeerDirectory>::default(),
-        handler: Arc::new(service),
-        // Counts and logs refused connections.
-        refusals: Arc::default(),
-    });
+    let member = fake_candidate(node, roles, &key);
+    let address = member.addresses[0].clone();
+    let (credentials, handler) = (credentials.unwrap(), Arc::new(service));
+    let transport = start_fake_transport(CLUSTER, member, credentials, Arc::default(), handler);
     let token = JoinToken::generate(
         TokenRole::Core,
         CaFingerprint::from_certificate(authority.certificate()),
     );
     let options = JoinOptions {
-        core: address.to_string(),
+        core: address,
         token: Some(token.unwrap()),
         // The joiner has formed a cluster of its own, whose data it may discard.
         may_wipe: true,
     };
-    (transport.unwrap(), options)
+    (transport, options)
 }
 
 /// A replicant only follows the cluster state, and cannot admit nodes.

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::ClusterId;
 use tokio::sync::watch;
 
-use super::support::{Node, TestMachine, free_address, wait_until};
+use super::support::*;
 use crate::{BootstrapDiscovery, FaultPoint, InitError, MembershipState, Phase, ProbeOutcome};
 
 /// A discovery backend with a fixed address list and optional claim storage.
@@ -83,20 +83,25 @@ fn create_machines(count: usize) -> Vec<Arc<TestMachine>> {
 }
 
 fn cluster_ids(nodes: &[Node]) -> BTreeSet<Option<ClusterId>> {
-    let cluster_id = |node: &Node| {
-        node.identity()
-            .membership()
-            .map(|membership| membership.cluster)
-    };
+    let cluster_id = |node: &Node| Some(node.identity().membership()?.cluster);
     nodes.iter().map(cluster_id).collect()
 }
 
-fn is_one_cluster(nodes: &[Node]) -> bool {
+async fn wait_for_one_cluster(nodes: &[Node]) {
     let voter_count = |node: &Node| node.core().map_or(0, |core| core.metrics().voters.len());
     let node_count = nodes.len();
     let is_full_member =
         |node: &Node| node.phase() == Phase::Member && voter_count(node) == node_count;
-    cluster_ids(nodes).len() == 1 && nodes.iter().all(is_full_member)
+    let is_one_cluster = || cluster_ids(nodes).len() == 1 && nodes.iter().all(is_full_member);
+    wait_until("the cores form one cluster", is_one_cluster).await;
+}
+
+async fn wait_for_reason(node: &Node, expected: &str) {
+    wait_until(&format!("bootstrap waits for {expected}"), || {
+        let waiting_for = node.bootstrap_status().waiting_for;
+        waiting_for.is_some_and(|reason| reason == expected)
+    })
+    .await;
 }
 
 async fn start_all(machines: &[Arc<TestMachine>]) -> Vec<Node> {
@@ -105,12 +110,6 @@ async fn start_all(machines: &[Arc<TestMachine>]) -> Vec<Node> {
         nodes.push(machine.start().await);
     }
     nodes
-}
-
-async fn stop_all(nodes: Vec<Node>) {
-    for node in nodes {
-        node.shutdown().await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,10 +126,7 @@ async fn expected_number_of_cores_form_one_cluster() {
     .await;
     let third = machines[2].start().await;
     let nodes = [first_two, vec![third]].concat();
-    wait_until("the three cores form one cluster", || {
-        is_one_cluster(&nodes)
-    })
-    .await;
+    wait_for_one_cluster(&nodes).await;
     wait_until("the probes show the others as members", || {
         let probes = nodes[0].bootstrap_status().probes;
         let is_member = |(_, result): &ProbeOutcome| {
@@ -144,7 +140,7 @@ async fn expected_number_of_cores_form_one_cluster() {
     stop_all(nodes).await;
     // After a restart, the cores resume their membership without bootstrapping.
     let nodes = start_all(&machines).await;
-    wait_until("the cluster is back", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     stop_all(nodes).await;
 }
 
@@ -156,7 +152,7 @@ async fn core_without_expected_count_joins_discovered_cluster() {
     machines[1].set_discovery(Arc::new(fake_discovery(&machines, None)));
     let second = machines[1].start().await;
     let nodes = vec![first, second];
-    wait_until("the second core has joined", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     stop_all(nodes).await;
 }
 
@@ -171,11 +167,7 @@ async fn cluster_is_not_formed_while_another_is_claimed() {
         }));
     }
     let nodes = start_all(&machines).await;
-    wait_until("the founder's claim is refused", || {
-        let waiting_for = nodes[0].bootstrap_status().waiting_for;
-        waiting_for.is_some_and(|reason| reason == "another cluster was formed")
-    })
-    .await;
+    wait_for_reason(&nodes[0], "another cluster was formed").await;
     assert_eq!(cluster_ids(&nodes), BTreeSet::from([None]));
     // The second core is bound by its promise, so it cannot form a cluster of its own either.
     let result = nodes[1].init().await;
@@ -184,7 +176,7 @@ async fn cluster_is_not_formed_while_another_is_claimed() {
         "{result:?}"
     );
     claim_store.send_replace(None);
-    wait_until("the cores form one cluster", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     stop_all(nodes).await;
 }
 
@@ -201,15 +193,12 @@ async fn founder_completes_claimed_cluster_when_discovery_is_empty() {
     machines[0].set_discovery(Arc::clone(&founder_discovery) as _);
     machines[1].set_discovery(Arc::new(fake_discovery(&machines, Some(2))));
     let mut nodes = start_all(&machines).await;
-    wait_until("the claim's response is lost", || {
-        nodes[0].bootstrap_status().waiting_for == Some(String::from("no response"))
-    })
-    .await;
+    wait_for_reason(&nodes[0], "no response").await;
     // Restart the founder with a discovery backend that no longer lists any core.
     founder_discovery.addresses.send_replace(Some(Vec::new()));
     nodes.remove(0).shutdown().await;
     nodes.insert(0, machines[0].start().await);
-    wait_until("the cores form one cluster", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     stop_all(nodes).await;
 }
 
@@ -252,12 +241,9 @@ async fn removed_node_stays_removed_when_init_is_refused() {
     }));
     let second = machines[1].start().await;
     let nodes = vec![first.clone(), second.clone()];
-    wait_until("the second core has joined", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     second.leave().await.unwrap();
-    wait_until("the second core has left", || {
-        second.phase() == Phase::Removed
-    })
-    .await;
+    wait_for_phase(&second, Phase::Removed).await;
     let result = second.init().await;
     assert!(
         matches!(result, Err(InitError::ClaimFailed(_))),
@@ -266,12 +252,9 @@ async fn removed_node_stays_removed_when_init_is_refused() {
     assert_eq!(second.phase(), Phase::Removed);
     claim_store.send_replace(None);
     second.init().await.unwrap();
-    let formed_cluster = second
-        .identity()
-        .membership()
-        .map(|membership| membership.cluster);
-    assert_eq!(formed_cluster, *claim_store.borrow());
-    stop_all(vec![first, second]).await;
+    let formed_cluster = machines[1].stored_membership().cluster;
+    assert_eq!(Some(formed_cluster), *claim_store.borrow());
+    stop_all([first, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -296,7 +279,7 @@ async fn promise_survives_restart() {
     assert_eq!(stored_promise(&machines[1]), Some(promise.clone()));
     resume.send(()).unwrap();
     let nodes = vec![nodes[0].clone(), restarted];
-    wait_until("the cores form one cluster", || is_one_cluster(&nodes)).await;
+    wait_for_one_cluster(&nodes).await;
     assert_eq!(cluster_ids(&nodes), BTreeSet::from([Some(promise.cluster)]));
     stop_all(nodes).await;
 }
@@ -339,16 +322,9 @@ async fn bootstrap_ignores_foreign_cores_and_waits_for_unreachable_ones() {
         let addresses = addresses.get_or_insert_default();
         addresses.retain(|address| *address != unreachable_address);
     });
-    wait_until("the cores form one cluster", || is_one_cluster(&nodes)).await;
-    assert_eq!(
-        foreign_node
-            .identity()
-            .membership()
-            .unwrap()
-            .cluster_name
-            .as_str(),
-        "others"
-    );
+    wait_for_one_cluster(&nodes).await;
+    let foreign_name = foreign_machine.stored_membership().cluster_name;
+    assert_eq!(foreign_name.as_str(), "others");
     stop_all(nodes).await;
     foreign_node.shutdown().await;
 }

@@ -8,24 +8,19 @@
 
 use quorate_model::state::command::Command;
 
-use super::support::{
-    TestMachine, admit_then_fail_disk, create_core_token, join_options, member_names,
-    start_and_join, start_single_node, wait_for_outcome, wait_until,
-};
+use super::support::*;
 use crate::{FaultPoint, JoinError, JoinOptions, OperationError, Phase};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn join_resumes_after_disk_failure_and_token_revocation() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let seed_node = start_single_node(&seed).await;
-    let token = admit_then_fail_disk(&joiner, &seed, &seed_node).await;
-    seed_node.revoke_token(token.id).await.unwrap();
+    let (seed, joiner, member) = start_seed().await;
+    let token = admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.revoke_token(token.id).await.unwrap();
     let node = joiner.start().await;
     assert_eq!(node.phase(), Phase::Joining);
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&node).len(), 2);
-    node.shutdown().await;
-    seed_node.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,18 +37,16 @@ async fn join_resumes_after_the_seed_core_leaves() {
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(node.phase(), Phase::Member);
     assert_eq!(member_names(&second).len(), 2);
-    node.shutdown().await;
-    second.shutdown().await;
+    stop_all([node, second]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_accepts_a_new_core_address() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let seed_node = start_single_node(&seed).await;
-    admit_then_fail_disk(&joiner, &seed, &seed_node).await;
-    seed_node.shutdown().await;
+    let (seed, joiner, member) = start_seed().await;
+    admit_then_fail_disk(&joiner, &seed, &member).await;
+    member.shutdown().await;
     seed.change_address();
-    let seed_node = seed.start().await;
+    let member = seed.start().await;
     let node = joiner.start().await;
     // The join must complete with the node ID and key from the first attempt.
     let pending = node.identity().pending_join.unwrap();
@@ -69,8 +62,7 @@ async fn pending_join_accepts_a_new_core_address() {
     let membership = node.identity().membership().unwrap().clone();
     assert_eq!(membership.node, pending.node);
     assert_eq!(membership.credentials.key, pending.key);
-    node.shutdown().await;
-    seed_node.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// Joining discards a node's own data, which needs the operator's consent (`may_wipe`). If data is
@@ -78,13 +70,12 @@ async fn pending_join_accepts_a_new_core_address() {
 /// until the operator consents.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_written_during_join_needs_operator_to_allow_wipe() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let seed_node = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     // The joiner starts as a cluster of its own, so that it can accept a write.
     let node = start_single_node(&joiner).await;
     // Pause the join just after the seed has admitted the node.
     let (was_admitted, resume) = joiner.pause_at(FaultPoint::JoinAdmitted);
-    let options = join_options(&seed, create_core_token(&seed_node).await);
+    let options = join_options(&seed, create_core_token(&member).await);
     node.join(options.clone()).await.unwrap();
     was_admitted.await;
     let setting = Command::SetSetting {
@@ -107,8 +98,7 @@ async fn data_written_during_join_needs_operator_to_allow_wipe() {
     })
     .await
     .unwrap();
-    wait_until("the join completes", || node.phase() == Phase::Member).await;
+    wait_for_phase(&node, Phase::Member).await;
     assert_eq!(member_names(&node).len(), 2);
-    node.shutdown().await;
-    seed_node.shutdown().await;
+    stop_all([node, member]).await;
 }

@@ -6,10 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use quorate_model::state::command::Command;
 use quorate_model::topic::filter::TopicFilter;
 
-use super::support::{
-    Node, TestMachine, member_names, start_and_join, start_single_node, wait_for_outcome,
-    wait_until,
-};
+use super::support::*;
 use crate::metrics::{CoreMetrics, Role};
 
 const WRITERS: usize = 32;
@@ -29,14 +26,7 @@ async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>
 /// successor's, which must not prevent the transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_leaves_under_write_load() {
-    // A `TestMachine` is the in-memory disk and the port on which a node runs.
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let leader = start_single_node(&machines[0]).await;
-    let mut followers = Vec::new();
-    for machine in &machines[1..] {
-        // Joins the cluster of `leader`, which runs on the first machine.
-        followers.push(start_and_join(machine, &machines[0], &leader).await);
-    }
+    let (machines, [leader, followers @ ..]) = start_three_nodes().await;
     assert_eq!(leader.core().unwrap().metrics().role, Role::Leader);
     let stop = Arc::<AtomicBool>::default();
     let writers: Vec<_> = (0..WRITERS)
@@ -68,12 +58,7 @@ fn groups(node: &Node) -> Vec<CoreMetrics> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_hands_over_before_it_stops() {
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let leader = start_single_node(&machines[0]).await;
-    let mut followers = Vec::new();
-    for machine in &machines[1..] {
-        followers.push(start_and_join(machine, &machines[0], &leader).await);
-    }
+    let (machines, [leader, followers @ ..]) = start_three_nodes().await;
     wait_until("all cores vote in all groups", || {
         let groups = groups(&leader);
         let is_settled = |group: &CoreMetrics| {

@@ -13,18 +13,14 @@
 
 use quorate_model::cluster::member::Roles;
 
-use super::support::{
-    TestMachine, admit_then_fail_disk, create_core_token, join_options, member_names,
-    start_and_join, start_single_node, wait_for_outcome, wait_until,
-};
+use super::support::*;
 use crate::{JoinError, LeaveError, MembershipState, NodeError, OperationError, Phase};
 
 /// The joiner has no record of its admission, and after its restart the seed is down, so its join
 /// stays pending.
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_cancels_an_unanswered_join() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
     let node = joiner.start().await;
@@ -33,10 +29,7 @@ async fn leave_cancels_an_unanswered_join() {
     // The cluster may still list the joiner, so the message says how to remove it. The node returns
     // to its own single-node cluster.
     let message = wait_for_outcome(&node).await.unwrap();
-    assert!(
-        message.contains("force-leave joiner@127.0.0.1"),
-        "{message}"
-    );
+    assert_contains(message, "force-leave joiner@127.0.0.1");
     assert_eq!(joiner.stored_identity().pending_join, None);
     assert_eq!(node.phase(), Phase::Member);
     assert_eq!(member_names(&node), [joiner.name()]);
@@ -45,8 +38,7 @@ async fn leave_cancels_an_unanswered_join() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unpromoted_node_can_leave_an_unreachable_cluster() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
     joiner.apply_failed_write();
@@ -56,10 +48,7 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
     // The first leave is still running.
     assert_eq!(node.leave().await, Err(LeaveError::Busy));
     let message = wait_for_outcome(&node).await.unwrap();
-    assert!(
-        message.contains("no core of the cluster is reachable"),
-        "{message}"
-    );
+    assert_contains(message, "no core of the cluster is reachable");
     assert_eq!(node.phase(), Phase::Removed);
     assert!(matches!(
         joiner.stored_identity().state,
@@ -72,34 +61,28 @@ async fn unpromoted_node_can_leave_an_unreachable_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_removed_while_joining_reports_it_and_cannot_reuse_its_token() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let token = admit_then_fail_disk(&joiner, &seed, &member).await;
     member.force_leave(joiner.name()).await.unwrap();
     assert_eq!(member_names(&member), [seed.name()]);
     joiner.apply_failed_write();
     let node = joiner.start().await;
-    wait_until("the node learns of its removal", || {
-        node.phase() == Phase::Removed
-    })
-    .await;
+    wait_for_phase(&node, Phase::Removed).await;
     let result = wait_for_outcome(&node).await;
     assert_eq!(result, Err(OperationError::Join(JoinError::Removed)));
     assert_eq!(node.leave().await, Err(LeaveError::NotInCluster));
     // A core token is single-use, even after the node that used it was removed.
     node.join(join_options(&seed, token)).await.unwrap();
     let error = wait_for_outcome(&node).await.unwrap_err().to_string();
-    assert!(error.contains("single-use"), "{error}");
+    assert_contains(error, "single-use");
     assert_eq!(node.phase(), Phase::Removed);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// The lost Raft store may have held a vote, so the node could otherwise vote twice in one term.
 #[tokio::test(flavor = "multi_thread")]
 async fn joining_node_with_lost_store_refuses_to_start() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     admit_then_fail_disk(&joiner, &seed, &member).await;
     joiner.apply_failed_write();
     joiner.lose_stores();
@@ -113,12 +96,9 @@ async fn joining_node_with_lost_store_refuses_to_start() {
 /// the counter until the cluster accepted it.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_restored_from_backup_stops_permanently() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
-    start_and_join(&joiner, &seed, &member)
-        .await
-        .shutdown()
-        .await;
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    node.shutdown().await;
     let backup = joiner.stored_identity();
     // Each start raises the incarnation. After two, the cluster knows a higher one than the
     // restored node will have at its first start.
@@ -130,10 +110,7 @@ async fn node_restored_from_backup_stops_permanently() {
     joiner.restore_identity(backup);
     let node = joiner.start().await;
     let failure = node.failed().await;
-    assert!(
-        failure.contains("a later incarnation of this node"),
-        "{failure}"
-    );
+    assert_contains(failure, "a later incarnation of this node");
     node.shutdown().await;
     let error = joiner.try_start().await.unwrap_err();
     assert!(matches!(error, NodeError::Superseded), "{error}");
@@ -143,29 +120,24 @@ async fn node_restored_from_backup_stops_permanently() {
 /// A replicant (a node that is not a Raft member) does not support the `join` operation.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_be_joined_manually() {
-    let (seed, joiner) = (
-        TestMachine::new("seed"),
-        TestMachine::with_roles("joiner", Roles::Replicant),
-    );
+    let seed = TestMachine::new("seed");
+    let joiner = TestMachine::with_roles("joiner", Roles::Replicant);
     let member = start_single_node(&seed).await;
     let node = joiner.start().await;
     let token = create_core_token(&member).await;
     let result = node.join(join_options(&seed, token)).await;
     assert_eq!(result, Err(JoinError::NotACore));
     assert_eq!(node.phase(), Phase::Idle);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// Peer hints are the stored addresses of the other cores. Stale ones would be dialled at every
 /// start.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_hint_is_dropped_when_the_peer_leaves() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
-    let peer_count =
-        |machine: &TestMachine| machine.stored_identity().membership().unwrap().peers.len();
+    let peer_count = |machine: &TestMachine| machine.stored_membership().peers.len();
     wait_until("both nodes have stored a peer hint", || {
         peer_count(&seed) == 1 && peer_count(&joiner) == 1
     })
@@ -173,24 +145,20 @@ async fn peer_hint_is_dropped_when_the_peer_leaves() {
     node.leave().await.unwrap();
     wait_for_outcome(&node).await.unwrap();
     wait_until("the peer hint is dropped", || peer_count(&seed) == 0).await;
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_cluster_name_is_rejected_at_startup() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
     node.shutdown().await;
     member.shutdown().await;
     for machine in [&seed, &joiner] {
         machine.set_cluster_name("other");
         let error = machine.try_start().await.unwrap_err().to_string();
-        assert!(
-            error.contains("cluster seed") && error.contains("cluster.name is other"),
-            "{error}"
-        );
+        assert_contains(&error, "cluster seed");
+        assert_contains(&error, "cluster.name is other");
     }
     // A joined node accepts both its originally configured name and the cluster's actual name.
     seed.set_cluster_name("seed");
@@ -209,8 +177,8 @@ async fn core_with_clients_marks_itself_down_on_shutdown() {
     let [seed, joiner] = ["seed", "joiner"].map(|name| TestMachine::with_roles(name, Roles::Both));
     let member = start_single_node(&seed).await;
     let other = start_and_join(&joiner, &seed, &member).await;
+    let core = member.core().unwrap();
     let count_up = || {
-        let core = member.core().unwrap();
         core.read_local(|state| {
             state
                 .view()

@@ -5,21 +5,16 @@
 //! runs on `joiner` and joins the cluster of `member`, which runs on `seed`. `join` only starts the
 //! operation; `wait_for_outcome` returns its result.
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use super::support::{
-    Node, TestMachine, admit_then_fail_disk, create_core_token, free_address, join_options,
-    member_names, start_single_node, wait_for_outcome,
-};
+use futures::FutureExt;
+
+use super::support::*;
 use crate::JoinOptions;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_join_request_corrects_an_unreachable_address() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_single_node(&joiner).await;
     let reachable = join_options(&seed, create_core_token(&member).await);
     let unreachable = JoinOptions {
@@ -30,30 +25,20 @@ async fn second_join_request_corrects_an_unreachable_address() {
     node.join(reachable).await.unwrap();
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&member).len(), 2);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// Uses a single-threaded runtime, so that the join task cannot run before its caller is dropped.
 #[tokio::test]
 async fn join_completes_after_its_caller_is_dropped() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_single_node(&joiner).await;
     let options = join_options(&seed, create_core_token(&member).await);
-    {
-        // Poll the call once to start the join, then drop it.
-        let mut join_future = pin!(node.join(options));
-        poll_fn(|context| {
-            assert!(join_future.as_mut().poll(context).is_pending());
-            Poll::Ready(())
-        })
-        .await;
-    }
+    // Poll the call once to start the join, then drop it.
+    assert_eq!(node.join(options).now_or_never(), None);
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&member).len(), 2);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// Another cluster can accept the joiner's cookie (shared join secret) if a deployment template
@@ -61,11 +46,7 @@ async fn join_completes_after_its_caller_is_dropped() {
 /// address.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
-    let (seed, joiner, impostor_machine) = (
-        TestMachine::new("seed"),
-        TestMachine::new("joiner"),
-        TestMachine::new("impostor"),
-    );
+    let [seed, joiner, impostor_machine] = ["seed", "joiner", "impostor"].map(TestMachine::new);
     for machine in [&seed, &joiner, &impostor_machine] {
         machine.set_cluster_name("template");
         machine.use_shared_cookie();
@@ -94,7 +75,5 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     wait_for_outcome(&node).await.unwrap();
     let cluster_id = |node: &Node| node.identity().membership().unwrap().cluster;
     assert_eq!(cluster_id(&node), cluster_id(&member));
-    for node in [node, member, impostor] {
-        node.shutdown().await;
-    }
+    stop_all([node, member, impostor]).await;
 }

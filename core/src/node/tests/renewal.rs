@@ -5,31 +5,21 @@
 //! machine `seed`, forms the cluster, and `node`, on the machine `joiner`, joins it. A node
 //! certificate is valid for 90 days and is renewed after 60.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_model::ids::Timestamp;
 use quorate_model::state::command::Command;
 
-use super::support::{
-    Node, TestMachine, WAIT_TIMEOUT, admit_then_fail_disk, start_and_join, start_single_node,
-    wait_until,
-};
+use super::support::*;
 use crate::clock::{SystemClock, WallClock};
 use crate::{FaultPoint, Phase, QueryError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed_before_they_expire() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
-    let issued_at = |machine: &TestMachine| {
-        machine
-            .stored_identity()
-            .membership()
-            .unwrap()
-            .credentials
-            .issued_at
-    };
+
     // In total, advance the clocks by more than a certificate's lifetime.
     for _ in 0..3 {
         let before = [&seed, &joiner].map(|machine| issued_at(machine));
@@ -41,31 +31,17 @@ async fn certificates_are_renewed_before_they_expire() {
         })
         .await;
     }
-    // A restart forces new connections, which need valid certificates.
-    node.shutdown().await;
-    let node = joiner.start().await;
-    wait_until("the restarted node is up", || node.is_up()).await;
-    node.shutdown().await;
-    member.shutdown().await;
+    let node = restart(node, &joiner).await;
+    stop_all([node, member]).await;
 }
 
 /// The other core is down, so there is no quorum, and both certificates have expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_is_renewed_without_a_quorum() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
-    start_and_join(&joiner, &seed, &member)
-        .await
-        .shutdown()
-        .await;
-    let issued_at = |machine: &TestMachine| {
-        machine
-            .stored_identity()
-            .membership()
-            .unwrap()
-            .credentials
-            .issued_at
-    };
+    let (seed, joiner, member) = start_seed().await;
+    let node = start_and_join(&joiner, &seed, &member).await;
+    node.shutdown().await;
+
     let before = issued_at(&seed);
     for machine in [&seed, &joiner] {
         machine.advance_days(100);
@@ -85,11 +61,8 @@ async fn certificate_is_renewed_without_a_quorum() {
         issued_at(&seed) < before[0] && issued_at(&joiner) < before[1]
     })
     .await;
-    node.shutdown().await;
-    let node = joiner.start().await;
-    wait_until("the restarted node is up", || node.is_up()).await;
-    node.shutdown().await;
-    member.shutdown().await;
+    let node = restart(node, &joiner).await;
+    stop_all([node, member]).await;
 }
 
 /// A CA rotation adds a new CA, waits for every node to get a certificate from it, and then removes
@@ -97,8 +70,7 @@ async fn certificate_is_renewed_without_a_quorum() {
 /// so the removal would lock it out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn admission_racing_ca_removal_keeps_the_old_ca() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     member.rotate_ca().await.unwrap();
     // Wait until `member` reports a certificate from the second CA; `authority` is the serial
     // number of the signing CA. `finish_ca_rotation` checks that report, which lags behind the
@@ -132,7 +104,7 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     // Let that write take effect after all, so that the joiner can resume its join.
     joiner.apply_failed_write();
     let node = joiner.start().await;
-    wait_until("the join completes", || node.phase() == Phase::Member).await;
+    wait_for_phase(&node, Phase::Member).await;
     let finished = async {
         while let Err(error) = member.finish_ca_rotation().await {
             assert!(
@@ -144,11 +116,8 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
     };
     let finished = tokio::time::timeout(WAIT_TIMEOUT, finished).await;
     finished.expect("the joiner should switch to the new CA");
-    node.shutdown().await;
-    let node = joiner.start().await;
-    wait_until("the restarted node is up", || node.is_up()).await;
-    node.shutdown().await;
-    member.shutdown().await;
+    let node = restart(node, &joiner).await;
+    stop_all([node, member]).await;
 }
 
 /// Expiry is decided by cluster time, which must therefore keep advancing when a fast clock is set
@@ -172,8 +141,7 @@ async fn cluster_time_advances_after_clock_is_set_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
     seed.advance_days(2);
     let in_one_hour = SystemClock.now().plus_millis(3_600_000);
@@ -183,8 +151,7 @@ async fn cluster_time_ignores_leader_clock_that_is_days_ahead() {
     let member = seed.start().await;
     wait_until("both nodes are up", || node.is_up() && member.is_up()).await;
     assert!(time_of_next_entry(&member).await < in_one_hour);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// If cluster time caught up only in a later entry, the outage would count as offline time: a
@@ -211,4 +178,16 @@ async fn time_of_next_entry(member: &Node) -> Timestamp {
     let command = Command::SetSetting { key, value };
     core.propose(command).await.unwrap();
     core.read_local(|state| state.time())
+}
+
+fn issued_at(machine: &TestMachine) -> Timestamp {
+    machine.stored_membership().credentials.issued_at
+}
+
+/// Restarts `node`, which forces new connections and so needs valid certificates.
+async fn restart(node: Node, machine: &Arc<TestMachine>) -> Node {
+    node.shutdown().await;
+    let node = machine.start().await;
+    wait_until("the restarted node is up", || node.is_up()).await;
+    node
 }

@@ -13,9 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quorate_model::cluster::authority::SecretKey;
-use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
-use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence};
 use quorate_model::message_log::{
@@ -29,15 +27,14 @@ use quorate_model::session::{
     SessionRequest, Subscription, SubscriptionParams, SubscriptionRequest,
 };
 use quorate_model::state::command::{Command, Request};
-use quorate_model::state::reply::Reply;
+use quorate_model::state::reply::{Replies, Reply};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_transport::admission::{AdmissionClient, Applicant, CoreTarget};
 use quorate_transport::{
-    Caller, Environment, Hello, NodeKey, PROTOCOLS, PeerDirectory, Serve, Service, Transport,
-    TransportConfig, TransportParts,
+    Caller, Environment, NodeKey, PeerDirectory, Serve, Service, Transport, TransportConfig,
 };
 
-use super::support::{Node, TestMachine, free_address, member_names, socket, start_single_node};
+use super::support::*;
 use crate::clock::{SystemClock, WallClock};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -53,82 +50,96 @@ impl Serve for EmptyResponder {
     }
 }
 
-/// Gets a replicant admitted and returns its transport, over which a test can send any request.
-async fn admit_fake_replicant(seed: &TestMachine, member: &Node) -> Transport {
-    // A join token, the credential that admits a node, valid for an hour.
-    let token = member.create_token(TokenRole::Replicant, HOUR);
-    let (token, _) = token.await.unwrap();
-    // The real runtime, clock and resolver; 1 seeds the retry jitter.
-    let (environment, config) = (Environment::system(1), TransportConfig::default());
-    let (address, key) = (free_address(), NodeKey::generate().unwrap());
-    let name = NodeName::new("joiner@127.0.0.1").unwrap();
-    let candidate = Candidate {
-        id: REPLICANT,
-        name: name.clone(),
-        roles: Roles::Replicant,
-        key: *key.public().bytes(),
-        addresses: vec![address.to_string()],
-        version: String::from("test"),
-    };
-    // The token is the only credential: there is no shared secret (`cookie`) and no certificate
-    // from an operator's CA. The node has no earlier ID and accepts any cluster.
-    let applicant = Applicant {
-        environment: &environment,
-        transport: &config,
-        cookie: None,
-        external_credentials: None,
-        token: Some(&token),
-        candidate: &candidate,
-        key: &SecretKey::new(key.bytes().to_vec()),
-        own_id: None,
-        expected_cluster: None,
-        now: SystemClock.now(),
-    };
-    let target = CoreTarget {
-        name: seed.address(),
-        addresses: vec![seed.address()],
-    };
-    let client = AdmissionClient::connect(applicant, target, socket(free_address()).unwrap());
-    let grant = client.await.unwrap().request_admission().await.unwrap();
-    let directory = Arc::<PeerDirectory>::default();
-    for core in grant.peers {
-        directory.set_member(core.node, core.name, core.addresses, core.incarnation);
-    }
-    let transport = Transport::start(TransportParts {
-        config: TransportConfig::default(),
-        environment: Environment::system(1),
-        socket: socket(address).unwrap(),
-        credentials: grant.credentials.load().unwrap(),
-        hello: Hello {
-            protocols: PROTOCOLS,
-            cluster: grant.cluster,
-            node: REPLICANT,
-            incarnation: Incarnation::new(1),
-            name,
-            roles: Roles::Replicant,
-            addresses: vec![address.to_string()],
-            version: String::from("test"),
-        },
-        directory,
-        handler: Arc::new(EmptyResponder),
-        // Counts and logs refused connections.
-        refusals: Arc::default(),
-    });
-    transport.unwrap()
+/// A core, and a bare transport that it has admitted as the replicant `REPLICANT`.
+struct Fixture {
+    member: Node,
+    core_id: NodeId,
+    replicant: Transport,
 }
 
-/// Encodes a proposal from `node`. Its `incarnation` counts the node's restarts, and `sequence`
-/// numbers its requests so that the core can recognise a retry.
-fn encode_proposal(node: NodeId, incarnation: u64, sequence: u64, command: Command) -> Vec<u8> {
-    let request = wire::encode_request(&Request {
-        origin: Origin {
-            node,
-            incarnation: Incarnation::new(incarnation),
-        },
+impl Fixture {
+    async fn start() -> Self {
+        let seed = TestMachine::new("seed");
+        let member = start_single_node(&seed).await;
+        let token = member.create_token(TokenRole::Replicant, HOUR);
+        let (token, _) = token.await.unwrap();
+        let (environment, config) = (Environment::system(1), TransportConfig::default());
+        let key = NodeKey::generate().unwrap();
+        let candidate = fake_candidate(REPLICANT, Roles::Replicant, &key);
+        let applicant = Applicant {
+            environment: &environment,
+            transport: &config,
+            cookie: None,
+            external_credentials: None,
+            token: Some(&token),
+            candidate: &candidate,
+            key: &SecretKey::new(key.bytes().to_vec()),
+            own_id: None,
+            expected_cluster: None,
+            now: SystemClock.now(),
+        };
+        let target = CoreTarget {
+            name: seed.address(),
+            addresses: vec![seed.address()],
+        };
+        let client = AdmissionClient::connect(applicant, target, socket(free_address()).unwrap());
+        let grant = client.await.unwrap().request_admission().await.unwrap();
+        let directory = Arc::<PeerDirectory>::default();
+        for core in grant.peers {
+            core.add_to(&directory);
+        }
+        let (credentials, handler) = (grant.credentials.load().unwrap(), Arc::new(EmptyResponder));
+        let replicant = start_fake_transport(
+            grant.cluster,
+            candidate.clone(),
+            credentials,
+            directory,
+            handler,
+        );
+        Self {
+            core_id: seed.stored_membership().node,
+            member,
+            replicant,
+        }
+    }
+
+    async fn call(&self, service: Service, request: Vec<u8>) -> Bytes {
+        let call = self
+            .replicant
+            .call(self.core_id, service, request.into(), CALL_TIMEOUT);
+        call.await.unwrap()
+    }
+
+    async fn propose(&self, request: Vec<u8>) -> FeedResponse {
+        let request = FeedRequest::Propose { request }.encode();
+        FeedResponse::decode(&self.call(Service::Feed, request).await).unwrap()
+    }
+
+    /// Proposes `command` as the replicant's first incarnation, and expects it to be committed.
+    async fn commit(&self, sequence: u64, command: Command) -> Replies {
+        match self.propose(request(REPLICANT, 1, sequence, command)).await {
+            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn call_log(&self, request: LogRequest) -> LogResponse {
+        LogResponse::decode(&self.call(Service::Log, request.encode()).await).unwrap()
+    }
+
+    async fn stop(self) {
+        self.replicant.shutdown(Duration::ZERO).await;
+        self.member.shutdown().await;
+    }
+}
+
+fn request(node: NodeId, incarnation: u64, sequence: u64, command: Command) -> Vec<u8> {
+    let incarnation = Incarnation::new(incarnation);
+    wire::encode_request(&Request {
+        origin: Origin { node, incarnation },
         sequence: Sequence::new(sequence),
         commands: vec![command],
-    });
-    FeedRequest::Propose { request }.encode()
+    })
 }
 
 /// The command with which a node announces its incarnation, a counter of its restarts.
@@ -142,15 +153,10 @@ fn member_up(incarnation: u64) -> Command {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
-    let seed = TestMachine::new("seed");
-    let member = start_single_node(&seed).await;
-    let replicant = admit_fake_replicant(&seed, &member).await;
-    let core_id = member.identity().membership().unwrap().node;
-    let call = async |request: Vec<u8>| {
-        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
-        FeedResponse::decode(&response.await.unwrap()).unwrap()
-    };
-    let propose = async |node, command| call(encode_proposal(node, 1, 1, command)).await;
+    let fixture = Fixture::start().await;
+
+    let core_id = fixture.core_id;
+    let propose = async |node, command| fixture.propose(request(node, 1, 1, command)).await;
     let filter = TopicFilter::new("t").unwrap();
     let impersonation = propose(core_id, Command::AddRoute { filter }).await;
     let core_only_command = propose(REPLICANT, Command::RemoveMember { node: core_id }).await;
@@ -161,79 +167,62 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
         );
         assert!(is_refused, "{response:?}");
     }
-    let malformed = call(b"not a request".to_vec()).await;
+    let malformed = fixture.call(Service::Feed, b"not a request".to_vec()).await;
+    let malformed = FeedResponse::decode(&malformed).unwrap();
     assert!(matches!(
         malformed,
         FeedResponse::Refused(FeedRefusal::Malformed { .. })
     ));
-    assert_eq!(member_names(&member).len(), 2);
-    replicant.shutdown(Duration::ZERO).await;
-    member.shutdown().await;
+    assert_eq!(member_names(&fixture.member).len(), 2);
+    fixture.stop().await;
 }
 
 /// A response may be lost after the request took effect. A second claim of the same client ID would
 /// be rejected, so a retry must get the original response.
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_proposal_gets_the_original_response() {
-    let seed = TestMachine::new("seed");
-    let member = start_single_node(&seed).await;
-    let replicant = admit_fake_replicant(&seed, &member).await;
-    let core_id = member.identity().membership().unwrap().node;
-    let propose = async |sequence, command| {
-        let request = encode_proposal(REPLICANT, 1, sequence, command);
-        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
-        match FeedResponse::decode(&response.await.unwrap()).unwrap() {
-            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
-            other => panic!("{other:?}"),
-        }
-    };
-    assert_eq!(propose(1, member_up(1)).await.replies, [Reply::Done]);
+    let fixture = Fixture::start().await;
+
+    assert_eq!(fixture.commit(1, member_up(1)).await.replies, [Reply::Done]);
     // Take ownership of a client ID, provided that it has no owner yet.
     let claim = || Command::Claim {
         client: ClientId::new("meter").unwrap(),
         expected_epoch: None,
     };
-    let first_outcome = propose(2, claim()).await;
+    let first_outcome = fixture.commit(2, claim()).await;
     assert!(
         matches!(first_outcome.replies[..], [Reply::Claimed { .. }]),
         "{first_outcome:?}"
     );
-    assert_eq!(propose(2, claim()).await, first_outcome);
-    let second_claim = propose(3, claim()).await;
+    assert_eq!(fixture.commit(2, claim()).await, first_outcome);
+    let second_claim = fixture.commit(3, claim()).await;
     assert!(
         matches!(second_claim.replies[..], [Reply::Rejected(_)]),
         "{second_claim:?}"
     );
-    replicant.shutdown(Duration::ZERO).await;
-    member.shutdown().await;
+    fixture.stop().await;
 }
 
 /// A connection may outlive the incarnation (run of a node) that opened it. This one was opened by
 /// incarnation 1, so the core must refuse its requests once incarnation 2 has been announced.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_from_old_incarnation_is_refused() {
-    let seed = TestMachine::new("seed");
-    let member = start_single_node(&seed).await;
-    let replicant = admit_fake_replicant(&seed, &member).await;
-    let core_id = member.identity().membership().unwrap().node;
-    let call = async |request: Vec<u8>| {
-        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
-        FeedResponse::decode(&response.await.unwrap()).unwrap()
-    };
-    let from_new_incarnation = call(encode_proposal(REPLICANT, 2, 1, member_up(2))).await;
+    let fixture = Fixture::start().await;
+
+    let response = fixture
+        .propose(request(REPLICANT, 2, 1, member_up(2)))
+        .await;
     assert!(
-        matches!(from_new_incarnation, FeedResponse::Proposed { .. }),
-        "{from_new_incarnation:?}"
+        matches!(response, FeedResponse::Proposed { .. }),
+        "{response:?}"
     );
-    let refusals_before = member.refusal_count();
-    let from_old_incarnation = call(encode_proposal(REPLICANT, 1, 1, member_up(1))).await;
-    assert!(
-        matches!(from_old_incarnation, FeedResponse::Refused(_)),
-        "{from_old_incarnation:?}"
-    );
-    assert_eq!(member.refusal_count(), refusals_before + 1);
-    replicant.shutdown(Duration::ZERO).await;
-    member.shutdown().await;
+    let refusals_before = fixture.member.refusal_count();
+    let response = fixture
+        .propose(request(REPLICANT, 1, 1, member_up(1)))
+        .await;
+    assert!(matches!(response, FeedResponse::Refused(_)), "{response:?}");
+    assert_eq!(fixture.member.refusal_count(), refusals_before + 1);
+    fixture.stop().await;
 }
 
 /// A command that makes the sender the owner of a new persistent session for `client`.
@@ -285,42 +274,22 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
 /// trim the log, write as another node or read for sessions that it does not own.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_has_limited_access_to_the_message_log() {
-    let seed = TestMachine::new("seed");
-    let member = start_single_node(&seed).await;
-    let replicant = admit_fake_replicant(&seed, &member).await;
-    let core_id = member.identity().membership().unwrap().node;
-    let propose_to_cluster = async |sequence, command| {
-        let request = encode_proposal(REPLICANT, 1, sequence, command);
-        let response = replicant.call(core_id, Service::Feed, request.into(), CALL_TIMEOUT);
-        match FeedResponse::decode(&response.await.unwrap()).unwrap() {
-            FeedResponse::Proposed { outcome } => wire::decode_outcome(&outcome).unwrap().unwrap(),
-            other => panic!("{other:?}"),
-        }
-    };
-    propose_to_cluster(1, member_up(1)).await;
+    let fixture = Fixture::start().await;
+
+    fixture.commit(1, member_up(1)).await;
     let client = ClientId::new("meter").unwrap();
-    let claim_outcome = propose_to_cluster(2, claim_session(&client)).await;
+    let claim_outcome = fixture.commit(2, claim_session(&client)).await;
     let [Reply::SessionClaimed(session)] = &claim_outcome.replies[..] else {
         panic!("{claim_outcome:?}");
     };
     let subscribe = subscribe(&client, session.epoch, "wanted/#");
-    let replies = propose_to_cluster(3, subscribe).await.replies;
+    let replies = fixture.commit(3, subscribe).await.replies;
     assert!(matches!(replies[..], [Reply::Subscribed { .. }]));
-    let call = async |request: LogRequest| {
-        let request = request.encode().into();
-        let response = replicant.call(core_id, Service::Log, request, CALL_TIMEOUT);
-        LogResponse::decode(&response.await.unwrap()).unwrap()
-    };
+
     let propose_to_log = async |node, sequence, command| {
-        let request = wire::encode_request(&Request {
-            origin: Origin {
-                node,
-                incarnation: Incarnation::new(1),
-            },
-            sequence: Sequence::new(sequence),
-            commands: vec![command],
-        });
-        call(LogRequest::Propose { shard: 0, request }).await
+        let request = request(node, 1, sequence, command);
+        let proposal = LogRequest::Propose { shard: 0, request };
+        fixture.call_log(proposal).await
     };
     let append = |topics: &[&str]| {
         let mut messages = MessageWriter::default();
@@ -351,7 +320,7 @@ async fn replicant_has_limited_access_to_the_message_log() {
         ended_sessions: Vec::new(),
     };
     for response in [
-        propose_to_log(core_id, 1, append(&["a"])).await,
+        propose_to_log(fixture.core_id, 1, append(&["a"])).await,
         propose_to_log(REPLICANT, 2, trim).await,
     ] {
         let is_refused = matches!(
@@ -360,22 +329,20 @@ async fn replicant_has_limited_access_to_the_message_log() {
         );
         assert!(is_refused, "{response:?}");
     }
-    // `read` reads for one session or, with `None`, for all sessions of the replicant. The core
-    // must have applied the cluster state up to `min_revision`, and `no_wait: false` allows a long
-    // poll.
-    let read = async |from, client: Option<_>| {
-        call(LogRequest::Read(LogRead {
+    let read = async |from, sessions| {
+        let read = LogRead {
             shard: 0,
             from,
             min_revision: Revision::new(1),
-            sessions: client.map(|client| (client, from)).into_iter().collect(),
+            sessions,
             no_wait: false,
-        }))
-        .await
+        };
+        fixture.call_log(LogRequest::Read(read)).await
     };
+    let start = Offset::new(0);
     // Read for all of the replicant's sessions together, then for a single one.
-    for client in [None, Some(client.clone())] {
-        let LogResponse::Messages(batch) = read(Offset::new(0), client).await else {
+    for sessions in [Vec::new(), vec![(client.clone(), start)]] {
+        let LogResponse::Messages(batch) = read(start, sessions).await else {
             panic!("expected a message batch");
         };
         let messages = batch
@@ -384,40 +351,26 @@ async fn replicant_has_limited_access_to_the_message_log() {
         assert!(messages.eq([(0, "wanted/1"), (2, "wanted/2")]));
         assert_eq!(batch.next, Offset::new(3));
     }
-    let unowned_client = ClientId::new("other").unwrap();
+    let unowned = (ClientId::new("other").unwrap(), start);
     // A session that the node does not own is skipped without failing the rest of the batch.
-    let batch = call(LogRequest::Read(LogRead {
-        shard: 0,
-        from: Offset::new(0),
-        min_revision: Revision::new(1),
-        sessions: vec![
-            (unowned_client.clone(), Offset::new(0)),
-            (client, Offset::new(1)),
-        ],
-        no_wait: false,
-    }));
+    let batch = read(start, vec![unowned.clone(), (client, Offset::new(1))]);
     let LogResponse::Messages(batch) = batch.await else {
         panic!("the batch was refused");
     };
     // `skipped` holds indexes into `sessions`.
     assert_eq!(batch.skipped, [0]);
-    assert!(
-        batch
-            .messages()
-            .map(|message| message.topic)
-            .eq(["wanted/2"])
-    );
+    let topics = batch.messages().map(|message| message.topic);
+    assert!(topics.eq(["wanted/2"]));
     // A read is refused if the node owns none of its sessions.
     assert!(matches!(
-        read(Offset::new(0), Some(unowned_client)).await,
+        read(start, vec![unowned]).await,
         LogResponse::Refused(FeedRefusal::NotAllowed { .. })
     ));
     // Reading from `END` returns only the offset of the next message.
-    let end_of_log = read(LogRead::END, None).await;
+    let end_of_log = read(LogRead::END, Vec::new()).await;
     assert_eq!(
         end_of_log,
         LogResponse::Messages(MessageBatch::empty(Offset::new(3)))
     );
-    replicant.shutdown(Duration::ZERO).await;
-    member.shutdown().await;
+    fixture.stop().await;
 }

@@ -17,25 +17,17 @@ use quorate_model::message_log::{FullDisk, MessageWriter, PublishId, StoredMessa
 use quorate_model::state::command::Command;
 use quorate_model::state::reply::Reply;
 
-use super::support::{
-    Node, TestMachine, create_core_token, join_options, member_names, start_and_join,
-    start_single_node, wait_for_outcome, wait_until,
-};
+use super::support::*;
 use crate::membership::reconciler;
 use crate::message_log::Shard;
 use crate::metrics::Role;
 
 const SHARD_COUNT: usize = 2;
 
-/// The node's replicas of the shards. Empty unless it is an active member of a cluster.
-fn shards(node: &Node) -> Vec<Shard> {
-    node.open_shards()
-}
-
 /// Waits until every node is a voter in every shard, and every shard has a leader.
 async fn wait_until_settled(nodes: &[&Node]) {
     let is_settled = |node: &&Node| {
-        let shards = shards(node);
+        let shards = node.open_shards();
         let is_complete = |shard: &Shard| {
             let metrics = shard.replica.metrics();
             metrics.voters.len() == nodes.len() && !metrics.is_joint && metrics.leader.is_some()
@@ -50,9 +42,10 @@ async fn wait_until_settled(nodes: &[&Node]) {
 
 /// Builds an append of one message per topic. Topics that start with `once` get a QoS 2 publish ID,
 /// so that the shard deduplicates them.
-fn append_command(topics: &[String]) -> Command {
+fn append_command(topics: &[impl AsRef<str>]) -> Command {
     let mut messages = MessageWriter::default();
     for (packet_id, topic) in (1..).zip(topics) {
+        let topic: &str = topic.as_ref();
         // `unreleased` identifies a QoS 2 message until its PUBREL arrives. `epoch` is the fencing
         // token under which the publisher's node owns the session.
         let id = PublishId {
@@ -85,14 +78,29 @@ fn incompressible_string(seed: u64) -> String {
     (0..5_000).map(next_chunk).collect()
 }
 
-async fn write(shard: &Shard, topics: &[&str]) {
-    let topics: Vec<_> = topics.iter().map(ToString::to_string).collect();
-    let replies = shard
-        .replica
-        .propose(vec![append_command(&topics)])
-        .await
-        .unwrap();
-    assert!(matches!(replies.replies[..], [Reply::Appended { .. }]));
+async fn write(shard: &Shard, topics: &[impl AsRef<str>]) {
+    let replies = shard.replica.propose(vec![append_command(topics)]).await;
+    let replies = replies.unwrap().replies;
+    assert!(matches!(replies[..], [Reply::Appended { .. }]));
+}
+
+/// Writes `count` entries of four large messages each.
+async fn write_large_batches(shard: &Shard, count: u64) {
+    for batch in 0..count {
+        let topics = [0, 1, 2, 3].map(|index| incompressible_string(4 * batch + index));
+        write(shard, &topics).await;
+    }
+}
+
+async fn first_shard(node: &Node) -> Shard {
+    let are_open = || node.open_shards().len() == SHARD_COUNT;
+    wait_until("the shards are open", are_open).await;
+    node.open_shards().remove(0)
+}
+
+fn sees_full_disk(node: &Node) -> bool {
+    let core = node.core().unwrap();
+    core.read_local(|state| FullDisk::is_any_active(state.view()))
 }
 
 /// Reads the topics in this replica from offset `from` on, skipping the topic `unwanted`. Limits of
@@ -119,8 +127,7 @@ fn read_topics(shard: &Shard, from: u64) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn read_stops_at_messages_newer_than_the_readers_revision() {
     let node = start_single_node(&TestMachine::new("one")).await;
-    wait_until("the shards are open", || shards(&node).len() == SHARD_COUNT).await;
-    let shard = shards(&node)[0].clone();
+    let shard = first_shard(&node).await;
     write(&shard, &["a", "b"]).await;
     wait_until("both messages are readable", || {
         shard.read(Offset::new(1), 1).unwrap().is_some()
@@ -135,14 +142,9 @@ async fn read_stops_at_messages_newer_than_the_readers_revision() {
     };
     // Revision 4 is too old for both messages. Revision 5 sees both, unless the byte limit ends the
     // batch after the first.
-    assert_eq!(
-        [
-            count_and_next_offset(4, 9),
-            count_and_next_offset(5, 99),
-            count_and_next_offset(5, 1)
-        ],
-        [(0, 0), (2, 2), (1, 1)]
-    );
+    assert_eq!(count_and_next_offset(4, 9), (0, 0));
+    assert_eq!(count_and_next_offset(5, 99), (2, 2));
+    assert_eq!(count_and_next_offset(5, 1), (1, 1));
     node.shutdown().await;
 }
 
@@ -151,14 +153,14 @@ async fn wait_for_topics(nodes: &[&Node], shard: usize, from: u64, expected: &[&
     wait_until(&format!("all cores have {expected:?}"), || {
         let mut topics_by_node = nodes
             .iter()
-            .map(|node| read_topics(&shards(node)[shard], from));
+            .map(|node| read_topics(&node.open_shards()[shard], from));
         topics_by_node.all(|topics| topics == expected)
     })
     .await;
 }
 
 fn leader_index(nodes: &[Node], shard: usize) -> usize {
-    let is_leader = |node: &Node| shards(node)[shard].replica.metrics().role == Role::Leader;
+    let is_leader = |node: &Node| node.open_shards()[shard].replica.metrics().role == Role::Leader;
     nodes.iter().position(is_leader).expect("no shard leader")
 }
 
@@ -166,15 +168,15 @@ fn leader_index(nodes: &[Node], shard: usize) -> usize {
 async fn messages_outlive_the_leader_of_their_shard() {
     let machines = ["one", "two", "three"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;
-    write(&shards(&node1)[0], &["single core"]).await;
+    write(&node1.open_shards()[0], &["single core"]).await;
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
     let mut nodes = vec![node1, node2, node3];
     wait_until_settled(&nodes.iter().collect::<Vec<_>>()).await;
     for (node, topic) in nodes.iter().zip(["a", "b", "c"]) {
-        write(&shards(node)[0], &[topic, "once", "unwanted"]).await;
+        write(&node.open_shards()[0], &[topic, "once", "unwanted"]).await;
     }
-    write(&shards(&nodes[0])[1], &["other shard"]).await;
+    write(&nodes[0].open_shards()[1], &["other shard"]).await;
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_for_topics(&all_nodes, 0, 0, &["single core", "a", "once", "b", "c"]).await;
     // The repeated `once` messages and the `unwanted` ones take up offsets too, so `b` is at offset
@@ -184,7 +186,7 @@ async fn messages_outlive_the_leader_of_their_shard() {
 
     let stopped_index = leader_index(&nodes, 0);
     nodes.remove(stopped_index).shutdown().await;
-    write(&shards(&nodes[0])[0], &["leader stopped"]).await;
+    write(&nodes[0].open_shards()[0], &["leader stopped"]).await;
     nodes.push(machines[stopped_index].start().await);
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_until_settled(&all_nodes).await;
@@ -196,15 +198,13 @@ async fn messages_outlive_the_leader_of_their_shard() {
     leaver.leave().await.unwrap();
     // `leave` only starts the operation, so wait for it to finish.
     wait_for_outcome(&leaver).await.unwrap();
-    assert!(shards(&leaver).is_empty());
+    assert!(leaver.open_shards().is_empty());
     let all_nodes = nodes.iter().collect::<Vec<_>>();
     wait_until_settled(&all_nodes).await;
-    write(&shards(&nodes[0])[0], &["after leave"]).await;
+    write(&nodes[0].open_shards()[0], &["after leave"]).await;
     wait_for_topics(&all_nodes, 0, 10, &["leader stopped", "after leave"]).await;
     leaver.shutdown().await;
-    for node in nodes {
-        node.shutdown().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -218,11 +218,7 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
         // unchanged has had the chance to change.
         let start = Instant::now();
         wait_until("the low-disk flag is as expected", || {
-            let core = node.core().unwrap();
-            // A core with too little disk space sets this flag in the cluster state. `read_stale`
-            // reads the local copy without asking the leader.
-            let flag = core.read_local(|state| FullDisk::is_any_active(state.view()));
-            flag == is_full && start.elapsed() > Duration::from_millis(2_100)
+            sees_full_disk(&node) == is_full && start.elapsed() > Duration::from_millis(2_100)
         })
         .await;
     }
@@ -231,32 +227,23 @@ async fn low_disk_flag_is_set_and_cleared_with_hysteresis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_have_different_leaders() {
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let node1 = start_single_node(&machines[0]).await;
-    let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
-    let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
-    let nodes = [node1, node2, node3];
-    wait_until_settled(&nodes.iter().collect::<Vec<_>>()).await;
+    let (_machines, nodes) = start_three_nodes().await;
+    wait_until_settled(&nodes.each_ref()).await;
     wait_until("the second shard has another leader", || {
-        let leaders = [0, 1].map(|shard| shards(&nodes[0])[shard].replica.metrics().leader);
+        let leaders = [0, 1].map(|shard| nodes[0].open_shards()[shard].replica.metrics().leader);
         leaders[0].is_some() && leaders[1].is_some() && leaders[0] != leaders[1]
     })
     .await;
-    write(&shards(&nodes[0])[1], &["after transfer"]).await;
-    wait_for_topics(&nodes.iter().collect::<Vec<_>>(), 1, 0, &["after transfer"]).await;
-    for node in nodes {
-        node.shutdown().await;
-    }
+    write(&nodes[0].open_shards()[1], &["after transfer"]).await;
+    wait_for_topics(&nodes.each_ref(), 1, 0, &["after transfer"]).await;
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replacement_core_receives_existing_messages() {
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let node1 = start_single_node(&machines[0]).await;
-    let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
-    let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
+    let (machines, [node1, node2, node3]) = start_three_nodes().await;
     wait_until_settled(&[&node1, &node2, &node3]).await;
-    write(&shards(&node1)[0], &["a", "b"]).await;
+    write(&node1.open_shards()[0], &["a", "b"]).await;
     wait_for_topics(&[&node1, &node2, &node3], 0, 0, &["a", "b"]).await;
     node3.shutdown().await;
     // Remove the stopped core, then replace it with one of the same name that has an empty disk.
@@ -264,25 +251,17 @@ async fn replacement_core_receives_existing_messages() {
     let empty_machine = TestMachine::new("three");
     let node3 = start_and_join(&empty_machine, &machines[0], &node1).await;
     wait_until_settled(&[&node1, &node2, &node3]).await;
-    write(&shards(&node3)[0], &["c"]).await;
+    write(&node3.open_shards()[0], &["c"]).await;
     wait_for_topics(&[&node1, &node2, &node3], 0, 0, &["a", "b", "c"]).await;
-    for node in [node1, node2, node3] {
-        node.shutdown().await;
-    }
+    stop_all([node1, node2, node3]).await;
 }
 
 /// If the stopped core's low-disk flag still counted, the cluster would refuse messages for as long
 /// as that core is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_of_a_stopped_core_is_ignored() {
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let node1 = start_single_node(&machines[0]).await;
-    let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
-    let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
-    let sees_full_disk = |node: &Node| {
-        let core = node.core().unwrap();
-        core.read_local(|state| FullDisk::is_any_active(state.view()))
-    };
+    let (machines, [node1, node2, node3]) = start_three_nodes().await;
+
     machines[2].set_free_bytes(99);
     wait_until("the low-disk flag is set", || sees_full_disk(&node1)).await;
     node3.shutdown().await;
@@ -292,9 +271,7 @@ async fn full_disk_of_a_stopped_core_is_ignored() {
     .await;
     let node3 = machines[2].start().await;
     wait_until("the flag is set again", || sees_full_disk(&node1)).await;
-    for node in [node1, node2, node3] {
-        node.shutdown().await;
-    }
+    stop_all([node1, node2, node3]).await;
 }
 
 /// Node 2 leaves while node 3 is still copying the shards. If node 2 left at once, the messages
@@ -305,18 +282,9 @@ async fn leave_waits_until_joining_core_has_the_messages() {
     let node1 = start_single_node(&machines[0]).await;
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     wait_until_settled(&[&node1, &node2]).await;
-    let shard = shards(&node1)[0].clone();
+    let shard = node1.open_shards()[0].clone();
     // Enough data that the joining core needs a while to copy it.
-    for batch in 0..200_u64 {
-        let topics: Vec<_> = (0..4)
-            .map(|index| incompressible_string(4 * batch + index))
-            .collect();
-        shard
-            .replica
-            .propose(vec![append_command(&topics)])
-            .await
-            .unwrap();
-    }
+    write_large_batches(&shard, 200).await;
     let node3 = start_single_node(&machines[2]).await;
     let token = create_core_token(&node1).await;
     node3.join(join_options(&machines[0], token)).await.unwrap();
@@ -331,20 +299,15 @@ async fn leave_waits_until_joining_core_has_the_messages() {
         let metrics = shard.replica.metrics();
         metrics.voters.len() == 2 && metrics.voters.contains(&node3.core().unwrap().node())
     };
-    assert!(shards(&node1).iter().all(has_replaced_voter));
-    for node in [node1, node2, node3] {
-        node.shutdown().await;
-    }
+    assert!(node1.open_shards().iter().all(has_replaced_voter));
+    stop_all([node1, node2, node3]).await;
 }
 
 /// Tests `is_majority_reachable`, which decides when a leaving core may stop being a voter. A
 /// majority of the remaining voters must be reachable, or they could not even undo the change.
 #[tokio::test(flavor = "multi_thread")]
 async fn majority_check_excludes_stopped_cores() {
-    let machines = ["one", "two", "three"].map(TestMachine::new);
-    let node1 = start_single_node(&machines[0]).await;
-    let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
-    let node3 = start_and_join(&machines[2], &machines[0], &node1).await;
+    let (_machines, [node1, node2, node3]) = start_three_nodes().await;
     let ids = [&node1, &node2, &node3].map(|node| node.core().unwrap().node());
     // The handle through which node 1 contacts the other cores.
     let peers = node1.active().unwrap().peers.clone();
@@ -359,8 +322,7 @@ async fn majority_check_excludes_stopped_cores() {
     assert!(!has_majority(&[0, 1]).await);
     assert!(has_majority(&[0, 1, 2]).await && has_majority(&[0]).await);
     drop(peers);
-    node1.shutdown().await;
-    node3.shutdown().await;
+    stop_all([node1, node3]).await;
 }
 
 /// Only the stopped core's disk has the messages, so the shards could not continue without it.
@@ -392,15 +354,12 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     node1.shutdown().await;
     wait_until("the remaining cores elect a leader", || {
         let leader = nodes[0].core().unwrap().metrics().leader;
-        leader.is_some_and(|leader| {
-            nodes
-                .iter()
-                .any(|node| node.core().unwrap().node() == leader)
-        })
+        let is_leader = |node: &Node| Some(node.core().unwrap().node()) == leader;
+        nodes.iter().any(is_leader)
     })
     .await;
     let error = nodes[0].force_leave(machines[0].name()).await.unwrap_err();
-    assert!(error.to_string().contains("shards [0, 1]"), "{error}");
+    assert_contains(error, "shards [0, 1]");
     let members = member_names(&nodes[0]);
     assert!(members.contains(&machines[0].name()), "{members:?}");
     machines
@@ -410,9 +369,7 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
     // Once the first core is back, the shards recover.
     let node1 = machines[0].start().await;
     wait_until_settled(&[&node1, &nodes[0], &nodes[1]]).await;
-    for node in nodes.into_iter().chain([node1]) {
-        node.shutdown().await;
-    }
+    stop_all(nodes.into_iter().chain([node1])).await;
 }
 
 /// Trimming discards the messages before an offset; purging then deletes their Raft entries.
@@ -420,21 +377,8 @@ async fn force_leave_of_the_only_shard_replica_is_refused() {
 async fn raft_log_is_purged_after_trim() {
     let machines = ["one", "two"].map(TestMachine::new);
     let node1 = start_single_node(&machines[0]).await;
-    wait_until("the shards are open", || {
-        shards(&node1).len() == SHARD_COUNT
-    })
-    .await;
-    let shard = shards(&node1)[0].clone();
-    for batch in 0..100_u64 {
-        let topics: Vec<_> = (0..4)
-            .map(|index| incompressible_string(4 * batch + index))
-            .collect();
-        shard
-            .replica
-            .propose(vec![append_command(&topics)])
-            .await
-            .unwrap();
-    }
+    let shard = first_shard(&node1).await;
+    write_large_batches(&shard, 100).await;
     // Keep the last 10 of the 400 messages. The other two fields list nodes and sessions whose
     // deduplication state can be dropped, and do not matter here.
     let trim = Command::Trim {
@@ -455,7 +399,7 @@ async fn raft_log_is_purged_after_trim() {
     // A core that joins now receives only the untrimmed messages.
     let node2 = start_and_join(&machines[1], &machines[0], &node1).await;
     wait_until_settled(&[&node1, &node2]).await;
-    let new_replica = shards(&node2)[0].clone();
+    let new_replica = node2.open_shards()[0].clone();
     wait_until("the replica catches up", || {
         read_topics(&new_replica, 390).len() == 10
     })
@@ -469,11 +413,10 @@ async fn raft_log_is_purged_after_trim() {
 
     let node2 = machines[1].start().await;
     wait_until("the restarted core has the messages", || {
-        let reopened = shards(&node2);
+        let reopened = node2.open_shards();
         reopened.len() == SHARD_COUNT && read_topics(&reopened[0], 390).len() == 10
     })
     .await;
 
-    node2.shutdown().await;
-    node1.shutdown().await;
+    stop_all([node2, node1]).await;
 }

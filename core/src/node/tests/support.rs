@@ -16,13 +16,17 @@ use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, Runtime};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
-use quorate_transport::{CookieKey, Environment, JoinToken, NoForwarding, TransportConfig};
+use quorate_transport::{
+    CookieKey, Credentials, Environment, Hello, JoinToken, NoForwarding, NodeKey, PROTOCOLS,
+    PeerDirectory, Serve, Transport, TransportConfig, TransportParts,
+};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
@@ -33,8 +37,8 @@ use crate::raft::io_mode::IoMode;
 use crate::state::observer::NoObserver;
 use crate::{
     BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,
-    MembershipOperation, MembershipState, NodeError, NodeIdentity, NodeSettings, OperationError,
-    Phase, Platform,
+    Membership, MembershipOperation, NodeError, NodeIdentity, NodeSettings, OperationError, Phase,
+    Platform,
 };
 
 pub(super) type Node = CoreNode;
@@ -163,20 +167,11 @@ impl TestMachine {
         *self.cookie.lock() = Some(cookie);
     }
 
-    /// Makes the disk fail to write the new identity of a node that was just admitted.
-    pub(super) fn set_fail_join_write(&self, fails: bool) {
-        self.disk.lock().fails_join_write = fails;
-    }
-
     /// Lets the failed identity write take effect after all, as if the write had succeeded and the
     /// node had then crashed.
     pub(super) fn apply_failed_write(&self) {
         let mut disk = self.disk.lock();
-        disk.identity = Some(
-            disk.failed_write
-                .take()
-                .expect("an identity write should have failed"),
-        );
+        disk.identity = Some(disk.failed_write.take().expect("no write has failed"));
     }
 
     /// Overwrites the identity, as restoring a backup would.
@@ -186,6 +181,10 @@ impl TestMachine {
 
     pub(super) fn lose_stores(&self) {
         self.disk.lock().stores.clear();
+    }
+
+    pub(super) fn stored_membership(&self) -> Membership {
+        self.stored_identity().membership().unwrap().clone()
     }
 
     pub(super) fn stored_identity(&self) -> NodeIdentity {
@@ -206,11 +205,11 @@ impl TestMachine {
         let (reached_tx, reached_rx) = mpsc::sync_channel(1);
         let (resume_tx, resume_rx) = mpsc::sync_channel(1);
         let resume_rx = Mutex::new(resume_rx);
-        self.set_fault_hook(move |point| {
+        *self.fault_hook.lock() = Some(Arc::new(move |point| {
             if point == pause_point && reached_tx.try_send(()).is_ok() {
                 resume_rx.lock().recv().unwrap();
             }
-        });
+        }));
         let was_reached = async move {
             let wait = tokio::task::spawn_blocking(move || reached_rx.recv_timeout(WAIT_TIMEOUT));
             assert!(
@@ -219,10 +218,6 @@ impl TestMachine {
             );
         };
         (was_reached, resume_tx)
-    }
-
-    fn set_fault_hook(&self, hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
-        *self.fault_hook.lock() = Some(Arc::new(hook));
     }
 
     /// While this is set, the node blocks when it opens the message log's shards.
@@ -423,17 +418,10 @@ pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions 
 /// Waits for the running join or leave to finish and returns its outcome.
 pub(super) async fn wait_for_outcome(node: &Node) -> Result<String, OperationError> {
     let mut operation = node.watch_operation();
-    let is_finished = |operation: &Option<MembershipOperation>| {
-        operation
-            .as_ref()
-            .is_some_and(|operation| operation.outcome.is_some())
-    };
-    let finished = tokio::time::timeout(WAIT_TIMEOUT, operation.wait_for(is_finished)).await;
-    let finished = finished
-        .expect("the operation should finish")
-        .unwrap()
-        .clone();
-    finished.unwrap().outcome.unwrap()
+    let outcome = |operation: &Option<MembershipOperation>| operation.as_ref()?.outcome.clone();
+    let finished = operation.wait_for(|operation| outcome(operation).is_some());
+    let finished = tokio::time::timeout(WAIT_TIMEOUT, finished).await;
+    outcome(&finished.expect("the operation should finish").unwrap()).unwrap()
 }
 
 /// Starts a node on `machine` and joins it to the cluster of `member`, which runs on `seed`.
@@ -456,7 +444,7 @@ pub(super) async fn admit_then_fail_disk(
     seed: &TestMachine,
     member: &Node,
 ) -> JoinToken {
-    machine.set_fail_join_write(true);
+    machine.disk.lock().fails_join_write = true;
     let node = start_single_node(machine).await;
     let token = create_core_token(member).await;
     let mut options = join_options(seed, token.clone());
@@ -468,19 +456,13 @@ pub(super) async fn admit_then_fail_disk(
     let failure = node.failed().await;
     assert!(failure.contains("the disk is full"), "{failure}");
     node.shutdown().await;
-    machine.set_fail_join_write(false);
+    machine.disk.lock().fails_join_write = false;
     // On disk, the node is still in its own single-node cluster, and its pending join records that
     // it may already have been admitted.
     let stored_identity = machine.stored_identity();
-    assert!(matches!(
-        stored_identity.state,
-        MembershipState::InCluster(_)
-    ));
-    assert!(
-        stored_identity
-            .pending_join
-            .is_some_and(|pending| pending.may_have_been_admitted())
-    );
+    assert!(stored_identity.membership().is_some());
+    let pending = stored_identity.pending_join.unwrap();
+    assert!(pending.may_have_been_admitted());
     let names = member_names(member);
     assert!(names.contains(&machine.name()), "{names:?}");
     token
@@ -488,9 +470,83 @@ pub(super) async fn admit_then_fail_disk(
 
 pub(super) fn member_names(node: &Node) -> Vec<NodeName> {
     let core = node.core().expect("the node should be in a cluster");
-    let names = core.read_local(|state| {
+    core.read_local(|state| {
         let members = state.view().members();
         members.map(|member| member.name.clone()).collect()
+    })
+}
+
+/// Starts a single-node cluster on `seed`. Returns that machine, an unused one, and the node.
+pub(super) async fn start_seed() -> (Arc<TestMachine>, Arc<TestMachine>, Node) {
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
+    let member = start_single_node(&seed).await;
+    (seed, joiner, member)
+}
+
+/// Starts a cluster of three cores, founded by the first.
+pub(super) async fn start_three_nodes() -> ([Arc<TestMachine>; 3], [Node; 3]) {
+    let machines = ["one", "two", "three"].map(TestMachine::new);
+    let first = start_single_node(&machines[0]).await;
+    let second = start_and_join(&machines[1], &machines[0], &first).await;
+    let third = start_and_join(&machines[2], &machines[0], &first).await;
+    (machines, [first, second, third])
+}
+
+pub(super) async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().await;
+    }
+}
+
+pub(super) async fn wait_for_phase(node: &Node, phase: Phase) {
+    wait_until(&format!("the phase is {phase:?}"), || node.phase() == phase).await;
+}
+
+/// Checks that the `Display` form of `message` contains `expected`.
+#[track_caller]
+pub(super) fn assert_contains(message: impl ToString, expected: &str) {
+    let message = message.to_string();
+    assert!(message.contains(expected), "{message}");
+}
+
+/// Starts a bare transport that presents itself as `member` of `cluster`.
+pub(super) fn start_fake_transport(
+    cluster: ClusterId,
+    member: Candidate,
+    credentials: Credentials,
+    directory: Arc<PeerDirectory>,
+    handler: Arc<dyn Serve>,
+) -> Transport {
+    let transport = Transport::start(TransportParts {
+        config: TransportConfig::default(),
+        environment: Environment::system(1),
+        socket: socket(member.addresses[0].parse().unwrap()).unwrap(),
+        credentials,
+        hello: Hello {
+            protocols: PROTOCOLS,
+            cluster,
+            node: member.id,
+            incarnation: Incarnation::new(1),
+            name: member.name,
+            roles: member.roles,
+            addresses: member.addresses,
+            version: member.version,
+        },
+        directory,
+        handler,
+        refusals: Arc::default(),
     });
-    names
+    transport.unwrap()
+}
+
+/// Describes a node that a test plays itself, at a free address.
+pub(super) fn fake_candidate(id: NodeId, roles: Roles, key: &NodeKey) -> Candidate {
+    Candidate {
+        id,
+        name: NodeName::new("fake@127.0.0.1").unwrap(),
+        roles,
+        key: *key.public().bytes(),
+        addresses: vec![free_address().to_string()],
+        version: String::from("test"),
+    }
 }

@@ -46,12 +46,8 @@ impl EntryTime {
     pub(crate) fn now(&self) -> Timestamp {
         let state_time = (self.state_time)();
         let mut behind_since = self.behind_since.lock();
-        next_timestamp(
-            state_time,
-            self.clock.now(),
-            Instant::now(),
-            &mut behind_since,
-        )
+        let (wall_time, now) = (self.clock.now(), Instant::now());
+        next_timestamp(state_time, wall_time, now, &mut behind_since)
     }
 }
 
@@ -93,12 +89,8 @@ mod tests {
             .enumerate()
         {
             let now = start + Duration::from_secs(second as u64);
-            state_time = next_timestamp(
-                state_time,
-                Timestamp::new(wall_time),
-                now,
-                &mut behind_since,
-            );
+            let wall_time = Timestamp::new(wall_time);
+            state_time = next_timestamp(state_time, wall_time, now, &mut behind_since);
             times.push(state_time.get());
         }
         assert_eq!(times, [0, 10_000, 10_000, 10_500, 11_000, 14_000, 15_000]);
@@ -110,13 +102,8 @@ mod tests {
         let wall_time = Timestamp::new(5);
         let mut timestamp_at = |state_time, seconds| {
             let now = start + Duration::from_secs(seconds);
-            next_timestamp(
-                Timestamp::new(state_time),
-                wall_time,
-                now,
-                &mut behind_since,
-            )
-            .get()
+            let state_time = Timestamp::new(state_time);
+            next_timestamp(state_time, wall_time, now, &mut behind_since).get()
         };
         assert_eq!(timestamp_at(10_000, 0), 10_000);
         assert_eq!(timestamp_at(100_000, 60), 100_000);

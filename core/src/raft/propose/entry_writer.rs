@@ -126,7 +126,6 @@ impl EntryWriter {
         }
         let encoded = Bytes::from(wire::compress_batch(encoded));
         self.counters.entries.fetch_add(1, Relaxed);
-
         self.batch_cache.put(encoded.clone(), batch);
         // `ff` is openraft's "fire and forget": the result arrives later, on `receiver`.
         let (responder, receiver) = ProgressResponder::complete_only();

@@ -129,7 +129,6 @@ impl Proposer {
         }
         let sequence = self.next_sequence;
         self.next_sequence = sequence.next();
-
         self.counters
             .commands
             .fetch_add(commands.len() as u64, Relaxed);

@@ -234,7 +234,6 @@ fn transfer_error<T>(detail: &str) -> Result<T, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::protocol::frame::{self, Format};
     use quorate_model::state::ClusterState;
 
@@ -325,25 +324,16 @@ mod tests {
         );
         let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
         let other_node = NodeId::new(8);
-        assert!(
-            receiver
-                .begin(other_node, begin_message(&chunks, 3))
-                .is_err()
-        );
+        let from_other_node = receiver.begin(other_node, begin_message(&chunks, 3));
+        assert!(from_other_node.is_err());
         assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
-        assert!(
-            receiver
-                .receive_chunk(other_node, chunk(0, &chunks[0]))
-                .is_err()
-        );
+        let from_other_node = receiver.receive_chunk(other_node, chunk(0, &chunks[0]));
+        assert!(from_other_node.is_err());
         let announces_one_chunk = begin_message(&chunks[..1], 3);
         assert_eq!(receiver.begin(LEADER, announces_one_chunk), Ok(0));
         assert_eq!(receiver.receive_chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
-        assert!(
-            receiver
-                .receive_chunk(LEADER, chunk(1, &chunks[1]))
-                .is_err()
-        );
+        let unannounced = receiver.receive_chunk(LEADER, chunk(1, &chunks[1]));
+        assert!(unannounced.is_err());
         assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
         assert!(receiver.begin(LEADER, begin_message(&chunks, 2)).is_err());
     }

@@ -192,13 +192,16 @@ fn malformed<T>(detail: &str) -> Result<T, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use quorate_model::ids::Timestamp;
     use quorate_model::state::command::Batch;
 
     use super::*;
 
     const LEADER: NodeId = NodeId::new(3);
+
+    fn log_id(term: u64, index: u64) -> Option<WireLogId> {
+        Some(WireLogId { term, index })
+    }
 
     fn batch() -> WireBody {
         let time = Timestamp::new(1);
@@ -244,30 +247,27 @@ mod tests {
                 nodes: vec![1],
             })
         };
-        let invalid = [
-            append(None, &[(5, 1, WireBody::Blank)]),
-            append(Some((5, 8)), &[(5, 8, WireBody::Blank)]),
-            append(
-                Some((5, 8)),
-                &[(5, 9, WireBody::Blank), (5, 11, WireBody::Blank)],
-            ),
-            append(Some((5, 8)), &[(4, 9, WireBody::Blank)]),
-            append(Some((5, 8)), &[(6, 9, WireBody::Blank)]),
-            append(Some((5, u64::MAX)), &[(5, 0, WireBody::Blank)]),
-            append(
-                Some((5, 8)),
-                &[(5, 9, WireBody::Batch(b"not a batch".to_vec()))],
-            ),
-            append(
-                Some((5, 8)),
-                &[(5, 9, WireBody::Batch(vec![0; MAX_ENTRY_BYTES + 1]))],
-            ),
-            append(Some((5, 8)), &[(5, 9, membership(&[]))]),
-            append(Some((5, 8)), &[(5, 9, membership(&[&[1], &[]]))]),
-            append(Some((5, 8)), &[(5, 9, membership(&[&[1], &[1], &[1]]))]),
+        let blank = |term, index| (term, index, WireBody::Blank);
+        for invalid in [
+            append(None, &[blank(5, 1)]),
+            append(Some((5, 8)), &[blank(5, 8)]),
+            append(Some((5, 8)), &[blank(5, 9), blank(5, 11)]),
+            append(Some((5, 8)), &[blank(4, 9)]),
+            append(Some((5, 8)), &[blank(6, 9)]),
+            append(Some((5, u64::MAX)), &[blank(5, 0)]),
+        ] {
+            assert!(check_append(LEADER, &invalid).is_err(), "{invalid:?}");
+        }
+        let invalid_bodies = [
+            WireBody::Batch(b"not a batch".to_vec()),
+            WireBody::Batch(vec![0; MAX_ENTRY_BYTES + 1]),
+            membership(&[]),
+            membership(&[&[1], &[]]),
+            membership(&[&[1], &[1], &[1]]),
         ];
-        for append in invalid {
-            check_append(LEADER, &append).unwrap_err();
+        for (case, body) in invalid_bodies.into_iter().enumerate() {
+            let invalid = append(Some((5, 8)), &[(5, 9, body)]);
+            assert!(check_append(LEADER, &invalid).is_err(), "body {case}");
         }
         let valid = append(Some((5, 8)), &[]);
         check_append(NodeId::new(4), &valid).unwrap_err();
@@ -275,17 +275,10 @@ mod tests {
             committed: false,
             ..valid.vote
         };
-        check_append(
-            LEADER,
-            &Append {
-                vote,
-                ..valid.clone()
-            },
-        )
-        .unwrap_err();
         check_candidate(LEADER, vote).unwrap();
         check_candidate(LEADER, valid.vote).unwrap_err();
         check_candidate(NodeId::new(4), vote).unwrap_err();
+        check_append(LEADER, &Append { vote, ..valid }).unwrap_err();
     }
 
     #[test]
@@ -304,7 +297,7 @@ mod tests {
             (4, MAX_TERM_OR_INDEX + 1, false),
         ] {
             let mut message = append(Some((3, 8)), &entries);
-            message.leader_commit = Some(WireLogId { term, index });
+            message.leader_commit = log_id(term, index);
             let result = check_append(LEADER, &message);
             assert_eq!(result.is_ok(), is_accepted, "{term}-{index}: {result:?}");
         }
@@ -320,36 +313,13 @@ mod tests {
         message.vote.term = too_large;
         check_append(LEADER, &message).unwrap_err();
         check_append(LEADER, &append(Some((5, too_large)), &[])).unwrap_err();
-        check_append(
-            LEADER,
-            &append(Some((5, MAX_TERM_OR_INDEX)), &[(5, too_large, batch())]),
-        )
-        .unwrap_err();
+        let overflowing = append(Some((5, MAX_TERM_OR_INDEX)), &[(5, too_large, batch())]);
+        check_append(LEADER, &overflowing).unwrap_err();
         let vote = WireVote {
             committed: false,
             ..message.vote
         };
         check_candidate(LEADER, vote).unwrap_err();
-        let corruptions: [fn(&mut SnapshotBegin); 3] = [
-            |begin| begin.vote.term = MAX_TERM_OR_INDEX + 1,
-            |begin| {
-                begin.meta.last_log_id = Some(WireLogId {
-                    term: 5,
-                    index: MAX_TERM_OR_INDEX + 1,
-                });
-            },
-            |begin| {
-                begin.meta.membership_log_id = Some(WireLogId {
-                    term: MAX_TERM_OR_INDEX + 1,
-                    index: 1,
-                });
-            },
-        ];
-        for corrupt in corruptions {
-            let mut begin = valid_snapshot_begin();
-            corrupt(&mut begin);
-            check_snapshot(LEADER, &begin, 1 << 20).unwrap_err();
-        }
     }
 
     fn valid_snapshot_begin() -> SnapshotBegin {
@@ -357,8 +327,8 @@ mod tests {
             transfer_id: 1,
             vote: append(None, &[]).vote,
             meta: super::super::raft::WireSnapshotMeta {
-                last_log_id: Some(WireLogId { term: 5, index: 9 }),
-                membership_log_id: Some(WireLogId { term: 1, index: 0 }),
+                last_log_id: log_id(5, 9),
+                membership_log_id: log_id(1, 0),
                 membership: WireMembership {
                     configs: vec![vec![1, 3]],
                     nodes: vec![1, 3],
@@ -377,10 +347,7 @@ mod tests {
             ..append(None, &[]).vote
         };
         let responses = |number| {
-            let last = Some(WireLogId {
-                term: 1,
-                index: number,
-            });
+            let last = log_id(1, number);
             [
                 PeerResponse::HigherVote(vote(number)),
                 PeerResponse::SnapshotFinished { vote: vote(number) },
@@ -408,20 +375,23 @@ mod tests {
     #[test]
     fn invalid_snapshot_begin_is_rejected() {
         check_snapshot(LEADER, &valid_snapshot_begin(), 1 << 20).unwrap();
-        let corruptions: [fn(&mut SnapshotBegin); 8] = [
+        let corruptions: [fn(&mut SnapshotBegin); 11] = [
+            |begin| begin.vote.term = MAX_TERM_OR_INDEX + 1,
+            |begin| begin.meta.last_log_id = log_id(5, MAX_TERM_OR_INDEX + 1),
+            |begin| begin.meta.membership_log_id = log_id(MAX_TERM_OR_INDEX + 1, 1),
             |begin| begin.chunk_count = 65,
             |begin| begin.chunk_count = u64::MAX,
             |begin| begin.total_bytes = (1 << 20) + 1,
             |begin| begin.meta.last_log_id = None,
-            |begin| begin.meta.last_log_id = Some(WireLogId { term: 6, index: 9 }),
-            |begin| begin.meta.membership_log_id = Some(WireLogId { term: 5, index: 10 }),
+            |begin| begin.meta.last_log_id = log_id(6, 9),
+            |begin| begin.meta.membership_log_id = log_id(5, 10),
             |begin| begin.meta.membership.configs = vec![],
             |begin| begin.meta.membership.nodes = (0..2_000).collect(),
         ];
-        for corrupt in corruptions {
+        for (case, corrupt) in corruptions.into_iter().enumerate() {
             let mut begin = valid_snapshot_begin();
             corrupt(&mut begin);
-            check_snapshot(LEADER, &begin, 1 << 20).unwrap_err();
+            assert!(check_snapshot(LEADER, &begin, 1 << 20).is_err(), "{case}");
         }
         check_snapshot(NodeId::new(4), &valid_snapshot_begin(), 1 << 20).unwrap_err();
     }

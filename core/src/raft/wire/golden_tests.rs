@@ -173,11 +173,8 @@ fn requests_match_golden_files() {
     for (name, request) in requests() {
         let encoded = request.encode();
         let golden = read_golden("request", name, &encoded);
-        assert_eq!(
-            PeerRequest::decode(&golden, MAX_MESSAGE_BYTES).unwrap(),
-            request,
-            "{name}"
-        );
+        let decoded = PeerRequest::decode(&golden, MAX_MESSAGE_BYTES);
+        assert_eq!(decoded, Ok(request), "{name}");
         assert_eq!(encoded, golden, "{name}");
     }
 }
@@ -187,11 +184,8 @@ fn responses_match_golden_files() {
     for (name, response) in responses() {
         let encoded = response.encode();
         let golden = read_golden("response", name, &encoded);
-        assert_eq!(
-            PeerResponse::decode(&golden, MAX_MESSAGE_BYTES).unwrap(),
-            response,
-            "{name}"
-        );
+        let decoded = PeerResponse::decode(&golden, MAX_MESSAGE_BYTES);
+        assert_eq!(decoded, Ok(response), "{name}");
         assert_eq!(encoded, golden, "{name}");
     }
 }
