@@ -7,8 +7,7 @@ use futures::future::BoxFuture;
 use quorate_model::ids::Timestamp;
 
 /// A source of wall-clock time. The leader writes the time into each entry, so that all replicas
-/// apply the same value. The clock may jump, so it is never used to time leases (the nodes'
-/// expiring permissions to serve clients).
+/// apply the same value. The clock may jump, so it is never used to time leases.
 pub trait WallClock: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
 
@@ -19,7 +18,6 @@ pub trait WallClock: Send + Sync + 'static {
     }
 }
 
-/// The operating system's clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 

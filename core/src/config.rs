@@ -22,30 +22,26 @@ pub(crate) const MAX_REQUEST_BYTES: usize = MAX_ENTRY_BYTES - BATCH_OVERHEAD_BYT
 #[derive(Debug, Clone)]
 pub struct CoreConfig {
     pub node: NodeId,
-    /// Restart counter. It must be higher than at the previous start, so that the cluster can
-    /// reject requests left over from earlier runs.
+    /// Must be higher than at the previous start, so that the cluster can reject leftover requests.
     pub incarnation: Incarnation,
-    /// The interval between a leader's heartbeats, and the timeout of each. It must exceed a typical
-    /// disk sync. The election timeout is derived from it.
+    /// The interval between a leader's heartbeats, and the timeout of each. It must exceed a
+    /// typical disk sync. The election timeout is derived from it.
     pub heartbeat_interval: Duration,
     /// Default timeout for `Core::propose`.
     pub propose_timeout: Duration,
-    /// Default timeout for `Core::read`, which fetches a read index from the leader and waits until
-    /// this node has applied it.
+    /// Default timeout for `Core::read`.
     pub read_timeout: Duration,
     /// Timeout for a membership change, including the time that learners need to catch up.
     pub membership_timeout: Duration,
-    /// Durations of the leases, which nodes renew with the leader to show that they are alive, and
-    /// related cluster-wide timeouts.
+    /// Lease durations and related cluster-wide timeouts.
     pub timing: Timing,
     pub limits: CoreLimits,
     pub compaction: CompactionConfig,
     /// Raft store settings. The `offload` field, which says where snapshots are encoded and
     /// restored, is overridden according to [`crate::IoMode`].
     pub store: StoreConfig,
-    /// Disk budget for the message log, which stores messages for persistent sessions and is
-    /// separate from the Raft log. Beyond it, sessions lose their oldest messages. `None` disables
-    /// trimming of the message log.
+    /// Disk budget for the message log, beyond which sessions lose their oldest messages. `None`
+    /// disables trimming.
     pub max_log_bytes: Option<u64>,
     /// Age beyond which persistent sessions lose undelivered messages. It has no effect if
     /// `max_log_bytes` is `None`.
@@ -54,9 +50,7 @@ pub struct CoreConfig {
     pub backlog_quota: BacklogQuota,
     /// Free disk space, in bytes, below which new messages for persistent sessions are refused.
     pub min_free_disk: Option<u64>,
-    /// When members that stay down are removed automatically.
     pub autoclean: AutocleanPolicy,
-    /// Whether this node also serves MQTT clients.
     pub serves_clients: bool,
     /// Seed for the hash index of the cluster state. It never affects results, and is random at
     /// every start so that clients cannot craft collisions.
@@ -71,9 +65,6 @@ pub struct BacklogQuota {
 }
 
 /// Upper bounds on a core's queues and on the data that it receives from peers.
-///
-/// A *command* is one change to the cluster state. A node sends commands to the leader in
-/// *requests*, and the leader writes several requests as one Raft entry.
 #[derive(Debug, Clone)]
 pub struct CoreLimits {
     /// Commands and bytes that this node queues before sending them to the leader.
@@ -235,7 +226,6 @@ impl Default for CompactionConfig {
     }
 }
 
-/// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -71,7 +71,6 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
             receiver.finish(from, begin.transfer_id)?;
         }
         PeerRequest::TransferLeader { vote, .. } => check::check_leader(from, vote)?,
-        // A write forwarded to the leader. Its payload has an encoding of its own.
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
@@ -92,7 +91,6 @@ mod tests {
     /// The sender's node ID in the golden files.
     const SENDER: u64 = 0x1122_3344_5566_7788;
 
-    /// Reads the golden files (recorded sample messages) whose names start with `kind`.
     fn golden_files(kind: &str) -> Vec<Vec<u8>> {
         let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
         let mut files: Vec<PathBuf> = std::fs::read_dir(dir)
@@ -135,7 +133,6 @@ mod tests {
                     body.truncate(truncate_at.index(body.len()));
                 }
                 let magic = framed.first_chunk::<4>().unwrap();
-                // Keep the message's magic bytes; 1 is the format version.
                 let framed = frame::encode_raw(Format::new(*magic, 1), &body);
                 // Both `Ok` and `Err` are acceptable; only a panic fails the test.
                 let _ = match kind {

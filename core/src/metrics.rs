@@ -1,5 +1,4 @@
-//! Point-in-time status of a Raft replica on this core (a node that is a Raft member), as plain
-//! values without openraft types.
+//! Point-in-time status of a Raft replica, as plain values without openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
@@ -8,14 +7,13 @@ use openraft::ServerState;
 use quorate_model::ids::{NodeId, Revision};
 pub use quorate_model::protocol::control::Role;
 
-/// The status of one Raft replica. A `Revision` is the index of a log entry.
+/// The status of one Raft replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreMetrics {
     pub node: NodeId,
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
-    /// The last entry in the log.
     pub last_log: Option<Revision>,
     /// The last entry applied to the state machine.
     pub applied: Option<Revision>,
@@ -25,7 +23,6 @@ pub struct CoreMetrics {
     pub purged: Option<Revision>,
     /// All voters; during joint consensus, the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
-    /// Whether the group is in joint consensus.
     pub is_joint: bool,
     pub learners: BTreeSet<NodeId>,
     /// Leader only: time since a quorum last acknowledged it.
@@ -47,8 +44,7 @@ impl CoreMetrics {
     }
 }
 
-/// Queue lengths and counters of the proposal path. A node sends *commands* (changes to the state)
-/// to the leader in *requests*, and the leader writes several requests as one Raft entry.
+/// The queue length and counters of the proposal path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposalMetrics {
     /// Commands that this node has queued but not yet sent to the leader.

@@ -52,8 +52,7 @@ impl CertificateRenewal<'_> {
                 failed_checks += 1;
             }
             if failed_checks == MAX_FAILED_CHECKS {
-                // By now the node is also *fenced*: no core has renewed its lease (its permission
-                // to serve clients), so it acknowledges nothing.
+                // By now the lease has expired too.
                 let elapsed_s = (CHECK_INTERVAL * MAX_FAILED_CHECKS).as_secs();
                 tracing::warn!(
                     elapsed_s,
@@ -74,9 +73,7 @@ impl CertificateRenewal<'_> {
     async fn request_renewal(&self) -> Option<Option<IssuedCredentials>> {
         let (core, _) = self.upstream.current()?;
         let credentials = self.identity.get().membership?.credentials;
-        // The serial numbers of the CAs that this node trusts.
         let trusted = credentials.authorities.iter().map(|(serial, _)| *serial);
-        // Describes the current credentials, from which the core decides whether to renew them.
         let held = Box::new(HeldCredentials {
             signer: credentials.issuer_serial(),
             trusted: trusted.collect(),

@@ -1,5 +1,4 @@
-//! Chooses the core (Raft member) from which a replicant (a node outside Raft) replicates the
-//! cluster state. No I/O; time is an argument.
+//! Chooses a replicant's upstream core. No I/O; time is an argument.
 
 use std::time::Duration;
 

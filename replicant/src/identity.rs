@@ -1,5 +1,4 @@
-//! The persistent identity of a replicant (a node outside Raft): its name, node ID, key and cluster
-//! membership.
+//! The persistent identity of a replicant: its name, node ID, key and cluster membership.
 
 use std::fmt;
 
@@ -17,13 +16,11 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QRID", 1);
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ReplicantIdentity {
     pub name: NodeName,
-    /// Increases whenever the node restarts, or rejoins after losing contact with the cluster for
-    /// so long that its lease expired.
+    /// Increases whenever the node restarts, or rejoins after its lease expired.
     pub incarnation: Incarnation,
     /// The node ID. It and `key` are saved before the node asks to join a cluster, so that a retry
     /// presents the same ones and is idempotent.
     pub node: NodeId,
-    /// The node's private key.
     pub key: SecretKey,
     /// `None` until the node has been admitted.
     pub membership: Option<Membership>,
@@ -34,9 +31,8 @@ pub struct ReplicantIdentity {
 pub struct Membership {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
-    /// The node's TLS key and certificate, and the CAs that it trusts.
     pub credentials: StoredCredentials,
-    /// The cores (Raft members) and their last known addresses.
+    /// The cores and their last known addresses.
     pub cores: Vec<PeerHint>,
 }
 

@@ -25,7 +25,6 @@ const MAX_LOGGED_ERRORS: usize = 100;
 /// Joining a healthy cluster takes less time than this. A slower join logs a warning.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
 
-/// Why an attempt to join the cluster failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
@@ -124,7 +123,6 @@ impl Joiner {
             .borrow()
             .clone()
             .unwrap_or_default();
-        // `dial_overrides` replaces the addresses that the named cores advertise.
         let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
         if targets.is_empty() {
             return Err(JoinError::NoCore);
@@ -140,14 +138,11 @@ impl Joiner {
         let applicant = Applicant {
             environment: &settings.environment,
             transport: &settings.transport,
-            // The cookie is the secret that all nodes of the cluster share.
             cookie: settings.cookie.as_ref(),
-            // A certificate from the operator's own CA, if configured.
             external_credentials: settings.pki.as_ref(),
             token: settings.token.as_ref(),
             candidate: &candidate,
             key: &identity.key,
-            // Used to detect an address that leads back to this node.
             own_id: Some(identity.node),
             expected_cluster: stored.map(|membership| membership.cluster),
             now: self.platform.now(),
@@ -175,9 +170,8 @@ impl Joiner {
         })
     }
 
-    /// Refines an admission error. A refusal of the cookie (the cluster's shared secret) can also
-    /// mean that the core belongs to a cluster with another name, so this probes the core for that
-    /// mismatch, which is the more helpful error. Otherwise returns `error` unchanged.
+    /// A refused cookie can also mean that the core's cluster has another name. Probes for that,
+    /// which is the more helpful error; otherwise returns `error` unchanged.
     async fn diagnose(&self, error: AdmissionError, addresses: &[String]) -> JoinError {
         let settings = &self.settings;
         let is_wrong_cookie = matches!(
@@ -198,14 +192,12 @@ impl Joiner {
             cookie,
             external_credentials: settings.pki.as_ref(),
             cluster_name: &settings.cluster_name,
-            // Only cores that are forming a cluster expect a number of cores.
             expected_cores: None,
             now: self.platform.now(),
         };
         let Ok(socket) = self.platform.bind_for_join() else {
             return error.into();
         };
-        // `None`: the probe only queries the core, without asking it to help form a new cluster.
         match prober.probe(address, socket, None).await {
             Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
                 JoinError::ClusterMismatch {
@@ -218,7 +210,6 @@ impl Joiner {
         }
     }
 
-    /// Describes this node to the core that is asked to admit it.
     fn candidate(&self, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
         let settings = &self.settings;
         let key = NodeKey::restore(identity.key.as_bytes())?;

@@ -1,8 +1,4 @@
-//! Tracks the lease of a replicant (a node outside Raft): the time until which it may serve
-//! clients. No I/O; time is an argument.
-//!
-//! The replicant polls a Raft member, its *upstream*, for state changes. A *revision* is a Raft log
-//! index.
+//! Tracks the lease of a replicant. No I/O; time is an argument.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,7 +18,6 @@ pub(crate) struct Lease {
     duration: Duration,
     /// The sequence number and send time of each recent poll, oldest first.
     polls: VecDeque<(u64, Instant)>,
-    /// The sequence number of the latest poll sent.
     last_seq: u64,
     /// A grant that is not yet in effect: its deadline and the revision to process first.
     pending_grant: Option<(Instant, Revision)>,

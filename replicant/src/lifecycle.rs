@@ -43,7 +43,6 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(60);
 const READINESS_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const SAVE_CORES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Why the tasks of a membership stopped.
 enum MembershipEnd {
     Removed,
     Failed(String),
@@ -157,11 +156,9 @@ impl Lifecycle {
 
     async fn start_transport(&self, membership: &Membership) -> Result<Transport, TransportError> {
         let settings = &self.settings;
-        // Seed the transport's directory of peer addresses with the cores stored on disk.
         for core in membership.cores.clone() {
             core.add_to(&self.directory);
         }
-        // Credentials from the operator's own PKI take precedence over those issued by the cluster.
         let credentials: Credentials = match &settings.pki {
             Some(external) => external.clone(),
             None => membership.credentials.load()?,

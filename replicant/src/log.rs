@@ -21,9 +21,9 @@ use crate::upstream::{ProposeError, Upstream};
 
 /// Must exceed the time for which a core holds a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a fetch for a shared subscription (a *group*). Shorter than `READ_TIMEOUT`, because
-/// after a core fails, the shard's next leader waits for this node's next fetch before it
-/// dispatches messages to shared subscriptions.
+/// Timeout of a fetch for a shared subscription. Shorter than `READ_TIMEOUT`, because after a core
+/// fails, the shard's next leader waits for this node's next fetch before it dispatches messages to
+/// shared subscriptions.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const UNEXPECTED_RESPONSE: &str = "unexpected response from the core";
 
@@ -102,8 +102,6 @@ impl MessageLog {
             Ok(_) => Err(String::from(UNEXPECTED_RESPONSE)),
             Err(error) => Err(error.to_string()),
         };
-        // Retries, through whichever core is the upstream, until there is an outcome or a permanent
-        // refusal. The shard recognises a retry by its unchanged sequence number.
         self.upstream
             .submit(Service::Log, message.into(), decode)
             .await

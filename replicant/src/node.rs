@@ -63,7 +63,6 @@ impl Replicant {
         platform: Arc<dyn Platform>,
     ) -> Result<Self, ReplicantError> {
         let identity = Arc::new(IdentityStore::open(&settings, Arc::clone(&platform))?);
-        // A node that is not yet a member needs a credential with which to join.
         let can_join = settings.token.is_some() || settings.cookie.is_some();
         if identity.get().membership.is_none() && !can_join {
             return Err(ReplicantError::MissingCredentials);
@@ -187,13 +186,12 @@ impl Replicant {
         self.view.read(read);
     }
 
-    /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
-    /// its broker has put the changes into effect.
+    /// Waits until every node that serves clients has applied `revision` and its broker has put the
+    /// changes into effect.
     pub async fn wait_until_visible(&self, revision: Revision) {
         self.view.wait_until_visible(revision).await;
     }
 
-    /// This node's status report.
     pub fn report(&self) -> NodeReport {
         self.services.report()
     }
@@ -221,7 +219,7 @@ impl Replicant {
         reports
     }
 
-    /// Sends one control (cluster management) request to a member, which may be this node.
+    /// Sends one control request to a member, which may be this node.
     pub async fn call(
         &self,
         node: NodeId,

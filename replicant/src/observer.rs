@@ -1,12 +1,11 @@
-//! The callbacks through which a replicant (a node outside Raft) tells its MQTT broker about
-//! changes in the cluster.
+//! The callbacks through which a replicant tells its MQTT broker about changes in the cluster.
 
 use futures::future::BoxFuture;
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::state::notice::Notice;
 use quorate_model::state::view::ClusterView;
 
-/// Reacts to changes in the *view*, the replicant's partial copy of the cluster state.
+/// Reacts to changes in the replicant's view.
 pub trait ViewObserver: Send + Sync + 'static {
     /// Called when the table of cluster members has changed. The view is locked during the call, so
     /// the implementation must return quickly.
@@ -15,14 +14,12 @@ pub trait ViewObserver: Send + Sync + 'static {
     /// Disconnects the clients that match the newly banned client IDs, users or addresses.
     fn banned(&self, subjects: Vec<BanSubject>);
 
-    /// Handles notices, the instructions that the cluster addresses to this node: for example, to
-    /// drop a client that has connected to another node. The future completes once they have taken
-    /// full effect.
+    /// Carries out notices. The future completes once they have taken full effect.
     fn notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()>;
 
-    /// Registers this node's clients and routes (subscribed topic filters) with the cluster again.
-    /// Called after the node has restarted or rejoined, or after it has replaced its view with a
-    /// snapshot and may therefore have missed notices. The future completes once the cluster has
-    /// recorded the clients and routes.
+    /// Registers this node's clients and routes with the cluster again. Called after the node has
+    /// restarted or rejoined, or after it has replaced its view with a snapshot and may therefore
+    /// have missed notices. The future completes once the cluster has recorded the clients and
+    /// routes.
     fn resync(&self) -> BoxFuture<'static, ()>;
 }

@@ -1,5 +1,4 @@
-//! The disk, network, randomness and clock that a replicant (a node outside Raft) needs, behind a
-//! trait so that the simulator can replace them.
+//! The disk, network, randomness and clock of a replicant, which the simulator replaces.
 
 use std::io;
 use std::sync::Arc;
@@ -29,7 +28,6 @@ pub trait Platform: Send + Sync + 'static {
     fn now(&self) -> quorate_model::ids::Timestamp;
 }
 
-/// Loading or saving the identity failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DiskError(pub String);

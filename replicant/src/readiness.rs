@@ -68,7 +68,6 @@ impl Stage {
     }
 }
 
-/// The facts that readiness is computed from.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReadinessInputs {
     pub(crate) is_joined: bool,

@@ -39,7 +39,6 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why replication from a core stopped.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
     #[error("{0}")]
@@ -193,8 +192,6 @@ impl Replication<'_> {
             timeout = POLL_TIMEOUT;
             *failures = 0;
             partial.reassemble(&mut update);
-            // The update brings the view to `revision`; `core_revision` is the latest that the core
-            // has.
             let is_caught_up = update.revision >= update.core_revision;
             if let Err(divergence) = self.process_update(update).await {
                 self.view.count_divergence();
@@ -232,8 +229,6 @@ impl Replication<'_> {
             let notices = std::mem::take(&mut update.notices);
             self.settings.observer.notices(notices).await;
         }
-        // `leased_poll_seq` is the latest poll for which the leader has granted a lease. The grant
-        // takes effect once this node has processed everything up to `core_revision`.
         self.status.lease().record_response(
             update.leased_poll_seq,
             update.core_revision,

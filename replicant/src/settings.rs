@@ -19,7 +19,6 @@ pub struct ReplicantSettings {
     pub cluster_name: ClusterName,
     /// The `host:port` addresses at which cores may be found. `None` until discovery has a result.
     pub discovered_cores: watch::Receiver<Option<Vec<String>>>,
-    /// The addresses at which other nodes reach this one.
     pub advertise: Vec<String>,
     pub version: String,
     /// The cluster's shared secret, which admits a node without a join token.
@@ -27,14 +26,12 @@ pub struct ReplicantSettings {
     pub token: Option<JoinToken>,
     /// Credentials from an external PKI, used instead of those issued by the cluster's CA.
     pub pki: Option<Credentials>,
-    /// The timeouts and intervals of the cluster protocols, such as the lease duration.
     pub timing: Timing,
     pub transport: TransportConfig,
     /// The runtime, clock and DNS resolver, which the simulator replaces.
     pub environment: Environment,
     /// Seeds the hash tables of the view.
     pub hash_seed: u64,
-    /// Notified of changes to the view.
     pub observer: Arc<dyn ViewObserver>,
     /// Receives the messages that other brokers forward to this node.
     pub forward_handler: Arc<dyn ForwardHandler>,
@@ -42,7 +39,6 @@ pub struct ReplicantSettings {
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
 }
 
-/// Why a replicant failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicantError {
     #[error(transparent)]

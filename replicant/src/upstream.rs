@@ -16,7 +16,6 @@ use tokio::sync::watch;
 /// Long enough for the core to wait out a leader election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a proposal failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     #[error("the node is shutting down; the outcome is unknown")]
@@ -89,8 +88,8 @@ impl Upstream {
     }
 
     /// Sends `message` to the current upstream until it gets an outcome or a permanent refusal.
-    /// Duplicates are harmless, as the sequence number is unchanged. `service` selects the RPC
-    /// handler on the core. `decode` extracts the encoded outcome or the refusal from a response.
+    /// Duplicates are harmless, as the sequence number is unchanged. `decode` extracts the encoded
+    /// outcome or the refusal from a response.
     pub(crate) async fn submit(
         &self,
         service: Service,

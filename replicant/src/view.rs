@@ -89,8 +89,6 @@ impl View {
                 return false;
             }
             self.update_members(replica.view(), local_node);
-            // Any of the snapshot's bans may be new. `observer.banned` disconnects the clients that
-            // match them.
             let banned = replica.view().banned();
             self.observer.banned(banned.cloned().collect());
             *current = Some(replica);
@@ -102,7 +100,6 @@ impl View {
         true
     }
 
-    /// Marks the view as needing replacement by a snapshot.
     pub(crate) fn invalidate(&self, reason: InvalidView) {
         *self.invalid_view.lock() = Some(reason);
     }
@@ -143,7 +140,6 @@ impl View {
         Ok(())
     }
 
-    /// Passes the members in `view` on to the peer directory and to the observer.
     fn update_members(&self, view: &ClusterView, local_node: NodeId) {
         for member in view.members().filter(|member| member.id != local_node) {
             PeerHint::from(member).add_to(&self.directory);
@@ -203,7 +199,6 @@ impl View {
         self.upstream_revision.load(Relaxed)
     }
 
-    /// The number of entries by which the view trails the upstream core.
     pub(crate) fn lag(&self) -> u64 {
         self.upstream_revision()
             .saturating_sub(self.applied().get())
@@ -222,12 +217,10 @@ impl View {
         let _ = watermark.wait_for(|watermark| *watermark >= revision).await;
     }
 
-    /// The number of times the view was restored from a snapshot.
     pub(crate) fn snapshots(&self) -> u64 {
         self.snapshots.load(Relaxed)
     }
 
-    /// The number of times the view diverged from the upstream core's.
     pub(crate) fn divergences(&self) -> u64 {
         self.divergences.load(Relaxed)
     }

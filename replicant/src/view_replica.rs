@@ -1,9 +1,5 @@
-//! The *view* of a replicant, a node outside Raft: its copy of the part of the cluster state that
-//! is needed to serve clients.
-//!
-//! The replicant polls a core (a Raft member) for updates, each of which holds the changes made by
-//! a run of Raft entries. This module applies them and checks the result against the core's
-//! *digest*, a hash of the view's tables. It performs no I/O.
+//! Applies feed updates to a replicant's view and checks the result against the core's digest. No
+//! I/O.
 
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Digest, NodeId, Revision};
@@ -42,7 +38,6 @@ pub(crate) enum Divergence {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UpdateEffects {
     pub(crate) members_changed: bool,
-    /// The nodes that were removed from the cluster.
     pub(crate) removed: Vec<NodeId>,
     pub(crate) banned: Vec<BanSubject>,
 }
@@ -74,7 +69,6 @@ impl PartialEntry {
 impl ViewReplica {
     pub(crate) fn restored(restored: RestoredView, local_node: NodeId) -> Self {
         let mut view = restored.view;
-        // Excludes this node's own subscriptions from topic lookups in the view.
         view.set_local_node(local_node);
         Self {
             view,
@@ -140,7 +134,6 @@ mod tests {
     use super::*;
 
     fn replica() -> ViewReplica {
-        // The argument is a hash seed, which does not affect the digest.
         let view = ClusterView::new(1);
         let restored = RestoredView {
             digest: view.digest(),

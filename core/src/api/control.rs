@@ -162,7 +162,6 @@ impl ControlService {
         })
     }
 
-    /// Returns this node's own status report.
     pub(crate) fn report(&self) -> NodeReport {
         let metrics = self.peers.core().metrics();
         NodeReport {

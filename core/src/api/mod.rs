@@ -1,7 +1,6 @@
-//! The administrative interface of a core, a node that runs Raft.
+//! The administrative interface of a core.
 //!
-//! - `control`: the RPC service through which nodes manage their membership and their leases (the
-//!   time for which they may serve clients).
+//! - `control`: the RPC service through which nodes manage their membership and leases.
 //! - `queries`: the operations behind the local admin API, such as status and join tokens.
 
 pub(crate) mod control;

@@ -54,7 +54,6 @@ pub struct ClusterReport {
     pub ca_count: usize,
 }
 
-/// Why an admin query or command failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
     #[error("this node is not in a cluster")]
@@ -89,7 +88,6 @@ impl ClusterReport {
             .count()
     }
 
-    /// The size of a majority of the voters.
     pub fn voters_needed(&self) -> usize {
         self.metrics.voters.len() / 2 + 1
     }
@@ -209,7 +207,6 @@ impl Queries {
 
     pub(crate) async fn rotate_ca(&self) -> Result<(), QueryError> {
         let membership = self.identity.membership().ok_or(QueryError::NotInCluster)?;
-        // `confirmed_status` is a linearizable read, so it includes every CA committed so far.
         let status = self.confirmed_status().await?;
         let serial = status.newest_ca_serial + 1;
         let generated =
@@ -231,7 +228,6 @@ impl Queries {
         let newest = status.newest_ca_serial;
         let not_renewed = status.members.iter().filter(|member| {
             let report = status.reports.get(&member.id);
-            // `authority` is the serial of the CA that signed the member's certificate.
             report.is_none_or(|report| report.authority != newest)
         });
         let not_renewed: Vec<String> = not_renewed.map(|member| member.name.to_string()).collect();

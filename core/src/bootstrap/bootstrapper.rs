@@ -1,9 +1,8 @@
 //! The bootstrap task: probes the discovered cores until this core joins or forms a cluster.
 //!
-//! `BootstrapState` decides each step; this module does the I/O. To avoid forming two clusters,
-//! each core durably *promises* to one *founder*, which needs promises from the expected number of
-//! cores. The founder then *claims* the cluster: it registers the cluster's ID with the discovery
-//! backend, which may refuse if it knows another.
+//! `BootstrapState` decides each step; this module does the I/O. Once it has enough promises, the
+//! founder *claims* the cluster: it registers the cluster's ID with the discovery backend, which
+//! may refuse if it knows another.
 //!
 //! Once this core is a member, the task warns about other clusters of the same name and rediscovers
 //! member addresses while there is no leader.
@@ -33,13 +32,11 @@ use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{DiskError, FaultPoint};
 use crate::membership::founding::founding_membership;
 
-/// Delay between two probe rounds.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Polling interval while there is nothing to probe.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Delay after the discovery backend failed or refused to register the new cluster.
 const CLAIM_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Upper limit of the backoff between failed joins.
 const MAX_JOIN_BACKOFF: Duration = Duration::from_secs(30);
 /// Initial interval between a member's checks for a duplicate cluster. It is short because other
 /// cores may still be joining, and doubles after each check.
@@ -51,13 +48,11 @@ const MAX_DUPLICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const REDISCOVERY_DELAY: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_PROBES: usize = 128;
 
-/// An address and the result of probing it.
 pub type ProbeOutcome = (String, Result<ProbeResponse, ProbeError>);
 
 /// The progress of bootstrap, as shown to operators.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BootstrapStatus {
-    /// Results of the last probe round.
     pub probes: Vec<ProbeOutcome>,
     /// Why this node is not in a cluster yet.
     pub waiting_for: Option<String>,
@@ -77,7 +72,6 @@ pub(crate) struct Bootstrapper {
     /// Join attempts since this node was last in a cluster.
     join_attempts: u32,
     last_logged_reason: Option<String>,
-    /// Since when this node, as a member, has had no leader.
     leaderless_since: Option<Instant>,
     /// When this member last checked for a duplicate cluster, and the interval until the next
     /// check.
@@ -146,7 +140,6 @@ impl Bootstrapper {
         }
     }
 
-    /// Starts answering the probes of other cores, unless the server is already running.
     pub(crate) async fn start_server(&self) -> Result<(), NodeError> {
         let server = BootstrapServer::new(Arc::clone(&self.context), Arc::clone(&self.identity));
         self.lifecycle
@@ -164,7 +157,6 @@ impl Bootstrapper {
     /// Runs one round and returns the delay before the next.
     async fn run_round(&mut self) -> Duration {
         let identity = self.identity.get();
-        // The candidacy is this node's durable bootstrap state: its ID and its promise.
         let candidacy = match identity.state {
             // A join is under way in a separate task; wait for its outcome.
             _ if identity.pending_join.is_some() => return IDLE_INTERVAL,
@@ -184,12 +176,10 @@ impl Bootstrapper {
             return IDLE_INTERVAL;
         }
         self.last_duplicate_check = None;
-        // There are no addresses while discovery is inactive or has no result yet.
         let Some(addresses) = self.discovery.addresses().borrow().clone() else {
             self.publish_status(BootstrapStatus::default());
             return IDLE_INTERVAL;
         };
-        // `None`: ask for no promises.
         let probes = self.probe_all(addresses, None).await;
         let action = self.decide(candidacy, &probes);
         // The node may have joined or formed a cluster while the probes were in flight.
@@ -313,7 +303,6 @@ impl Bootstrapper {
         let unreachable = probes
             .iter()
             .filter_map(|(address, result)| match result.as_ref().err()? {
-                // Ignorable: the address does not lead to a core of this cluster.
                 error if error.is_ignorable() => None,
                 ProbeError::Connection(JoinConnectionError::Unreachable { attempts: failures }) => Some(format!(
                     "{failures}; start that core, which may already be in a cluster, or correct the \
@@ -352,7 +341,6 @@ impl Bootstrapper {
         }
     }
 
-    /// Whether this node may already have registered its cluster with the discovery backend.
     fn may_have_claimed(&self) -> bool {
         let state = self.identity.get().state;
         matches!(state, MembershipState::Bootstrapping(candidacy) if candidacy.may_have_claimed)
@@ -367,7 +355,6 @@ impl Bootstrapper {
         match action {
             BootstrapAction::Wait(_) => {}
             BootstrapAction::Join(cluster) => return self.join(cluster, probes).await,
-            // Become the founder.
             BootstrapAction::Propose => {
                 promise_to_self(&self.context, &self.identity).await?;
                 return Ok(Duration::ZERO);
@@ -398,7 +385,6 @@ impl Bootstrapper {
         self.probe_all(addresses, Some(promise)).await;
     }
 
-    /// Withdraws this node's promise.
     async fn release_promise(&self) -> Result<(), NodeError> {
         // Take the lock so that the promise is not withdrawn while a concurrent `quorate node init`
         // is forming the promised cluster.
@@ -444,7 +430,6 @@ impl Bootstrapper {
         update.await?;
         if self.identity.get().membership().is_some() && !self.lifecycle.tasks().is_stopping() {
             self.context.fault_point(FaultPoint::BootstrapStarted);
-            // Start running as a member of the new cluster.
             self.lifecycle.start_incarnation().await?;
         }
         Ok(IDLE_INTERVAL)
@@ -470,10 +455,7 @@ impl Bootstrapper {
         tracing::info!(%core, cluster_id = %cluster, "discovered an existing cluster; joining it");
         let options = JoinOptions {
             core: (*core).clone(),
-            // Without a token, the node authenticates with the cookie, the secret that all nodes
-            // share.
             token: None,
-            // Never discard this node's existing data.
             may_wipe: false,
         };
         // Join only if this node is still bootstrapping: an operator may have made it form a

@@ -1,9 +1,7 @@
 //! `quorate node init`: forms a new cluster with this node as its only member.
-//! If discovery (the lookup of other cores in DNS, etcd and so on) is configured, two safeguards
-//! keep a second cluster from forming. First, the ID is *claimed*: registered with the discovery
-//! backend. Second, each new core gives a durable *promise* to only one *founder*, the node that
-//! forms the cluster. This node promises to itself, and forms no cluster if it has already promised
-//! to another node.
+//!
+//! With discovery, two safeguards keep a second cluster from forming: the node claims the ID with
+//! the discovery backend, and refuses if it has already promised to another founder.
 
 use std::sync::Arc;
 
@@ -20,7 +18,6 @@ use crate::local::identity_store::IdentityStore;
 use crate::local::platform::{DiskError, FaultPoint};
 use crate::membership::founding::{RETRY_DELAY, is_formed, single_node_membership};
 
-/// Why `quorate node init` did not form a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     #[error("this node is already in cluster {cluster}")]
@@ -62,7 +59,6 @@ pub(crate) async fn form_single_node_cluster(
             .map_err(NodeError::from)?;
     }
     let state = store.get().state;
-    // `promised_founder` ignores this node's promise to itself.
     if let Some(founder) = state.promised_founder() {
         let founder = founder.clone();
         return Err(InitError::Promised { founder });
@@ -73,8 +69,6 @@ pub(crate) async fn form_single_node_cluster(
         claim_result
             .map_err(NodeError::from)?
             .map_err(InitError::ClaimFailed)?;
-        // A test may crash or pause the node here: the ID is claimed, but the membership is not
-        // persisted yet.
         context.fault_point(FaultPoint::BootstrapClaimed);
     }
     let update = store.update(|identity| identity.state = MembershipState::InCluster(membership));
@@ -160,8 +154,6 @@ pub(crate) fn initial_state(
         (MembershipState::Fresh, BootstrapMode::Discovery(_)) => {
             Some(MembershipState::Bootstrapping(Candidacy {
                 node: context.new_node_id(),
-                // A fresh node may help to form a cluster. It has not yet made a promise, or
-                // registered (*claimed*) a cluster with the discovery backend, such as etcd.
                 is_join_only: false,
                 promise: None,
                 may_have_claimed: false,

@@ -1,13 +1,7 @@
-//! The bootstrap server: responds to probes from other cores while this core is not in a cluster.
+//! Responds to the probes of other cores while this core is not in a cluster.
 //!
-//! A *probe* is a request for a core's name and state, sent by a core that is looking for a cluster
-//! to join or form. Probes are authenticated with the *cookie*, a secret shared by all nodes.
-//!
-//! The *founder* is the core that proposes a new cluster and creates it once enough cores have
-//! given it their *promise* to take part. A probe may also ask for this core's promise. The core
-//! holds at most one promise at a time and persists it before responding. It gives none while it is
-//! *joining* (an attempt to join an existing cluster is in progress). A *join-only* core, one that
-//! has been in a cluster before, never gives another core its promise.
+//! A probe may ask for this core's promise. The core holds at most one and persists it before
+//! responding. It gives none while it is joining a cluster, or if it has been in one before.
 
 use std::sync::Arc;
 
@@ -37,7 +31,6 @@ impl BootstrapServer {
         Self { context, identity }
     }
 
-    /// Describes this node to a probing core.
     fn probe_response(&self, candidacy: Candidacy, is_joining: bool) -> ProbeResponse {
         let settings = &self.context.settings;
         ProbeResponse {

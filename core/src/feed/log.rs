@@ -1,11 +1,4 @@
-//! Records the changes of each applied Raft entry in a ring buffer, the *feed*.
-//!
-//! Replicants (broker nodes outside Raft) poll the feed to update their *view*, the part of the
-//! cluster state that they hold. A replicant's position is *pinned*, so that the entries it still
-//! needs are not evicted. A pin expires unless it is renewed.
-//!
-//! A position consists of a *revision* (Raft log index) and two hashes that detect a replicant that
-//! has diverged: the *chain hash* of all entries up to that revision, and the *digest* of the view.
+//! Records the changes of each applied Raft entry in the feed's ring buffer.
 
 use std::sync::Arc;
 
@@ -57,7 +50,6 @@ impl FeedLog {
         state.view_snapshot()
     }
 
-    /// Postpones the expiry of the pin of `node`, for example while it downloads a snapshot.
     pub(crate) fn renew_pin(&self, node: NodeId) {
         if let Some(ring) = &mut *self.ring.lock() {
             ring.renew_pin(node);
@@ -72,7 +64,6 @@ impl FeedLog {
         node: NodeId,
         poll: &FeedPoll,
     ) -> Result<Option<RingRange>, ResyncReason> {
-        // How many bytes of the next entry the replicant already has, if that entry is being split.
         let offset = usize::try_from(poll.offset).unwrap_or(usize::MAX);
         match &mut *self.ring.lock() {
             Some(ring) => {
@@ -109,7 +100,6 @@ impl FeedLog {
                     }
                     _ => Vec::new(),
                 },
-                // Instructions for individual nodes, such as to close a client's old connection.
                 notices: applied.map_or_else(Vec::new, |applied| applied.notices.clone()),
             });
         } else {

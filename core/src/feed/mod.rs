@@ -1,9 +1,5 @@
 //! The feed: the ordered stream of view changes that replicants poll from a core.
 //!
-//! Cores are the Raft members. Replicants serve MQTT clients outside Raft, and hold only a part of
-//! the cluster state, the *view*. The *visibility watermark* is the highest revision (Raft index)
-//! that every client-serving node has applied.
-//!
 //! ```text
 //! applied entries ──> FeedLog (Ring) ──┐
 //!                                      ├──> FeedServer ── updates, snapshot chunks ──> replicant
@@ -16,8 +12,7 @@
 //! - `log`, `ring`: the in-memory buffer of recent entries.
 //! - `pins`: the entries that replicants still need, which must not be evicted yet.
 //! - `server`: serves polls, snapshot requests and proposals.
-//! - `subscribers`: the progress of each polling replicant, and the status of its *lease*, the
-//!   time-limited permission from the leader to serve clients.
+//! - `subscribers`: the progress and lease of each polling replicant.
 //! - `transfers`: snapshots being sent in chunks.
 
 mod log;

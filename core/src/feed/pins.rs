@@ -1,8 +1,5 @@
-//! Tracks which entries of the *feed* must not be evicted yet.
-//!
-//! The feed is a buffer of recent changes to the cluster state, with one entry per revision (Raft
-//! log index). Replicants, the broker nodes outside Raft, poll it to stay up to date. Each has a
-//! *pin* on the revision that it has reached, which keeps all later entries in the buffer.
+//! Tracks which entries of the feed must not be evicted yet. Each replicant has a *pin* on the
+//! revision that it has reached, which keeps all later entries in the buffer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +23,6 @@ struct Pin {
 }
 
 impl Pins {
-    /// Records that `node` needs all entries after `revision`.
     pub(super) fn set(&mut self, node: NodeId, revision: Revision, now: Instant) {
         let pin = Pin {
             revision,

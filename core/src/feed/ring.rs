@@ -1,10 +1,5 @@
-//! A size-limited buffer of the most recent Raft entries. A core (Raft member) keeps it for the
-//! replicants (broker nodes outside Raft), which poll the entries as their *feed*.
-//!
-//! An entry consists of encoded changes to the *view*, the part of the cluster state that
-//! replicants hold, and *notices* addressed to individual nodes, such as a client takeover.
-//! Revisions (Raft indexes) in the ring are contiguous. A replicant that cannot continue from the
-//! ring gets a `ResyncReason` and must reload its view from a snapshot.
+//! A size-limited buffer of the view changes and notices of the most recent Raft entries. A
+//! replicant that cannot continue from the ring gets a `ResyncReason` and must load a snapshot.
 
 use std::collections::VecDeque;
 
@@ -31,7 +26,6 @@ pub(crate) struct RingEntry {
     pub(crate) position: FeedPosition,
     /// The encoded view changes; empty if there are none.
     pub(crate) changes: Vec<u8>,
-    /// Notices, each with the node it is addressed to.
     pub(crate) notices: Vec<(NodeId, Notice)>,
 }
 
@@ -61,8 +55,6 @@ pub(crate) struct Ring {
     entries: VecDeque<RingEntry>,
     bytes: usize,
     max_bytes: usize,
-    /// For each replicant, the revision after which it still needs all entries. A pin expires
-    /// unless it is renewed.
     pins: Pins,
 }
 
@@ -108,7 +100,6 @@ impl Ring {
         self.evict();
     }
 
-    /// Postpones the expiry of `node`'s pin without moving it.
     pub(crate) fn renew_pin(&mut self, node: NodeId) {
         self.pins.renew(node, Instant::now());
     }
@@ -118,8 +109,7 @@ impl Ring {
         let now = Instant::now();
         while self.entries.len() > 1 {
             let base = self.base.revision;
-            // A pin at `base` means that a replicant still needs the oldest entry. `lowest`
-            // discards pins that have expired or are before `base`.
+            // A pin at `base` means that a replicant still needs the oldest entry.
             let limit = match self.pins.lowest(base, now) == Some(base) {
                 true => self.max_bytes.saturating_mul(PINNED_GROWTH),
                 false => self.max_bytes,
@@ -157,7 +147,6 @@ impl Ring {
         let mut bytes = 0;
         let mut is_empty = true;
         for entry in self.entries.range(first_index..) {
-            // `take` resets `offset`, so that it applies to the first entry only.
             let changes = entry.changes.get(std::mem::take(&mut offset)..);
             let changes = changes.ok_or(ResyncReason::HistoryMismatch)?;
             if is_empty && changes.len() > max_bytes {
@@ -384,7 +373,6 @@ mod tests {
         let mut ring = ring(10, 10 * ENTRY_OVERHEAD_BYTES);
         ring.pin(NODE, Revision::new(10));
         for _ in 0..5 {
-            // A pin expires after `ABANDON_TIMEOUT`.
             tokio::time::advance(ABANDON_TIMEOUT / 2).await;
             append(&mut ring, 10, &[]);
             ring.renew_pin(NODE);

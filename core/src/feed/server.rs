@@ -1,9 +1,5 @@
-//! Serves the *feed* RPCs on a core. They come from replicants: long polls for changes to their
-//! *view* of the cluster state, requests for snapshot chunks, and proposals to relay to the leader.
-//! Positions in the feed are *revisions* (Raft log indexes).
-//!
-//! Each poll also counts as a heartbeat for the replicant's *lease*, its permission to serve
-//! clients. A lease belongs to one *incarnation* (run) of a node.
+//! Serves the feed RPCs of replicants: long polls, requests for snapshot chunks, and proposals to
+//! relay to the leader. Each poll also asks for a lease renewal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,23 +23,15 @@ use crate::state::core::Core;
 /// which a replicant switches to another core.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// With this many routes (pairs of topic filter and node) in the view, encoding a snapshot on the
-/// leader would delay commits.
+/// With this many routes, encoding a snapshot on the leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
-    /// Handle to the replicated cluster state. `read_stale` reads the local copy, which may lag.
     core: Core,
-    /// A ring buffer with the changes made by recent Raft entries.
     log: Arc<FeedLog>,
-    /// The replicants that poll this core, with their progress and lease grants.
     subscribers: Arc<FeedSubscribers>,
-    /// The snapshots being sent to replicants.
     transfers: Transfers,
-    /// The visibility watermark: the highest revision that every node with a lease has applied and
-    /// acted on. Replicants delay a SUBACK until the watermark covers the subscription.
     watermark: watch::Receiver<Revision>,
-    /// Counts and logs refused requests.
     refusals: Arc<RefusalLog>,
 }
 
@@ -79,9 +67,7 @@ impl FeedServer {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
-                // A snapshot request counts as a poll for the lease, but reports no progress
-                // (`None`). `poll_seq` identifies the poll, and `origin` is the node ID and
-                // incarnation.
+                // A snapshot request counts as a poll for the lease, but reports no progress.
                 self.subscribers.record_poll(from.origin(), poll_seq, None);
                 // Keep the entries after the snapshot in the buffer until the replicant polls for
                 // them.
@@ -142,8 +128,6 @@ impl FeedServer {
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
     /// `LONG_POLL_TIMEOUT`.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
-        // `poll.after` is the revision of the replicant's view. `poll.processed` is the revision up
-        // to which the replicant has also acted on the changes.
         let processed = Some(poll.processed);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
@@ -154,27 +138,21 @@ impl FeedServer {
         loop {
             log_changed.borrow_and_update();
             let visible = *watermark.borrow_and_update();
-            // The latest poll for which the leader renewed the lease. Read before the log's last
-            // revision, so that the reported `core_revision` covers every entry that the lease
+            // Read before the log, so that `core_revision` covers every entry that the lease
             // depends on.
             let granted_seq = self.subscribers.granted_seq(from.node);
             let range = match self.log.read_after(from.node, &poll) {
                 Ok(range) => range,
-                // The log cannot continue from the replicant's position, so it needs a snapshot.
                 Err(reason) => return FeedResponse::Resync(reason),
             };
             let timed_out = Instant::now() >= deadline;
             if range.is_some() || visible > poll.watermark || timed_out {
                 let empty_update = FeedUpdate {
                     revision: poll.after,
-                    // A hash of all entries so far, which detects a diverged history.
                     chain_hash: poll.chain_hash,
-                    // A hash of the view after `changes`.
                     digest: None,
                     changes: Vec::new(),
-                    // A page of an entry that is too large for one response.
                     partial: Vec::new(),
-                    // Notifications for this replicant only, such as client takeovers.
                     notices: Vec::new(),
                     core_revision: self.log.last_revision().unwrap_or(poll.after),
                     watermark: visible,

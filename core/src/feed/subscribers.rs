@@ -1,10 +1,5 @@
-//! Tracks the *subscribers* of this core (Raft node): the replicants, or broker nodes outside Raft,
-//! that poll it for changes to the cluster state. They are unrelated to MQTT subscribers.
-//!
-//! For each subscriber, this module records the latest poll, the revision (Raft log index) that the
-//! replicant has processed, and how much of this the leader knows. A background task reports polls
-//! and progress to the leader, which in return renews each replicant's *lease*, its permission to
-//! serve clients. An `Origin` identifies one incarnation (run) of a node.
+//! Tracks the replicants that poll this core: the latest poll and processed revision of each, and
+//! how much of this the leader knows. They are unrelated to MQTT subscribers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,11 +25,9 @@ pub(crate) struct FeedSubscribers {
 struct Subscriber {
     incarnation: Incarnation,
     last_seen: Instant,
-    /// Sequence number of the latest poll.
     poll_seq: u64,
     /// Sequence number of the latest poll for which the leader granted a lease.
     granted_seq: Option<u64>,
-    /// The highest revision that the replicant has applied and acted on.
     processed: Revision,
     /// The value of `processed` last reported to the leader.
     reported: Option<Revision>,

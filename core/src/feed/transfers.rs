@@ -1,8 +1,5 @@
-//! Snapshots of the cluster state that this core (Raft member) is sending to replicants (broker
-//! nodes outside Raft), one chunk per request and at most one transfer per replicant.
-//!
-//! Once a replicant has the whole snapshot, it polls the core's *feed* for later changes. The
-//! leader may *redirect* a replicant to another core rather than serve a large snapshot itself.
+//! The snapshots that this core is sending to replicants, one chunk per request and at most one
+//! transfer per replicant. The leader may *redirect* a replicant to another core instead.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -126,8 +123,6 @@ mod tests {
     #[test]
     fn last_chunk_can_be_requested_again() {
         let transfers = Transfers::default();
-        // The 1, here and in `restoring.finish`, is the hash seed. The *view* is the part of the
-        // state that replicants hold.
         let state = ClusterState::new(1);
         let chunk = |chunk| transfers.chunk(NODE, chunk, || state.view_snapshot());
         let refused = |index| FeedResponse::Refused(FeedRefusal::NoSuchChunk { chunk: index });

@@ -1,7 +1,5 @@
 //! The lease agent: the background tasks with which a core renews leases and reports progress to
 //! the leader. The core does both for itself and for the replicants that poll it.
-//!
-//! A revision is *processed* once the node has applied it and its broker has acted on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +20,19 @@ use crate::state::observer::ApplyObserver;
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// State shared by the lease tasks of one core.
 pub(crate) struct LeaseAgent {
     peers: Peers,
     /// Serves the requests while this core is the leader.
     service: Arc<LeaseService>,
-    /// The replicants that poll this core, with their progress and pending renewals.
     subscribers: Arc<FeedSubscribers>,
     /// This node's ID and incarnation, if it serves MQTT clients itself.
     local_origin: Option<Origin>,
-    /// Passes applied entries to this node's broker.
     observer: Arc<dyn ApplyObserver>,
-    /// The visibility watermark: the highest revision that every node with a lease has processed.
     watermark: watch::Sender<Revision>,
     /// The leader's response to the latest successful renewal. It may not be in effect yet.
     latest_grant: watch::Sender<Option<Arc<LeaseGrant>>>,
     /// The number of entries that this node has applied and acted on, if it serves clients.
     processed_entries: watch::Sender<u64>,
-    /// When this node's own lease expires.
     lease_deadline: watch::Sender<Option<Instant>>,
 }
 
@@ -53,7 +46,6 @@ struct LeaseGrant {
     /// The replicants whose renewal was requested, each with the sequence number of its latest
     /// poll.
     polls: SubscriberReport,
-    /// The nodes whose leases the leader renewed.
     renewed: Vec<Origin>,
     required_revision: Revision,
 }
@@ -144,7 +136,6 @@ impl LeaseAgent {
                 tokio::time::sleep(MIN_RENEWAL_INTERVAL).await;
             }
             tokio::select! {
-                // A replicant needs its first lease.
                 () = self.subscribers.arrived.notified() => {}
                 () = tokio::time::sleep(interval) => {}
             }
@@ -160,7 +151,6 @@ impl LeaseAgent {
         }
     }
 
-    /// Extends this node's own lease with each effective grant.
     async fn extend_local_lease(self: Arc<Self>) {
         let lease_duration = self.peers.core().config().timing.lease;
         let mut grants = self.latest_grant.subscribe();
@@ -213,7 +203,6 @@ impl LeaseAgent {
         }
     }
 
-    /// Long-polls the leader for the visibility watermark.
     async fn poll_watermark(self: Arc<Self>) {
         let mut backoff = Backoff::default();
         loop {

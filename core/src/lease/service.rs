@@ -42,7 +42,6 @@ impl LeaseService {
             ControlRequest::RenewLeases { incarnations } => self.renew_leases(&incarnations).await,
             ControlRequest::Progress { applied } => {
                 let term = self.leader_term()?;
-                // Record how far the reported nodes have got, which may raise the watermark.
                 let leases = &self.leases;
                 self.core
                     .read_local(|state| leases.record_progress(term, &applied, state));
@@ -111,12 +110,10 @@ impl LeaseService {
                 leases.reset_deadlines(metrics.term);
                 continue;
             }
-            // The timestamp that a Raft entry would get now. `ExpireLease` is rejected if its entry
-            // is much later than this, because another leader may have renewed the lease by then.
+            // `ExpireLease` is rejected if its entry is much later than this, because another
+            // leader may have renewed the lease by then.
             let decided_at = core.entry_time();
-            // `read_stale` reads the local copy of the cluster state, which may miss recent
-            // commits. That is safe: `ExpireLease` is rejected if the node has since moved on to a
-            // new incarnation.
+            // A stale read is safe: `ExpireLease` is rejected if the node has a new incarnation.
             let expired = core.read_local(|state| leases.expired(metrics.term, state));
             // Confirm leadership again, now that the deadlines have been read: a leader that was
             // deposed in the meantime has missed renewals.
@@ -150,7 +147,6 @@ impl LeaseService {
         read.await.is_ok() && self.leader_term().is_ok_and(|current| current == term)
     }
 
-    /// Returns the current term if this core is the leader, and `NotLeader` otherwise.
     fn leader_term(&self) -> Result<u64, ControlRefusal> {
         let metrics = self.core.metrics();
         match metrics.role {

@@ -1,15 +1,8 @@
 //! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
 //! each has caught up with the cluster state.
 //!
-//! # Leases
-//!
-//! A node may serve clients only while it holds a lease. A lease belongs to one *incarnation* (run)
-//! of a node; an `Origin` is a node ID together with an incarnation. If a lease is not renewed in
-//! time, the leader marks the node down.
-//!
-//! Nodes that serve clients have the *replicant* role. Unless they are also *cores* (Raft members),
-//! they poll a core for changes to the cluster state. Each poll also asks for a lease renewal and
-//! reports the node's progress, and the core passes both on to the leader:
+//! Each poll of a replicant asks for a lease renewal and reports the node's progress, and its core
+//! passes both on to the leader:
 //!
 //! ```text
 //! replicant ── poll ──> its core ── renewals, progress ──> leader
@@ -20,13 +13,7 @@
 //! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
 //! and the leader from when the request arrived, so the node's lease always ends first.
 //!
-//! # Visibility watermark
-//!
-//! Each serving node reports the latest *revision* (Raft index) that it has *processed*, that is,
-//! applied and put into effect in its broker, for example by disconnecting a client that another
-//! node has taken over. The lowest of those revisions is the watermark: every serving node knows of
-//! the changes up to it. A SUBACK is delayed until the watermark reaches the revision of the
-//! subscription.
+//! The visibility watermark is the lowest revision that any serving node has reported as processed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,8 +38,7 @@ pub(crate) struct LeaseTable {
 #[derive(Debug, Default)]
 struct TermState {
     term: u64,
-    /// The version of the cluster state's list of nodes (*members*) that `by_revision` was built
-    /// from.
+    /// The version of the member table that `by_revision` was built from.
     members_version: Option<u64>,
     /// When each node's lease expires, and the incarnation that holds the lease.
     deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
@@ -236,7 +222,6 @@ mod tests {
 
     use super::*;
 
-    /// A member that is up. Only its ID, roles, incarnation and liveness matter to these tests.
     fn member(id: u64, roles: Roles) -> Member {
         Member {
             id: NodeId::new(id),
@@ -284,7 +269,6 @@ mod tests {
 
     #[test]
     fn watermark_follows_the_slowest_serving_node() {
-        // The argument is the hash seed.
         let mut view = ClusterView::new(1);
         let mut term_state = TermState::default();
         // Records `(node, revision)` reports and returns the lowest revision among the serving

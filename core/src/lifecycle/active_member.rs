@@ -62,7 +62,6 @@ pub(crate) struct ActiveMember {
     pub(crate) log_server: Arc<LogServer>,
     pub(crate) control: Arc<ControlService>,
     pub(crate) queries: Queries,
-    /// The addresses of the other nodes.
     pub(crate) directory: Arc<PeerDirectory>,
     transport: Transport,
     peer_sync: Arc<PeerSync>,
@@ -306,7 +305,6 @@ impl ActiveMember {
         self.core().node()
     }
 
-    /// Whether the cluster has registered this incarnation and still accepts it.
     pub(crate) fn status(&self) -> IncarnationStatus {
         self.status.borrow().clone()
     }
@@ -330,7 +328,6 @@ impl ActiveMember {
     pub(crate) async fn report_down(&self) {
         let serves_clients = self.core().read_local(|state| {
             let member = state.view().member(self.node());
-            // Replicant is the role of serving MQTT clients, which a core may also have.
             member.is_some_and(|member| member.roles.is_replicant())
         });
         if serves_clients && self.status() == IncarnationStatus::Up {
@@ -479,7 +476,6 @@ struct Services {
     admission: Arc<AdmissionService>,
     control: Arc<ControlService>,
     feed: Arc<FeedServer>,
-    /// Receives the MQTT messages that other nodes forward to this one.
     forward_handler: Arc<dyn ForwardHandler>,
 }
 
@@ -507,7 +503,6 @@ impl Serve for Services {
                 let control = Arc::clone(&self.control);
                 async move { control.handle(&peer, &request).await }.boxed()
             }
-            // A node that is not a member yet, such as one that asks to join.
             (Caller::Unauthenticated(session), _) => {
                 let admission = Arc::clone(&self.admission);
                 async move { admission.handle(&session, &request).await }.boxed()

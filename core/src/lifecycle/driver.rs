@@ -92,7 +92,6 @@ impl Lifecycle {
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         self.tasks.spawn(async move {
-            // The caller may have been cancelled.
             let _ = sender.send(operation.await);
         });
         receiver.await.ok()
@@ -195,7 +194,6 @@ impl Lifecycle {
         }
     }
 
-    /// Deletes the stores of the node's earlier IDs.
     pub(crate) async fn discard_old_stores(&self) -> Result<(), DiskError> {
         self.stores.discard_stores(&self.identity.get()).await
     }
@@ -297,7 +295,6 @@ impl Lifecycle {
         });
     }
 
-    /// Rejoins the cluster after each lease expiry, until the node stops.
     pub(crate) async fn rejoin_on_lease_expiry(self: Arc<Self>) {
         loop {
             tokio::select! {

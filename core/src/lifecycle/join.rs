@@ -5,10 +5,6 @@
 //!    after a crash: retries          after a crash: continues as the new node
 //! ```
 //!
-//! The node's *identity* is its durable record of its node ID, its cluster and any pending join.
-//! *Admission* is the request in which a core of the target cluster verifies a join token or shared
-//! secret and adds this node as a member, under a new node ID.
-//!
 //! The new identity is written atomically. Until then the node keeps its old identity and data;
 //! afterwards the old data is discarded. Retries are safe because admission is idempotent for a
 //! given node ID.
@@ -45,7 +41,7 @@ const MAX_SEED_ADDRESSES: usize = 16;
 pub struct JoinOptions {
     /// The `host:port` of any core of the target cluster.
     pub core: String,
-    /// `None` to authenticate with the cookie, the secret shared by all nodes.
+    /// `None` to authenticate with the cookie.
     pub token: Option<JoinToken>,
     /// Whether this node's existing data may be discarded.
     pub may_wipe: bool,
@@ -125,7 +121,6 @@ impl Joiner {
             return Err(JoinError::Busy);
         }
         if options.token.is_none() && self.context.settings.cookie.is_none() {
-            // Without a token or a cookie, this node cannot prove that it may join.
             return Err(AdmissionError::NoProof.into());
         }
         self.check_can_abandon_cluster(options.may_wipe)?;
@@ -164,8 +159,6 @@ impl Joiner {
         let pending = cancelled.ok_or(JoinError::Busy)?;
         self.join_updated.notify_one();
         let name = &self.context.settings.name;
-        // `may_have_been_admitted` means that an admission request may already have been sent, and
-        // so may have succeeded.
         let message = if pending.may_have_been_admitted() {
             format!(
                 "join cancelled, but the cluster may already have admitted this node; if so, run on \
@@ -202,8 +195,6 @@ impl Joiner {
                 continue;
             }
             saw_transient_error |= error.is_transient();
-            // If the cluster may already have admitted this node, only a definite refusal ends the
-            // join. Giving up earlier could leave the cluster with a member that never starts.
             let delay = match error
                 .retry_decision(pending.may_have_been_admitted(), saw_transient_error)
             {
@@ -233,7 +224,6 @@ impl Joiner {
         }
     }
 
-    /// Returns the pending join if it is still the one for the new ID `node`.
     fn pending_join(&self, node: NodeId) -> Option<PendingJoin> {
         self.identity
             .get()
@@ -241,7 +231,6 @@ impl Joiner {
             .filter(|pending| pending.node == node)
     }
 
-    /// Merges `options` into the pending join and wakes the join task.
     async fn update_pending_join(&self, options: JoinOptions) -> Result<(), JoinError> {
         let update = self.identity.update(|identity| {
             let Some(pending) = &mut identity.pending_join else {
@@ -335,7 +324,6 @@ impl Joiner {
             token: token.as_ref(),
             candidate: &candidate,
             key: &pending.key,
-            // Detects an address that leads back to this node.
             own_id: self.identity.membership().map(|membership| membership.node),
             expected_cluster: pending.cluster,
             now: self.context.clock.now(),
@@ -361,7 +349,6 @@ impl Joiner {
                 .filter(|pending| pending.node == node);
             if let Some(pending) = pending {
                 pending.cluster = Some(known_cores.cluster);
-                // A non-empty list makes `may_have_been_admitted` return true.
                 pending.cores = known_cores.cores;
             }
         });
@@ -376,8 +363,6 @@ impl Joiner {
         let settings = &self.context.settings;
         Membership {
             cluster: grant.cluster,
-            // The cluster's actual name may differ from the name in this node's configuration, so
-            // both are recorded.
             cluster_name: grant.cluster_name,
             configured_cluster_name: settings.cluster_name.clone(),
             node,
@@ -410,12 +395,11 @@ impl Joiner {
     /// Checks that this node can abandon its current cluster: it must be the only member, and hold
     /// no user data unless `may_wipe` is set.
     fn check_can_abandon_cluster(&self, may_wipe: bool) -> Result<(), JoinError> {
-        // A node that is in no cluster has nothing to abandon.
         let Some(active) = self.lifecycle.active_member() else {
             return Ok(());
         };
-        // `read_stale` reads the local copy of the cluster state. That is enough, because the check
-        // passes only for a sole member, and then no other node has a newer copy.
+        // A stale read is enough: the check passes only for a sole member, whose copy is the
+        // newest.
         active.core().read_local(|state| {
             let other_members = state.view().members().count().saturating_sub(1);
             if other_members > 0 {

@@ -54,9 +54,7 @@ pub(crate) async fn run(core: Core) {
         let leader = metrics.leader.filter(|_| !metrics.has_lost_quorum());
         match tracker.observe(leader, Instant::now()) {
             Some(LeaderEvent::Established(leader)) => {
-                // Looks the name up in the local cluster state, without contacting the leader.
                 let leader = core.read_local(|state| name_or_id(state, leader));
-
                 tracing::info!(leader, term = metrics.term, "cluster leader established");
             }
             Some(LeaderEvent::NoLeader) => {

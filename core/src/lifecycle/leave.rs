@@ -67,7 +67,6 @@ impl Leaver {
         let awaits_promotion = match stage {
             Some(MemberStage::Member) => false,
             Some(MemberStage::Joining) => true,
-            // `Forming`: this node is still creating the cluster.
             Some(MemberStage::Forming(_)) | None => return Err(LeaveError::Busy),
         };
         // A node that is still joining may leave without a quorum; see `leave_before_promotion`.
@@ -140,7 +139,6 @@ impl Leaver {
             self.context.fault_point(FaultPoint::LeaveRetrying);
         }
         self.context.fault_point(FaultPoint::LeaveRemoved);
-        // Record the removal durably, stop Raft and delete the local stores.
         self.lifecycle.handle_removal(active).await;
         Ok(String::from("left the cluster"))
     }

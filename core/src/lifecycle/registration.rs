@@ -26,7 +26,6 @@ pub(crate) enum IncarnationStatus {
     Up,
     /// The leader marked this incarnation down because its lease was not renewed in time.
     LeaseExpired,
-    /// The cluster has removed the node.
     Removed,
     /// The cluster knows a later incarnation: this node's data was copied or restored from a
     /// backup.
@@ -69,7 +68,6 @@ async fn wait_for_peer_refusal(transport: &Transport) -> IncarnationStatus {
     }
 }
 
-/// Registers this incarnation, then waits until the cluster state shows it as down or removed.
 async fn register_and_watch_state(
     context: &NodeContext,
     peers: &Peers,

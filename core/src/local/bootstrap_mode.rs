@@ -1,5 +1,4 @@
-//! The modes of *bootstrap*: how a core forms or joins its first cluster. Bootstrap may use
-//! *discovery*, which looks up the addresses of other cores in a backend such as DNS or etcd.
+//! How a core forms or joins its first cluster, and what that needs from a discovery backend.
 
 use std::sync::Arc;
 
@@ -9,7 +8,6 @@ use tokio::sync::watch;
 
 /// What a node does when it starts without a cluster.
 pub enum BootstrapMode {
-    /// Forms a cluster of its own.
     SingleNode,
     /// Waits for an operator to run `quorate node init` or `quorate node join`.
     Manual,

@@ -30,7 +30,6 @@ pub struct NodeSettings {
     pub roles: Roles,
     /// The name to give the cluster if this node forms one.
     pub cluster_name: ClusterName,
-    /// The addresses at which other nodes reach this one.
     pub advertise: Vec<String>,
     pub version: String,
     /// Key derived from the shared secret that admits nodes without a join token.
@@ -43,7 +42,6 @@ pub struct NodeSettings {
     pub timing: Timing,
     pub transport: TransportConfig,
     pub environment: Environment,
-    /// Handles MQTT messages forwarded between brokers.
     pub forward_handler: Arc<dyn ForwardHandler>,
     /// Returns the number of connected MQTT clients, or `None` if this node has no broker.
     pub client_count: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
@@ -56,9 +54,7 @@ pub(crate) struct NodeContext {
     pub(crate) settings: NodeSettings,
     pub(crate) platform: Arc<dyn Platform>,
     pub(crate) clock: Arc<dyn WallClock>,
-    /// Notified of each Raft entry that is applied to the cluster state.
     pub(crate) observer: Arc<dyn ApplyObserver>,
-    /// Counts and logs the connections and requests that this node has refused.
     pub(crate) refusals: Arc<RefusalLog>,
     failure: SetOnce<String>,
 }
@@ -90,7 +86,6 @@ impl NodeContext {
         self.failure.wait().await.clone()
     }
 
-    /// Marks a step at which a test may crash or pause the node.
     pub(crate) fn fault_point(&self, point: FaultPoint) {
         self.platform.fault_point(point);
     }

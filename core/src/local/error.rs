@@ -12,14 +12,12 @@ use quorate_transport::{CaError, CredentialsError, TransportError};
 use crate::local::platform::DiskError;
 use crate::raft::replica::StartError;
 
-/// Why a node failed to start or cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("{0}")]
     Disk(#[from] DiskError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The Raft group that replicates the cluster state failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
     #[error("failed to bind the cluster transport socket: {0}")]
@@ -28,7 +26,6 @@ pub enum NodeError {
     Transport(#[from] TransportError),
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// An error of the cluster's certificate authority.
     #[error(transparent)]
     Authority(#[from] CaError),
     #[error(
@@ -58,8 +55,7 @@ pub enum NodeError {
         name: NodeName,
         roles: Roles,
     },
-    /// While new nodes were agreeing on which of them creates the cluster (bootstrap), this node
-    /// durably committed itself to `founder`.
+    /// During bootstrap, this node gave its promise to `founder`.
     #[error(
         "this node promised during bootstrap to form a cluster with {founder}, but is now \
          configured to form one on its own"
@@ -67,8 +63,7 @@ pub enum NodeError {
     AlreadyPromised { founder: NodeName },
     #[error("the Raft store of node {node} is missing. {advice}", advice = RECOVERY_ADVICE)]
     StoreMissing { node: NodeId },
-    /// The incarnation, a counter that increases with each restart, is behind the one that the
-    /// cluster has recorded for this node.
+    /// The node's incarnation is behind the one that the cluster has recorded.
     #[error(
         "the cluster knows a later incarnation of this node: its data directory was copied or \
          restored from an older backup"

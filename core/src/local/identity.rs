@@ -20,8 +20,6 @@ const IDENTITY_FORMAT: Format = Format::new(*b"QIDN", 2);
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct NodeIdentity {
     pub name: NodeName,
-    /// Numbers the runs of this node. Increases on every restart, and when the node rejoins after
-    /// the leader marked it down.
     pub incarnation: Incarnation,
     pub state: MembershipState,
     /// A join that has started and has neither succeeded nor been refused.
@@ -70,9 +68,8 @@ pub struct Candidacy {
     pub is_join_only: bool,
     /// The one cluster that this node has agreed to form.
     pub promise: Option<BootstrapPromise>,
-    /// Set once the discovery backend (such as etcd), through which cores find each other, may have
-    /// recorded the promised cluster as the only one. The node must then keep its promise, because
-    /// no other cluster could be formed.
+    /// Set once the discovery backend may have recorded the promised cluster as the only one. The
+    /// node must then keep its promise, because no other cluster could be formed.
     pub may_have_claimed: bool,
 }
 
@@ -87,7 +84,6 @@ pub struct Membership {
     /// it had formed on its own. At startup, the setting must match one of the two.
     pub configured_cluster_name: ClusterName,
     pub node: NodeId,
-    /// Whether the node is a core only, or also serves MQTT clients.
     pub roles: Roles,
     pub stage: MemberStage,
     pub credentials: StoredCredentials,
@@ -102,7 +98,6 @@ pub enum MemberStage {
     Forming(SecretKey),
     /// Admitted, but not yet promoted to voter.
     Joining,
-    /// Has finished forming or joining the cluster.
     Member,
 }
 
@@ -117,7 +112,7 @@ pub struct PendingJoin {
     /// The cores as reported by the target cluster. Persisted before admission is requested, so an
     /// empty list proves that the node has not been admitted.
     pub cores: Vec<PeerHint>,
-    /// The join token in text form; `None` means that the cookie (the shared secret) is used.
+    /// The join token in text form; `None` means that the cookie is used.
     pub token: Option<SecretKey>,
     /// The ID that the node will have in the target cluster.
     pub node: NodeId,
@@ -147,12 +142,10 @@ impl NodeIdentity {
 }
 
 impl PendingJoin {
-    /// Whether an admission request may already have been sent, and so may have succeeded.
     pub fn may_have_been_admitted(&self) -> bool {
         !self.cores.is_empty()
     }
 
-    /// Whether both joins have the same operator-supplied options.
     pub(crate) fn has_same_options(&self, other: &Self) -> bool {
         (&self.seed_addresses, &self.token, self.may_wipe)
             == (&other.seed_addresses, &other.token, other.may_wipe)

@@ -109,7 +109,6 @@ fn prepare_identity(context: &NodeContext) -> Result<NodeIdentity, NodeError> {
         pending_join: None,
         is_superseded: false,
     });
-    // The cluster has seen a later incarnation of this node, so this data is a stale copy.
     if identity.is_superseded {
         return Err(NodeError::Superseded);
     }

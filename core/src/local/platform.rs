@@ -24,12 +24,10 @@ pub trait Platform: Send + Sync + 'static {
     /// Opens the store of `node` for the cluster state, creating it if it does not exist.
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError>;
 
-    /// Opens the stores of `node` for the message log, which holds messages for persistent MQTT
-    /// sessions and is split into `shards` Raft groups with one store each. Creates all of the
-    /// stores if none exists; never creates only some.
+    /// Opens the stores of `node` for the message log, one per shard. Creates all of them if none
+    /// exists; never creates only some.
     fn open_shards(&self, node: NodeId, shards: u8) -> Result<Vec<Arc<dyn Engine>>, StoreError>;
 
-    /// Whether the cluster state store of `node` exists.
     fn has_store(&self, node: NodeId) -> bool;
 
     /// Deletes the stores of all node IDs other than `node`, or every store if `node` is `None`.
@@ -53,7 +51,6 @@ pub trait Platform: Send + Sync + 'static {
         None
     }
 
-    /// Called at each fault point, where a test may crash or pause the node.
     fn fault_point(&self, _: FaultPoint) {}
 }
 
@@ -83,7 +80,6 @@ pub(crate) async fn run_blocking<T: Send + 'static, E: From<DiskError> + Send + 
     }
 }
 
-/// A failed disk operation, with the affected file and the cause.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("could not {operation} {target}: {cause}")]
 pub struct DiskError {
@@ -133,8 +129,8 @@ pub enum FaultPoint {
     BootstrapPromised,
     /// The founder has collected enough promises.
     BootstrapAgreed,
-    /// The discovery backend (such as etcd) has recorded the new cluster's ID, but the founder has
-    /// not persisted it.
+    /// The discovery backend has recorded the new cluster's ID, but the founder has not persisted
+    /// it.
     BootstrapClaimed,
     /// The founder has persisted its membership, but the cluster state is still empty.
     BootstrapStarted,

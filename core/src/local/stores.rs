@@ -45,7 +45,6 @@ impl Stores {
         }
     }
 
-    /// Deletes the stores of all node IDs except the one in `identity`.
     pub(crate) async fn discard_stores(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
         let current_node = identity.membership().map(|membership| membership.node);
         run_blocking(&self.platform, move |platform| {

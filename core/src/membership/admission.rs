@@ -1,7 +1,5 @@
-//! The admission service of a core: verifies a joining node's credential, adds the node to the
-//! cluster state and issues its certificate. The credential is a *token* created by an operator, or
-//! the *cookie*, a secret shared by all nodes. The service also answers *probes*, with which new
-//! cores look for a cluster to join before they form one.
+//! The admission service: verifies a joining node's token or cookie, adds the node to the cluster
+//! state and issues its certificate. It also answers the probes of new cores.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
@@ -69,10 +67,7 @@ impl AdmissionService {
         AdmissionResponse::Refused(refusal).encode()
     }
 
-    /// Responds to a new core that is looking for a cluster. This core reports its own cluster,
-    /// unless it is about to leave that cluster for another. `expected_cores` and `promise` are
-    /// empty because they matter only while cores are still agreeing on which of them forms a
-    /// cluster.
+    /// Reports this core's cluster to a probing core, unless this core is about to leave it.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
         let is_joining = self.identity.is_joining();
@@ -118,9 +113,8 @@ impl AdmissionService {
         }
     }
 
-    /// Verifies that the candidate (the joining node) holds its private key and a token or the
-    /// cookie. It must prove that it holds a token before it learns whether that token is expired
-    /// or used.
+    /// Verifies that the candidate holds its private key and a token or the cookie. It must prove
+    /// that it holds a token before it learns whether that token is expired or used.
     async fn authenticate(
         &self,
         session: &SessionBinding,
@@ -281,7 +275,6 @@ fn not_formed() -> AdmissionRefusal {
     unavailable("the cluster is not formed yet")
 }
 
-/// Builds the refusal for a transient failure, such as a missing quorum. The caller may retry.
 fn unavailable(error: impl ToString) -> AdmissionRefusal {
     AdmissionRefusal::Unavailable {
         detail: error.to_string(),

@@ -26,7 +26,6 @@ struct Cleaner {
     removals: Arc<RemovalService>,
     /// The wall clock agreed among the voters.
     time: Arc<dyn WallClock>,
-    /// How long a member may be down, with one limit for cores and one for the other nodes.
     policy: AutocleanPolicy,
 }
 
@@ -34,9 +33,8 @@ struct Cleaner {
 #[derive(Default)]
 struct Observations {
     leader_since: Option<Instant>,
-    /// When each unreachable core was first found unreachable. Tracked here because the cluster
-    /// state marks a node down only when its lease (its permission to serve clients) expires, and a
-    /// core that serves no clients has none.
+    /// When each unreachable core was first found unreachable. The cluster state marks a node down
+    /// only when its lease expires, and a core that serves no clients has none.
     unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
@@ -80,8 +78,6 @@ impl Cleaner {
             return;
         };
         for name in self.overdue_members(observed, &voter_health) {
-            // The same safety checks apply as for an operator's `force-leave`. `own_id` is recorded
-            // as the node that requested the removal.
             let own_id = self.peers.core().node();
             match self.removals.force_leave(own_id, &name).await {
                 Ok(_) => {
@@ -94,7 +90,6 @@ impl Cleaner {
         }
     }
 
-    /// Updates `unreachable_since`, if autoclean is enabled for cores.
     async fn probe_cores(&self, unreachable_since: &mut BTreeMap<NodeId, Instant>) {
         if self.policy.cores_ms.is_none() {
             return;
@@ -119,8 +114,7 @@ impl Cleaner {
         voter_health: &VoterHealth,
     ) -> Vec<NodeName> {
         let now = self.time.now();
-        // Members that are `retiring` are already leaving. A stale local read is safe here, because
-        // `force_leave` looks the member up again and refuses if it responds.
+        // A stale read is safe: `force_leave` looks the member up again and refuses if it responds.
         let members = self.peers.core().read_local(|state| {
             let members = state.view().members().filter(|member| !member.retiring);
             members.cloned().collect::<Vec<_>>()

@@ -1,9 +1,7 @@
-//! Automatic renewal of node certificates, and rotation of the cluster's certificate authority
-//! (CA).
+//! Automatic renewal of node certificates, and rotation of the cluster's CA.
 //!
-//! Cores hold the CA keys in the replicated cluster state and issue their own certificates.
-//! *Replicants* (the other nodes) get theirs from a core. CAs are numbered by an increasing
-//! *serial*, and are passed around here as `(serial, certificate)` pairs.
+//! Cores hold the CA keys in the cluster state and issue their own certificates; replicants get
+//! theirs from a core. CAs are passed around here as `(serial, certificate)` pairs.
 //!
 //! ```text
 //! rotate: CA n+1 is added       ── every core trusts both CAs
@@ -110,7 +108,6 @@ impl Certificates {
         self.newest_trusted_ca_serial.load(Relaxed)
     }
 
-    /// Periodically renews this core's certificate and updates its trusted CAs.
     pub(crate) async fn run(self: Arc<Self>, transport: Transport) {
         if self.context.settings.pki.is_some() {
             // Certificates from an external CA are renewed by the operator.
@@ -124,8 +121,7 @@ impl Certificates {
                 return;
             };
             let now = self.context.clock.now();
-            // `read_stale` reads this core's copy of the cluster state, which may miss recent
-            // commits. A later check picks those up.
+            // A later check picks up whatever this stale read misses.
             let cluster_cas = self.peers.core().read_local(trusted_authorities);
             let result = match next_action(&membership.credentials, &cluster_cas, now) {
                 CredentialAction::UpToDate => continue,
@@ -211,7 +207,6 @@ impl Certificates {
         });
         for node in peers {
             let report = self.peers.fetch_report(node).await;
-            // `trusted` is the serial of the newest CA that the node trusts.
             if report.is_none_or(|report| report.trusted < newest) {
                 return false;
             }
@@ -275,7 +270,6 @@ pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
-/// Loads the CA with the given serial from the cluster state.
 pub(crate) fn load_authority(
     cluster: ClusterId,
     state: &ClusterState,

@@ -32,9 +32,7 @@ pub(crate) fn single_node_membership(
     state: &MembershipState,
 ) -> Result<Membership, NodeError> {
     let (node, cluster) = match state {
-        // An unfinished bootstrap, in which new cores agree on a founder, left a `promise`: this
-        // node's durable choice of a founder and a cluster ID. Callers have checked that the chosen
-        // founder is this node.
+        // Callers have checked that the promised founder is this node.
         MembershipState::Bootstrapping(Candidacy {
             promise: Some(promise),
             ..
@@ -57,7 +55,6 @@ pub(crate) fn founding_membership(
     cluster: ClusterId,
 ) -> Result<Membership, NodeError> {
     let now = context.clock.now();
-    // A cluster's first CA has serial 1.
     let authority = CertificateAuthority::generate(cluster, 1, now)?;
     let key = NodeKey::generate()?;
     let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);
@@ -121,7 +118,6 @@ pub(crate) async fn run(
             }
         }
     }
-    // Leave the `Forming` stage, so that the next start does not run this function again.
     let update = identity.update_membership(|membership| membership.stage = MemberStage::Member);
     match update.await {
         Ok(()) => tracing::info!(
@@ -157,8 +153,6 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
-    // The message log, which stores messages for persistent sessions, is split into shards. Each is
-    // a Raft group that this node will initialise.
     let layout = LogLayout {
         shards: settings.shards,
         founder: membership.node,

@@ -1,16 +1,12 @@
 //! The errors that a core can meet when it tries to join a cluster, and the retry policy for each.
 //!
-//! To join, the node asks a core of that cluster for *admission*: the core verifies the node's
-//! token, cookie (shared secret) or certificate and adds it as a member. Once the node may have
-//! been admitted, only a definite refusal from that cluster ends the join; otherwise the cluster
-//! could be left with a member that never starts.
+//! Once the node may have been admitted, only a definite refusal ends the join; otherwise the
+//! cluster could be left with a member that never starts.
 
 use quorate_transport::admission::AdmissionError;
 
-/// Why a node failed to join a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// This node is a replicant, which serves clients without running Raft.
     #[error(
         "this node is a replicant; replicants find their cores through discovery and cannot be \
          joined manually"
@@ -40,7 +36,6 @@ pub enum JoinError {
     Stopping,
 }
 
-/// What to do after a failed join attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryDecision {
     /// End the join; the target cluster does not have this node as a member.

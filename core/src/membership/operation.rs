@@ -32,9 +32,7 @@ pub enum OperationStep {
     CatchingUp,
     /// Caught up, and waiting to be promoted to voter.
     Promoting,
-    /// Cancelling a pending join.
     CancellingJoin,
-    /// Transferring leadership to another core before leaving.
     TransferringLeadership,
     /// Waiting for the other cores to remove this node.
     Leaving,
@@ -54,7 +52,6 @@ pub enum OperationError {
     Leave(#[from] LeaveError),
 }
 
-/// Why a leave or forced leave failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaveError {
     #[error("this node is not in a cluster")]
@@ -125,7 +122,6 @@ impl OperationStatus {
         self.0.borrow().clone()
     }
 
-    /// Replaces the operation with a running one at `step`.
     pub(crate) fn begin(&self, step: OperationStep) {
         self.0.send_replace(Some(MembershipOperation::new(step)));
     }
@@ -165,7 +161,6 @@ impl OperationStatus {
         })
     }
 
-    /// Sets the outcome of the operation that has begun.
     pub(crate) fn finish(&self, outcome: Result<String, OperationError>) {
         self.0.send_modify(|operation| {
             if let Some(operation) = operation {

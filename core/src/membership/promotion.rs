@@ -1,9 +1,5 @@
-//! The last stage of a join: a core that has been admitted to the cluster waits to catch up and be
-//! promoted to voter.
-//!
-//! It must become a voter both in the Raft group of the cluster state and in each *shard* of the
-//! *message log*, which stores messages for persistent sessions. The leaders do the promotion. This
-//! task only reports progress to the operator and records completion.
+//! The last stage of a join: an admitted core waits to become a voter in every Raft group. The
+//! leaders do the promotion; this task only reports progress and records completion.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +46,6 @@ pub(crate) async fn run(
             was_registered = true;
             context.fault_point(FaultPoint::JoinAnnounced);
         }
-        // The layout, which includes the number of shards, is a setting in the cluster state.
-        // Without it there are no shards to wait for.
         let has_message_log = core.read_local(|state| LogLayout::from_view(state.view()).is_some());
         let has_joined_shards = !has_message_log || shards.is_voter_in_all();
         if is_up && metrics.voters.contains(&node) && has_joined_shards {
@@ -111,7 +105,6 @@ fn peer_refusal(identity: &IdentityStore, peers: &Peers, metrics: &CoreMetrics) 
     })
 }
 
-/// Asks the leader for its status report, and returns the index of its last log entry.
 async fn fetch_leader_last_index(peers: &Peers, metrics: &CoreMetrics) -> Option<u64> {
     let leader = metrics.leader.filter(|leader| *leader != metrics.node)?;
     Some(peers.fetch_report(leader).await?.last_log)

@@ -2,12 +2,8 @@
 //! replicated member table, one step at a time. A member that has asked to leave is marked
 //! *retiring* in that table.
 //!
-//! A *core* is a node that takes part in Raft. It belongs to several Raft groups: the *metadata
-//! group*, which replicates the cluster state, and one for each *shard* of the message log, which
-//! stores MQTT messages for persistent sessions. A core joins the metadata group first and leaves
-//! it last.
-//!
-//! The reconciler keeps no state, so any leader can finish a change that another one started.
+//! A core joins the metadata group first and leaves it last. The reconciler keeps no state, so any
+//! leader can finish a change that another one started.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,11 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner counts as caught up when it lags the leader by at most this many entries.
 const MAX_PROMOTION_LAG: u64 = 32;
 
-/// The Raft group that a reconciler manages.
 pub(crate) enum ReconciledGroup {
-    /// The group that replicates the cluster state.
     Metadata,
-    /// One shard of the message log.
     Shard(Shard),
 }
 
@@ -54,11 +47,8 @@ impl ReconciledGroup {
     }
 
     /// The members to reconcile the group with. For a shard, retiring members are left out, so that
-    /// the shard removes them while they are still in the member table.
-    ///
-    /// The metadata group's leader commits the changes to the member table, so it reads its local
-    /// copy (`read_stale`). A shard's leader may lag behind those changes, so it uses a
-    /// linearizable read and gets an empty list if that fails.
+    /// the shard removes them while they are still in the member table. A shard's leader may lag
+    /// behind that table, so it reads linearizably and gets an empty list if that fails.
     async fn members(&self, core: &Core) -> Vec<Member> {
         match self {
             Self::Metadata => core.read_local(|state| state.view().members().cloned().collect()),
@@ -295,7 +285,6 @@ async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
     }
 }
 
-/// The nodes whose replicated index is within `MAX_PROMOTION_LAG` of the leader's last entry.
 fn caught_up_nodes(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
     let last_index = metrics.last_log.map_or(0, |last| last.get());
     let is_caught_up = |index: Revision| index.get() + MAX_PROMOTION_LAG >= last_index;

@@ -70,8 +70,8 @@ impl RemovalService {
         self.retire(member.id, from).await
     }
 
-    /// Marks `node` as retiring (being removed) in the cluster state. A background task on the
-    /// leader then removes it from the Raft groups.
+    /// Marks `node` as retiring in the cluster state. A background task on the leader then removes
+    /// it from the Raft groups.
     async fn retire(
         &self,
         node: NodeId,

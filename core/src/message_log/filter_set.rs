@@ -1,9 +1,7 @@
-//! Matches messages in the message log, which stores them for persistent sessions, against a set of
-//! topic filters.
+//! Matches messages in the log against a set of topic filters.
 //!
-//! Each filter applies from a given offset in the log, or from a given revision (Raft log index) of
-//! the cluster state, which holds the subscriptions. A message's `view_revision` is the revision
-//! that its publisher's node had applied, so it tells whether that node knew of a subscription.
+//! Each filter applies from a given offset or revision. A message's `view_revision` tells whether
+//! its publisher's node knew of the subscription.
 
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::FetchedMessage;
@@ -15,10 +13,8 @@ use crate::message_log::topic_index::FilterTerms;
 /// Size of the match cache. Topics tend to repeat within a scan.
 const CACHED_TOPICS: usize = 64;
 
-/// The topic filters that a search of the log matches messages against.
 pub(crate) struct FilterSet {
-    /// Search terms, one set per distinct filter. A shard (partition) of the log looks them up in
-    /// its topic index to find messages that may match.
+    /// Search terms for the topic index, one set per distinct filter.
     pub(super) terms: Vec<FilterTerms>,
     /// The filters themselves, which decide whether a topic really matches.
     index: FilterIndex<Start>,
@@ -28,7 +24,6 @@ pub(crate) struct FilterSet {
 /// The point from which a filter applies.
 #[derive(Clone, Copy, Debug, Default)]
 struct Start {
-    /// The revision at which the subscription was made.
     revision: Revision,
     offset: Offset,
 }
@@ -64,7 +59,6 @@ impl FilterSet {
 
     /// If a filter is repeated, its first start applies.
     fn with_starts<'a>(filters: impl Iterator<Item = (&'a TopicFilter, Start)>) -> Self {
-        // The argument is the hash seed.
         let mut index = FilterIndex::new(0);
         let mut terms = Vec::new();
         for (filter, start) in filters {

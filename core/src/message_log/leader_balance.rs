@@ -1,9 +1,7 @@
 //! Spreads the leadership of the message log's shards over the cores.
 //!
-//! The message log stores messages for persistent sessions, and each shard is a Raft group of its
-//! own. Every shard has a preferred core, to which the current leader transfers leadership once the
-//! shard is idle. Otherwise the core that founded the cluster would lead every shard, and a
-//! restarted core none.
+//! Every shard has a preferred core, to which its leader hands over once the shard is idle.
+//! Otherwise the founder would lead every shard, and a restarted core none.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -43,8 +41,6 @@ pub(crate) async fn run(core: Core, shard: Shard) {
 /// If this core leads the shard and the preferred leader is another core that has replicated the
 /// whole log, returns that core and the last log index.
 fn transfer_target(core: &Core, shard: &Shard) -> Option<(NodeId, Revision)> {
-    // `replica` is this core's member of the shard's Raft group. `is_joint` means that a membership
-    // change (joint consensus) is in progress.
     let metrics = shard.replica.metrics();
     if metrics.role != Role::Leader || metrics.is_joint || metrics.has_lost_quorum() {
         return None;

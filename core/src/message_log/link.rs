@@ -1,7 +1,5 @@
-//! Multiplexes the Raft traffic of the message log over one RPC service.
-//!
-//! The message log stores MQTT messages for persistent sessions. It is split into *shards*, each a
-//! Raft group of its own, so every RPC is prefixed with its shard number.
+//! Multiplexes the Raft traffic of all shards over one RPC service, by prefixing each RPC with its
+//! shard number.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +12,6 @@ use quorate_transport::{Link, LinkError};
 /// A link to the replicas of one shard on other nodes.
 pub(crate) struct ShardLink {
     pub(crate) number: u8,
-    /// The underlying RPC link, which all shards share.
     pub(crate) link: Arc<dyn Link>,
 }
 

@@ -1,11 +1,8 @@
-//! The Raft state machine of one shard of the message log, which stores MQTT messages for
-//! persistent sessions. Each shard is a Raft group of its own. The machine assigns consecutive
-//! offsets to the messages and indexes them.
+//! The Raft state machine of one shard: assigns consecutive offsets to messages and indexes them.
 //!
-//! The messages themselves stay in the shard's Raft log, so a snapshot must not cover entries that
-//! are still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
-//! snapshots the oldest of them. Messages that are no longer needed are first *trimmed* (made
-//! unreadable); the Raft log is *purged* later. A `Revision` is a Raft index.
+//! The messages themselves stay in the Raft log, so a snapshot must not cover entries that are
+//! still needed. The machine keeps copies of its state at intervals (*snapshot points*) and
+//! snapshots the oldest of them. A `Revision` here is an index in the shard's own log.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
@@ -26,19 +23,14 @@ use crate::raft::types::Outcomes;
 const SNAPSHOT_POINT_ENTRIES: u64 = 1_024;
 const SNAPSHOT_POINT_BYTES: u64 = 4 << 20;
 
-/// Adapts [`ShardState`] to the Raft store's state machine interface.
 pub(crate) struct ShardMachine {
-    /// The shard's replicated metadata, such as its next offset and how far it has been trimmed.
     state: ShardState,
-    /// Maps message offsets to the Raft entries that contain them.
     offsets: OffsetIndex,
-    /// Finds the offset ranges that may contain messages for a topic filter.
     topics: TopicIndex,
     /// Earlier states, oldest first. All messages before the first point have been trimmed.
     snapshot_points: VecDeque<SnapshotPoint>,
     /// Cumulative size of the applied entries.
     total_bytes: u64,
-    /// The decoded form of entries that this node proposed, kept to avoid decoding them again.
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries.
     applied: watch::Sender<u64>,
@@ -103,12 +95,10 @@ impl ShardMachine {
         first.map_or(self.state.next_offset(), |point| point.state.next_offset())
     }
 
-    /// Adds the messages of `batch`, the first of which has `offset`, to the topic index.
     fn index_topics(&mut self, mut offset: Offset, batch: &Batch) {
         let commands = batch.requests.iter().flat_map(|request| &request.commands);
         for command in commands {
-            // `view_revision` does not refer to this shard. It is the revision of the cluster
-            // state, which holds the subscriptions, at which the sending node routed the messages.
+            // `view_revision` is a revision of the cluster state, not of this shard.
             if let Command::Append {
                 view_revision,
                 messages,
@@ -159,7 +149,6 @@ impl ShardMachine {
 }
 
 impl Machine for ShardMachine {
-    /// One outcome for each request in the entry's batch.
     type Reply = Outcomes;
     type State = ShardState;
 
@@ -177,7 +166,6 @@ impl Machine for ShardMachine {
         Ok(Outcomes(outcomes))
     }
 
-    /// Advances past an entry that carries no commands, such as a blank or membership entry.
     fn skip(&mut self, index: u64) -> Outcomes {
         // Revision 0 denotes the initial state, so there is nothing to advance.
         if index > 0 {
@@ -204,13 +192,11 @@ impl Machine for ShardMachine {
         }
     }
 
-    /// Whether the current state is a snapshot point, which `capture` may later return.
     fn is_snapshot_point(&self) -> bool {
         let newest = self.snapshot_points.back();
         newest.is_some_and(|newest| newest.state.revision() == self.state.revision())
     }
 
-    /// Decodes a snapshot without changing the machine; `replace` then installs the result.
     fn restore(
         &self,
         last_index: Option<u64>,

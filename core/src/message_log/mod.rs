@@ -1,14 +1,10 @@
-//! Stores and serves the message log, which holds MQTT messages for persistent sessions. The log is
-//! split into *shards*, each its own Raft group on the *cores* (the nodes that run Raft). An
-//! *offset* is a message's position in its shard.
+//! Stores and serves the message log.
 //!
 //! ```text
 //! Append ──> Shard ──> Replica ──> openraft ──> segment files
 //!              ^          |
 //!   reads ─────'          `──> ShardMachine: assigns offsets, maintains the indexes
 //! ```
-//!
-//! `Replica` is this core's member of the shard's Raft group, and segment files hold its Raft log.
 //!
 //! Messages are stored only in the shard's Raft log. A snapshot is therefore taken at the oldest
 //! entry that is still needed, not at the newest, and the Raft log is purged up to there.

@@ -1,8 +1,5 @@
-//! Maps message offsets to the Raft entries that contain them, for one shard of the message log.
-//!
-//! The message log stores MQTT messages for persistent sessions, and each shard is a Raft group.
-//! One Raft entry holds any number of messages. An *offset* numbers the messages of a shard
-//! consecutively, whereas a *revision* is the Raft index of an entry.
+//! Maps the message offsets of one shard to the Raft entries that contain them. A `Revision` here
+//! is an index in the shard's own log.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -20,9 +17,7 @@ pub(super) struct OffsetIndex {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct IndexEntry {
-    /// The entry's index in the Raft log.
     pub(super) revision: Revision,
-    /// Offset of the entry's first message.
     pub(super) first_offset: Offset,
 }
 
@@ -85,7 +80,6 @@ mod tests {
         let mut next_offset = 0;
         for revision in 0..=5 {
             let applied = ShardApplied {
-                // The index ignores the outcomes of the entry's requests.
                 outcomes: Vec::new(),
                 first_offset: Offset::new(next_offset),
                 discarded: vec![Offset::new(next_offset)],

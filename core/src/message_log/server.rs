@@ -1,14 +1,9 @@
-//! Serves requests to the message log, which stores messages for persistent sessions: appends,
-//! reads and fetches for shared subscriptions (*groups*).
-//!
-//! The log is split into *shards*, each a Raft group on the cores. Other broker nodes reach it by
-//! RPC, and a core's own broker calls the `_local` methods.
+//! Serves appends, reads and group fetches. Other nodes reach it by RPC, and a core's own broker
+//! calls the `_local` methods.
 //!
 //! A *tail read* long-polls for new messages on behalf of a whole node. A *catch-up read* scans the
-//! older messages of specific sessions. Both select messages by the subscriptions in the cluster
-//! state, a separate Raft group that is accessed through `Core`. There, a *route* maps a topic
-//! filter to a node, and a *revision* is a Raft index. `read_stale` reads this core's copy of that
-//! state, which may miss recent commits.
+//! older messages of specific sessions. Both select messages by the subscriptions in this core's
+//! copy of the cluster state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +81,6 @@ impl LogServer {
         bytes: &[u8],
     ) -> Result<LogResponse, FeedRefusal> {
         let request = wire::decode_request(bytes).map_err(FeedRefusal::malformed)?;
-        // An origin is a node ID together with the incarnation (run) of that node.
         if request.origin != from.origin() || !request.commands.iter().all(may_node_propose) {
             let detail = String::from(
                 "a node may only append messages and release packet IDs, under its own ID",
@@ -98,9 +92,9 @@ impl LogServer {
         Ok(LogResponse::Proposed { outcome })
     }
 
-    /// Checks that the caller's incarnation (its current run) is up. Being connected does not prove
-    /// that, because a node's certificate can outlive its membership. A node that is marked down
-    /// has no routes, so its reads would silently skip messages.
+    /// Checks that the caller's incarnation is up. Being connected does not prove that, because a
+    /// certificate can outlive its membership. A node that is down has no routes, so its reads
+    /// would silently skip messages.
     fn check_live(&self, from: &KnownPeer) -> Result<(), FeedRefusal> {
         let core = self.peers.core();
         match core.read_local(|state| is_live(state, from.origin())) {
@@ -168,7 +162,6 @@ impl LogServer {
         let shard = self.wait_for_shard(fetch.shard).await?;
         let origin = shard.replica.group().origin();
         let request = GroupFetchRequest { origin, fetch };
-        // `false`: the request was not forwarded by another core.
         match fetch::serve(&self.peers, &shard, request, false).await? {
             LogResponse::Assigned(assignment) => Ok(assignment),
             LogResponse::Refused(refusal) => Err(refusal),
@@ -193,7 +186,6 @@ impl LogServer {
     }
 }
 
-/// Serves a tail read or a catch-up read for `node`.
 async fn serve_read(
     shard: &Shard,
     core: &Core,
@@ -218,13 +210,10 @@ async fn serve_read(
     // Route lookups omit this node's own routes, so its own broker gets every message and does the
     // filtering itself.
     let is_local = node == core.node();
-    // `entries.select` stops at the first message published under a later revision than this core
-    // has applied, because the routes for that message may still be missing here.
     let mut select = |entries: &EntryRange| {
         core.read_local(|state| {
             let view = state.view();
             entries.select(state.revision(), MAX_READ_BYTES, |topic| {
-                // A `LogReader` is a node whose persistent sessions read the topic from the log.
                 let is_reader = |target: Target<'_>| target == Target::LogReader(node);
                 is_local
                     || view
@@ -270,7 +259,6 @@ async fn catch_up(
         for (index, (client, offset)) in (0..).zip(sessions) {
             let has_capacity =
                 filters.len() < MAX_CATCH_UP_FILTERS && bytes < MAX_CATCH_UP_FILTER_BYTES;
-            // `logged_filters` returns the session's filters that are served from the log.
             if has_capacity && let Some(session_filters) = state.logged_filters(node, client) {
                 from.get_or_insert(*offset);
                 bytes += session_filters
@@ -352,7 +340,6 @@ async fn tail(
 }
 
 /// Whether nodes may propose the command to a shard. Other commands are reserved for its leader.
-/// `ReleaseIds` forgets the QoS 2 packet IDs of messages that their publishers will not resend.
 const fn may_node_propose(command: &Command) -> bool {
     matches!(command, Command::Append { .. } | Command::ReleaseIds { .. })
 }

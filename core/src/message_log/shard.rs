@@ -1,15 +1,9 @@
 //! One shard of the message log on this core: its Raft replica, and the reads and scans over its
 //! entries.
 //!
-//! The message log stores messages for persistent sessions, and each *shard* of it is a Raft group.
-//! One Raft entry holds many messages, which are numbered by *offset*. Old messages are *trimmed*
-//! once no session needs them or they exceed a limit.
-//!
-//! Subscriptions live in the cluster state, a separate Raft group whose log index is called a
-//! *revision*. A message is *routed* at the revision that its publisher's node had applied, and
-//! records that revision as `view_revision`. A scan is given topic filters and the `revision` at
-//! which they were read. It stops at the first message routed at a later revision, because that
-//! message may match a subscription that is missing from the filters.
+//! A message records as `view_revision` the revision that its publisher's node had applied when it
+//! routed the message. A scan is given topic filters and the `revision` at which they were read. It
+//! stops at the first message routed later, which may match a subscription that the filters lack.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -52,7 +46,6 @@ pub(crate) struct Shard {
     pub(crate) replica: Arc<Replica>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
-    /// The shard's Raft state machine, which indexes the messages by offset and by topic.
     machine: Arc<RwLock<ShardMachine>>,
     /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
     log: Arc<Mutex<Option<LogReader>>>,
@@ -61,7 +54,6 @@ pub(crate) struct Shard {
 /// The inputs for deciding how far to trim a shard.
 #[derive(Debug)]
 pub(crate) struct ShardStats {
-    /// Messages before this offset have been trimmed.
     pub(crate) trim_offset: Offset,
     /// The offset that the next message will get.
     pub(crate) end: Offset,
@@ -99,8 +91,6 @@ pub(crate) struct EntryRange {
 
 impl Shard {
     /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
-    /// `engine` stores its Raft log, `io` says where the disk writes run, and `link` carries RPCs
-    /// to the other cores.
     pub(crate) async fn start(
         number: u8,
         mut config: CoreConfig,
@@ -110,7 +100,6 @@ impl Shard {
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, StartError> {
         config.store.cache_bytes = CACHE_BYTES;
-        // Lets the leader apply the entries that it proposed without decoding them again.
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
         let machine = ShardMachine::new(Arc::clone(&batch_cache));
         let applied = machine.watch_applied();
@@ -120,15 +109,12 @@ impl Shard {
             machine: Arc::clone(&machine),
             batch_cache,
             applied: applied.clone(),
-            // The latest timestamp of any applied entry.
             state_time: Box::new(move || machine::read(&clock_machine).state().time()),
-            // Checks each snapshot that this replica receives.
             new_validator: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
-        // Deletes the entries of trimmed messages from the Raft log.
         let group = Arc::clone(builder.replica.group());
         let purge_task = purge::run(group, Arc::clone(&machine), applied);
         builder.supervisor.spawn("shard log purge", purge_task);

@@ -1,12 +1,8 @@
-//! An index of which offset ranges may contain messages for a topic filter, so that a lagging
-//! session with few matches can skip the other ranges. It covers one shard (partition) of the
-//! message log, which stores messages for persistent sessions.
+//! An index of which offset ranges of a shard may contain messages for a topic filter, so that a
+//! lagging session with few matches can skip the other ranges.
 //!
 //! Messages are grouped into blocks. Each block has a Bloom filter of *terms*: hashes of its topics
 //! and of their individual levels. Lookups can yield false positives, never false negatives.
-//!
-//! A *revision* is a version of the cluster state, which holds the subscriptions. A message's
-//! `view_revision` is the one that its publisher's node had applied when it routed the message.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -40,7 +36,6 @@ struct Block {
     /// read at an earlier revision may lack a newer subscription, so they cannot rule the block
     /// out.
     max_view_revision: Revision,
-    /// The number of messages in the block.
     messages: u32,
     /// The approximate number of distinct terms in `bits`.
     terms: u32,

@@ -203,7 +203,6 @@ impl CoreNode {
         })
     }
 
-    /// Whether the cluster has registered the current incarnation as up.
     pub fn is_up(&self) -> bool {
         self.active()
             .is_some_and(|active| active.status() == IncarnationStatus::Up)
@@ -227,7 +226,6 @@ impl CoreNode {
         }
     }
 
-    /// Number of connections and requests from other nodes that were refused.
     pub fn refusal_count(&self) -> u64 {
         self.context.refusals.count()
     }
@@ -266,18 +264,14 @@ impl CoreNode {
         leave::force_leave(&active, name).await
     }
 
-    /// Watches the running or most recent join or leave.
     pub fn watch_operation(&self) -> watch::Receiver<Option<MembershipOperation>> {
         self.operation.subscribe()
     }
 
-    /// Returns the latest probe results and what bootstrap is waiting for.
     pub fn bootstrap_status(&self) -> BootstrapStatus {
         self.bootstrap_status.borrow().clone()
     }
 
-    /// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
-    /// other state, or if discovery is not configured.
     pub async fn restart_bootstrap(&self) -> Result<(), DiskError> {
         bootstrapper::restart(&self.context, &self.identity).await
     }
@@ -345,7 +339,6 @@ impl CoreNode {
         active.queries.call_member(node, request).await
     }
 
-    /// Returns the name of `node`, or `None` if it is not a member.
     pub fn member_name(&self, node: NodeId) -> Option<String> {
         self.core()?
             .read_local(|state| members::member_name(state, node))

@@ -1,13 +1,5 @@
-//! Golden-file tests: later builds must be able to read what earlier ones wrote to disk or sent
-//! over the network.
-//!
-//! They cover the node identity (a node's persisted name, membership and credentials), the
-//! admission messages with which a node joins a cluster, and the control messages between members.
-//! The sample values are arbitrary, but must not change.
-//!
-//! A *core* is a Raft member. A joining node proves its right to join with a token or with the
-//! *cookie*, the cluster's shared secret. An *incarnation* numbers the runs of a node.
-//! `authorities` lists the trusted certificate authorities (CAs) as `(serial, certificate)`.
+//! Golden-file tests of the node identity and of the admission and control messages: later builds
+//! must read what earlier ones wrote or sent. The sample values are arbitrary, but must not change.
 
 #![allow(clippy::unwrap_used)]
 
@@ -45,19 +37,15 @@ fn sample_peer() -> PeerHint {
 
 fn sample_identity() -> NodeIdentity {
     NodeIdentity {
-        // Set if the cluster knows a later incarnation, which makes this data a stale copy.
         is_superseded: false,
         name: sample_name(),
         incarnation: Incarnation::new(7),
         state: MembershipState::InCluster(Membership {
             cluster: ClusterId::new(9),
-            // The name of the cluster that the node belongs to.
             cluster_name: ClusterName::new("quorate").unwrap(),
-            // The name in the node's own configuration when it entered that cluster.
             configured_cluster_name: ClusterName::new("mine").unwrap(),
             node: NodeId::new(1),
             roles: Roles::Core,
-            // The node is founding the cluster, and holds the key of its CA.
             stage: MemberStage::Forming(SecretKey::new(vec![1, 2, 3])),
             credentials: StoredCredentials {
                 key: SecretKey::new(vec![4, 5]),
@@ -67,7 +55,6 @@ fn sample_identity() -> NodeIdentity {
             },
             peers: vec![sample_peer()],
         }),
-        // What the node needs to resume an unfinished join to another cluster after a crash.
         pending_join: Some(PendingJoin {
             seed_addresses: vec!["10.0.0.2:4370".to_owned()],
             cluster: Some(ClusterId::new(7)),
@@ -75,7 +62,6 @@ fn sample_identity() -> NodeIdentity {
             token: Some(SecretKey::new(b"qrt1-x".to_vec())),
             node: NodeId::new(11),
             key: SecretKey::new(vec![10]),
-            // The operator allowed the node's existing data to be discarded.
             may_wipe: true,
         }),
     }
@@ -92,7 +78,6 @@ fn admit_request() -> AdmissionRequest {
             addresses: vec!["10.0.0.1:4370".to_owned()],
             version: "0.1.0".to_owned(),
         },
-        // Proves that the candidate holds its private key; `proof` shows its right to join.
         key_proof: vec![2; 64],
         proof: Proof::Token {
             id: TokenId::new(5),
@@ -117,7 +102,6 @@ fn cores_response() -> AdmissionResponse {
         cluster: ClusterId::new(7),
         cluster_name: ClusterName::new("quorate").unwrap(),
         cores: vec![sample_peer()],
-        // Proves to the joining node that the responding core knows the cookie too.
         cookie_proof: Some(vec![7; 32]),
     })
 }
@@ -132,7 +116,6 @@ fn report_response() -> ControlResponse {
         applied: 10,
         last_log: 12,
         version: "0.1.0".to_owned(),
-        // The serials of the CA that signed the node's certificate and of the newest trusted CA.
         authority: 1,
         trusted: 2,
         clients: Some(12),

@@ -88,7 +88,6 @@ impl Peers {
         &self.transport
     }
 
-    /// Sends one control request to `node` and decodes the response.
     pub(crate) async fn call(
         &self,
         node: NodeId,

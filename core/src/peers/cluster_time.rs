@@ -89,7 +89,6 @@ fn extrapolate(now: Instant, (sampled_at, time): ClockSample) -> Timestamp {
 }
 
 async fn fetch_time(peers: &Peers, node: NodeId) -> Option<ClockSample> {
-    // Reuses the short timeout for fetching a status report from another node.
     match peers
         .call(node, &ControlRequest::Time, REPORT_TIMEOUT)
         .await

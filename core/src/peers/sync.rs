@@ -21,7 +21,6 @@ use crate::state::observer::ApplyObserver;
 /// Observes each applied Raft entry and restored snapshot, updates the peer directory, and then
 /// passes the event on to `next`.
 pub(crate) struct PeerSync {
-    /// This node's own ID.
     node: NodeId,
     directory: Arc<PeerDirectory>,
     /// Has no connections to close until it is set.
@@ -49,7 +48,6 @@ impl PeerSync {
         }
     }
 
-    /// Returns a receiver that is notified of membership changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.change_counter.subscribe()
     }
@@ -104,7 +102,6 @@ impl ApplyObserver for PeerSync {
             .view()
             .members()
             .for_each(|member| self.update_peer(member));
-        // Tombstones are the IDs of removed nodes.
         state.tombstones().for_each(|node| self.remove_peer(node));
         self.snapshot_count.fetch_add(1, Relaxed);
         self.notify_subscribers();

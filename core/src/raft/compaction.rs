@@ -13,11 +13,8 @@ use crate::raft::group::Group;
 /// the new one covers. A short *tail* of them is kept, so that a follower that was briefly offline
 /// can catch up without a snapshot.
 pub(crate) struct Compactor {
-    /// The Raft group whose log is compacted.
     group: Arc<Group>,
-    /// Reports the size of the newest snapshot and of the log written since.
     meter: StoreMeter,
-    /// Changes whenever an entry is applied, which wakes the compactor.
     applied: watch::Receiver<u64>,
     /// Average entry size, as last measured over the log since a snapshot.
     average_entry_bytes: u64,
@@ -36,7 +33,6 @@ impl Compactor {
         }
     }
 
-    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         let stop = self.group.stop.clone();
         let mut metrics = self.group.raft.data_metrics();

@@ -20,13 +20,11 @@ use crate::raft::wire::message::{PeerResponse, Refusal};
 pub(crate) struct Group {
     pub(crate) config: CoreConfig,
     pub(crate) raft: Raft,
-    /// Carries encoded requests to other nodes.
     link: Arc<dyn Link>,
     /// Cancelled when the replica shuts down.
     pub(crate) stop: CancellationToken,
 }
 
-/// Why a call to the leader failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LeaderCallError {
     #[error("the leader is unreachable")]
@@ -63,8 +61,6 @@ impl Group {
         self.config.node
     }
 
-    /// Identifies this node and its incarnation (a counter that increases when it restarts or
-    /// rejoins) as the sender of a request.
     pub(crate) fn origin(&self) -> Origin {
         Origin {
             node: self.config.node,

@@ -23,7 +23,6 @@ pub enum IoMode {
     Paced(SyncHook),
 }
 
-/// Handle to the running I/O worker.
 pub(crate) enum IoHandle {
     Thread(std::thread::JoinHandle<()>),
     Task(tokio::task::JoinHandle<()>),

@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use crate::raft::group::Group;
 use crate::raft::types::RaftMetrics;
 
-/// Why a membership change failed or did not finish.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     #[error("this node is not the leader; send the request to the leader")]
@@ -35,7 +34,6 @@ pub enum MembershipError {
     Stopped,
 }
 
-/// Why this node could not initialise a new Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     #[error("this node already has a Raft log or vote: it is or was a member of a group")]
@@ -57,7 +55,6 @@ enum Attempt {
     Retry,
 }
 
-/// Initialises a new Raft group with `members` as its voters.
 pub(crate) async fn form(group: &Group, members: &BTreeSet<NodeId>) -> Result<(), FormError> {
     let ids: BTreeSet<u64> = members.iter().map(|node| node.get()).collect();
     match group.raft.initialize(ids).await {
@@ -113,7 +110,6 @@ pub(crate) async fn change_voters(
     .await
 }
 
-/// Removes a learner from the group.
 pub(crate) async fn remove(group: &Group, node: NodeId) -> Result<(), MembershipError> {
     retry_until_timeout(group, async || {
         let Some(metrics) = committed_leader_metrics(group)? else {
@@ -211,7 +207,6 @@ fn check_self_is_member(group: &Group, metrics: &RaftMetrics) -> Result<(), Memb
     Err(MembershipError::NotLeader { leader: None })
 }
 
-/// Returns all voters and learners.
 fn all_nodes(metrics: &RaftMetrics) -> BTreeSet<NodeId> {
     let nodes = metrics.membership_config.nodes();
     nodes.map(|(node, _)| NodeId::new(*node)).collect()

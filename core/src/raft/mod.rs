@@ -1,6 +1,4 @@
-//! Runs one Raft group on top of openraft. One group replicates the cluster state (members,
-//! routes, sessions). Each shard of the message log, which stores MQTT messages for persistent
-//! sessions, is a further group.
+//! Runs one Raft group on top of openraft: the metadata group, or a shard of the message log.
 //!
 //! - `replica`: assembles the group and its tasks; start here.
 //! - `group`: state shared by those tasks, leader lookup and leader transfer.

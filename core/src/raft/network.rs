@@ -36,7 +36,6 @@ const PIPELINE_BYTES: u32 = 256 * 1024;
 const LARGE_APPEND_BYTES: usize = 64 * 1024;
 const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates a [`PeerNetwork`] for each node that openraft contacts.
 pub(crate) struct PeerNetworkFactory {
     pub(crate) link: Arc<dyn Link>,
     /// Size limit for a whole encoded message.
@@ -44,7 +43,6 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) heartbeat_interval: Duration,
 }
 
-/// openraft's RPC client for one peer.
 pub(crate) struct PeerNetwork {
     peer: Peer,
     heartbeat_interval: Duration,

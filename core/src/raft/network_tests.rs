@@ -144,7 +144,6 @@ async fn leader_adopts_higher_vote_without_failing() {
         add_learner_task.abort();
     };
     tokio::time::timeout(TIMEOUT, term_adopted).await.unwrap();
-    // `failed` resolves only after a fatal error.
     assert_eq!(core.failed().now_or_never(), None);
     core.shutdown().await;
 }

@@ -20,7 +20,6 @@ pub(crate) struct Peer {
     max_message_bytes: usize,
 }
 
-/// Why a call to a peer returned no usable response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error(transparent)]

@@ -39,7 +39,6 @@ use crate::raft::supervisor::{CoreFailure, Supervisor};
 use crate::raft::types::{LogId, Outcomes, Raft, leader_term};
 use crate::raft::wire::message::Refusal;
 
-/// Why a core failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -55,16 +54,12 @@ pub enum StartError {
 /// A running replica. Stop it with [`Replica::shutdown`].
 pub(crate) struct Replica {
     group: Arc<Group>,
-    /// Serves the requests of other nodes.
     server: PeerServer,
     /// Read-index requests that wait for this node to confirm its leadership.
     pub(crate) leader_reads: ReadRounds,
-    /// Commands from this node's callers that have yet to be sent to the leader.
     proposal_queue: Arc<ProposalQueue>,
-    /// Requests from all nodes that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
     counters: Arc<ProposalCounters>,
-    /// Supplies the timestamps of new entries.
     entry_time: Arc<EntryTime>,
     /// The number of applied entries.
     applied: watch::Receiver<u64>,
@@ -82,14 +77,11 @@ struct JoinHandles {
 /// The state machine that the log is applied to, and the hooks that the replica needs into it.
 pub(crate) struct ReplicaState<M> {
     pub(crate) machine: Arc<RwLock<M>>,
-    /// Entries that this node has written, kept in decoded form so that `machine` need not decode
-    /// them again.
     pub(crate) batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
     pub(crate) applied: watch::Receiver<u64>,
     /// Returns the latest timestamp of any applied entry.
     pub(crate) state_time: Box<dyn Fn() -> Timestamp + Send + Sync>,
-    /// Creates a validator for a snapshot received from the leader.
     pub(crate) new_validator: ValidatorFactory,
 }
 
@@ -188,7 +180,6 @@ impl ReplicaBuilder {
         })
     }
 
-    /// Starts supervising the tasks and returns the replica.
     pub(crate) fn run(mut self) -> Arc<Replica> {
         *self.replica.join_handles.get_mut() = Some(JoinHandles {
             supervisor: crate::spawn(self.supervisor.run()),
@@ -203,7 +194,6 @@ impl Replica {
         &self.group
     }
 
-    /// Handles a request that a peer sent over a [`Link`]. Malformed input gets an error response.
     pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
         self.server.handle(from, &request).await
     }
@@ -235,8 +225,7 @@ impl Replica {
         applied.wait_for(|applied| *applied >= count).await.is_ok()
     }
 
-    /// Forwards the request of a replicant (a node outside the Raft group) to the leader and
-    /// returns the encoded outcome. `encoded` is the request as received.
+    /// Forwards a replicant's request, received as `encoded`, and returns the encoded outcome.
     pub(crate) async fn relay(
         &self,
         request: Request,
@@ -247,8 +236,6 @@ impl Replica {
         result.map_err(|_| FeedRefusal::unavailable("timed out waiting for a leader to respond"))?
     }
 
-    /// The timestamp that an entry would get if it were written now. The state machine uses entry
-    /// timestamps as its clock.
     pub(crate) fn entry_time(&self) -> Timestamp {
         self.entry_time.now()
     }
@@ -301,7 +288,6 @@ impl Replica {
         }
     }
 
-    /// Resolves when the replica fails fatally, which may be never. The node must then stop.
     pub(crate) async fn failed(&self) -> CoreFailure {
         self.failure.wait().await.clone()
     }

@@ -4,10 +4,6 @@
 //! Besides appends and votes, peers forward proposals and read-index requests to the leader. A
 //! snapshot arrives in several calls: a beginning, numbered chunks and a finish. Each
 //! `SnapshotNext` response names the chunk to send next.
-//!
-//! As in openraft, a *vote* is a term together with the node voted for in that term. A leader or
-//! candidate sends its own vote where the Raft paper sends its term and ID. Votes are ordered, by
-//! term first, so a sender is out of date if this node's vote is higher.
 
 use std::sync::Arc;
 
@@ -32,18 +28,13 @@ use crate::raft::wire::message::{Append, PeerRequest, PeerResponse, Refusal, Sna
 use crate::raft::wire::raft::{WireEntry, WireLogId, WireVote};
 
 pub(crate) struct PeerServer {
-    /// This node's handle to the Raft group: its openraft instance and configuration.
     group: Arc<Group>,
-    /// Proposals that this node, as leader, has yet to write to the log.
     leader_queue: Arc<LeaderQueue>,
-    /// Read-index requests that wait for this node to confirm its leadership. They are served in
-    /// *rounds*: all requests in a round share one confirmation.
     leader_reads: ReadRounds,
     snapshot_receiver: Arc<Mutex<SnapshotReceiver>>,
 }
 
 impl PeerServer {
-    /// `new_validator` creates the validator that checks the chunks of an incoming snapshot.
     pub(crate) fn new(
         group: Arc<Group>,
         leader_queue: Arc<LeaderQueue>,
@@ -88,7 +79,6 @@ impl PeerServer {
             }
             PeerRequest::Propose { request } => self.propose(&request).await,
             PeerRequest::ReadIndex => {
-                // Join the next round, and wait until it has confirmed this node's leadership.
                 let read_index = self.leader_reads.join().await?;
                 Ok(PeerResponse::ReadIndex { read_index })
             }
@@ -141,8 +131,7 @@ impl PeerServer {
             let vote = WireVote::from(&current_vote);
             return Ok(PeerResponse::SnapshotFinished { vote });
         }
-        // If this is a retry of a transfer whose snapshot is already installed, repeat the
-        // response. `installed_vote` returns the vote that the original response carried.
+        // A retry of a transfer whose snapshot is already installed gets the same response.
         let mut snapshot_receiver = self.snapshot_receiver.lock().await;
         match snapshot_receiver.installed_vote(from, begin.transfer_id) {
             Some(vote) => Ok(PeerResponse::SnapshotFinished { vote }),
@@ -191,7 +180,6 @@ impl PeerServer {
     async fn propose(&self, bytes: &[u8]) -> Result<PeerResponse, Refusal> {
         Refusal::check_size(bytes.len(), MAX_REQUEST_BYTES)?;
         let request = wire::decode_request(bytes)?;
-        // Passing the encoded length saves the queue from estimating the request's size.
         let submission = self.leader_queue.submit(request, Some(bytes.len()));
         // After `call_timeout`, the sender gives up on this RPC and retries, so waiting longer is
         // pointless. The request stays queued: the queue recognises the retry as a duplicate and

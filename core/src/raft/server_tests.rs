@@ -1,8 +1,4 @@
 //! Tests of the Raft RPC server: a single follower receives hand-built snapshot and vote requests.
-//!
-//! The follower is a `Core`, one node's Raft replica. A snapshot is sent as `SnapshotBegin`, its
-//! chunks and `SnapshotFinish`. As in openraft, a request carries its sender's vote: a term and the
-//! node voted for. A vote is *committed* once a quorum has granted it, making that node the leader.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -36,10 +32,8 @@ fn vote(term: u64) -> WireVote {
 async fn start_follower() -> Core {
     let node = NodeId::new(1);
     let config = CoreConfig::new(node, Incarnation::new(1));
-    // The node's connection to an in-memory network that has no other nodes.
     let link = MemoryNetwork::default().link(node);
     let engine = Arc::new(MemoryEngine::new());
-    // An observer is notified of each applied entry; these tests need none.
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
     // Disk I/O runs in a task instead of a thread, so that tests can pause the clock.
     let io = IoMode::Paced(Box::new(|| Box::pin(std::future::ready(()))));
@@ -63,7 +57,6 @@ async fn call(core: &Core, request: PeerRequest) -> PeerResponse {
 
 /// Returns the chunks and the opening message for a snapshot of the initial, empty state.
 fn empty_snapshot() -> (Vec<Bytes>, SnapshotBegin) {
-    // The argument is a hash seed, which does not affect the contents.
     let mut encoder = ClusterState::new(0).snapshot();
     let chunks: Vec<Bytes> = std::iter::from_fn(|| encoder.next_chunk())
         .map(Bytes::from)
@@ -122,11 +115,8 @@ async fn repeated_finish_reports_snapshot_installed() {
 async fn rejected_snapshot_is_not_reported_as_installed() {
     let core = start_follower().await;
     send_snapshot_without_finish(&core).await;
-
     let response = call(&core, heartbeat(6)).await;
     assert_eq!(response, PeerResponse::Appended);
-    // Despite its name, this response means "not installed" if its vote is higher than the
-    // sender's.
     let higher_vote_response = PeerResponse::SnapshotFinished { vote: vote(6) };
     assert_eq!(call(&core, FINISH).await, higher_vote_response);
     let retry_response = call(&core, FINISH).await;
@@ -149,7 +139,6 @@ async fn late_vote_request_from_a_finished_election_starts_no_campaign() {
     send_snapshot_without_finish(&core).await;
     call(&core, FINISH).await;
     let leader_lease = core.config().leader_lease();
-
     call(&core, heartbeat(6)).await;
     // Let the contact with the new leader expire, as it does during a pause.
     tokio::time::sleep(leader_lease + Duration::from_millis(1)).await;

@@ -26,9 +26,7 @@ pub enum CoreFailure {
 
 /// Owns a replica's tasks: detects when one exits early and joins them all at shutdown.
 pub(crate) struct Supervisor {
-    /// This node's handle to the Raft group.
     group: Arc<Group>,
-    /// Reports the first error of the replica's storage.
     health: StoreHealth,
     failure: Arc<SetOnce<CoreFailure>>,
     tasks: Vec<(&'static str, tokio::task::JoinHandle<()>)>,

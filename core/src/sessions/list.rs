@@ -1,9 +1,5 @@
 //! Lists persistent sessions for the admin API, counting each session's backlog as far as time
 //! allows.
-//!
-//! Messages for persistent sessions are stored in a sharded log, and a session has one cursor (read
-//! position) per shard. Its *backlog* is the messages after those cursors that match its
-//! subscriptions.
 
 use std::time::Duration;
 
@@ -23,7 +19,6 @@ use crate::state::core::Core;
 /// Maximum number of clients in one response: the admin API's largest page, plus one to tell
 /// whether another page follows.
 pub(crate) const MAX_CLIENTS_PER_RESPONSE: u32 = 1_001;
-/// The most topic filters reported for a session.
 const MAX_FILTERS: usize = 1_000;
 /// Time allowed for counting the backlogs of all listed sessions together.
 const COUNT_TIME_LIMIT: Duration = Duration::from_millis(300);
@@ -32,7 +27,6 @@ const MAX_COUNTED_MESSAGES: usize = 10_000;
 /// When ordering by backlog, this many sessions with the highest lag are examined. Lag counts all
 /// messages after a session's cursors, whether they match or not.
 const BACKLOG_CANDIDATES: usize = 1_000;
-/// Timeout for the linearizable read that precedes a listing.
 const READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) enum SessionOrder {
@@ -50,10 +44,8 @@ pub(crate) async fn list(
 ) -> Result<SessionReports, ControlRefusal> {
     let limit = limit.min(MAX_CLIENTS_PER_RESPONSE) as usize;
     let shards = shards.all();
-    // For each shard, the range of offsets that it still stores.
     let untrimmed_offsets: Vec<_> = shards.iter().map(Shard::retained).collect();
-    // A linearizable read brings this core's copy of the state up to date for `read_stale`. Its
-    // failure is ignored, so that sessions can still be listed without a quorum.
+    // Try to catch up, but list the sessions even without a quorum.
     let _ = core.read_with_timeout(READ_TIMEOUT, |_| ()).await;
     let snapshot = core.read_stale(|state| state.sessions_snapshot());
     let (sessions, revision) = (snapshot.value, snapshot.revision);
@@ -129,12 +121,9 @@ async fn count_backlog(
         bytes: 0,
         complete: true,
     };
-    // `retention_need` holds the session's cursors (`next`) and the filters of those subscriptions
-    // that are served from the log.
     let Some(retention_need) = sessions.retention_need(client, shards.len()) else {
-        // The session has no subscriptions served from the log. For a client, that means an empty
-        // backlog. A shared subscription group is also stored as a session, under a reserved client
-        // ID (`to_group`); its backlog is unknown.
+        // Without subscriptions served from the log, a client has no backlog. That of a group,
+        // which is stored as a session too, is unknown.
         return client.to_group().is_none().then_some(total);
     };
     let mut filters = FilterSet::from_revisions(&retention_need.filters);

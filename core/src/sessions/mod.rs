@@ -1,5 +1,4 @@
-//! Management of the MQTT sessions in the replicated cluster state, run on core nodes (Raft
-//! members).
+//! Management of the MQTT sessions in the cluster state.
 //!
 //! - `list`: lists persistent sessions and their backlogs for the admin API.
 //! - `wills`: expires sessions, and assigns the will messages of failed nodes' clients to live

@@ -1,8 +1,4 @@
-//! `Core`, this node's handle to the Raft group that replicates the cluster state. It offers
-//! proposals, reads and membership changes.
-//!
-//! A *core* is a node that is a Raft member, and a *revision* is the index of an entry in the Raft
-//! log.
+//! `Core`, this node's handle to the metadata group: proposals, reads and membership changes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -33,10 +29,9 @@ use crate::raft::supervisor::CoreFailure;
 use crate::state::machine::{self, ClusterMachine, SharedMachine};
 use crate::state::observer::ApplyObserver;
 
-/// A cloneable handle to a running core (Raft member). Stop it with [`Core::shutdown`].
+/// A cloneable handle to a running core. Stop it with [`Core::shutdown`].
 #[derive(Clone)]
 pub struct Core {
-    /// This node's instance of the Raft group, with its store and background tasks.
     replica: Arc<Replica>,
     machine: SharedMachine,
     /// Batches the read-index requests of this node's readers.
@@ -44,9 +39,8 @@ pub struct Core {
 }
 
 impl Core {
-    /// Opens the store in `engine`, restores the state and rejoins the Raft group recorded in the
-    /// store, if any. `io` selects where disk I/O runs, `link` carries RPCs to the other cores, and
-    /// `observer` is told of each applied entry.
+    /// Opens the store in `engine`, restores the state and rejoins the Raft group recorded there,
+    /// if any.
     pub async fn start(
         config: CoreConfig,
         engine: Arc<dyn Engine>,
@@ -59,10 +53,6 @@ impl Core {
         let (batch_cache, applied) = (machine.batch_cache(), machine.watch_applied());
         let machine = Arc::new(RwLock::new(machine));
         let machine_for_time = Arc::clone(&machine);
-        // The replica's hooks into the state machine. `batch_cache` holds the entries that this
-        // node wrote, so that the machine need not decode them again. `state_time` returns the
-        // latest timestamp of any applied entry. `new_validator` creates the validator for a
-        // snapshot received from the leader.
         let replica_state = ReplicaState {
             machine: Arc::clone(&machine),
             batch_cache,
@@ -73,12 +63,9 @@ impl Core {
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
         let group = Arc::clone(builder.replica.group());
-        // The meter reports the sizes of the log and the snapshot, which decide when to compact.
         let compactor = Compactor::new(Arc::clone(&group), builder.meter.clone(), applied);
         builder.supervisor.spawn("compaction", compactor.run());
-        // A linearizable read needs a read index from the leader. Reads made on this node queue in
-        // `local_reads`, and each round fetches one index for all that are waiting. `leader_reads`
-        // is a separate queue, for the read-index requests that this node answers as leader.
+        // Each round fetches one read index from the leader for all local readers that are waiting.
         let (local_reads, round_runner) = ReadRounds::new(group.config.limits.waiting_reads);
         let (read_group, leader_reads) = (Arc::clone(&group), builder.replica.leader_reads.clone());
         let fetch_read_index =
@@ -203,14 +190,10 @@ impl Core {
         &self.replica
     }
 
-    /// The timestamp that an entry would get if it were written now. The leader puts a timestamp in
-    /// every entry, and the state machine uses these as its clock, so that all cores agree on when
-    /// something expires.
     pub(crate) fn entry_time(&self) -> Timestamp {
         self.replica.entry_time()
     }
 
-    /// Watches the number of applied entries: the last applied index plus one.
     pub(crate) fn watch_applied(&self) -> watch::Receiver<u64> {
         self.replica.watch_applied()
     }

@@ -1,9 +1,5 @@
-//! The Raft state machine for the cluster state (members, routes, sessions and so on): applies
-//! committed entries, and captures and restores snapshots.
-//!
-//! Each normal entry is a *batch* of requests from the cluster's nodes. A *route* maps a topic
-//! filter to a node that has subscribers for it, or to the message log, which stores messages for
-//! persistent sessions.
+//! The Raft state machine for the cluster state: applies committed entries, and captures and
+//! restores snapshots.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
@@ -20,18 +16,15 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 
-/// Adapts [`ClusterState`] to the Raft store's `Machine` trait, and notifies the observer and
-/// waiting readers after each entry. A *revision* is the index of a log entry.
+/// Adapts [`ClusterState`] to the Raft store, and notifies the observer and readers of each entry.
 pub(crate) struct ClusterMachine {
     state: ClusterState,
-    /// The callback through which other components follow changes to the state.
     observer: Arc<dyn ApplyObserver>,
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
 }
 
-/// The state machine, shared between the store and readers.
 pub(crate) type SharedMachine = Arc<RwLock<ClusterMachine>>;
 
 struct ClusterSnapshotEncoder(StateSnapshot);
@@ -39,8 +32,7 @@ struct ClusterSnapshotEncoder(StateSnapshot);
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
         let mut state = ClusterState::new(config.hash_seed);
-        // Topic lookups are used to find the other nodes to forward a message to. Tell the state
-        // which node this is, so that they omit its own routes.
+        // Route lookups find the other nodes to forward to, so they omit this node's own routes.
         state.set_local_node(config.node);
         // Only a node that serves clients looks up routes to the message log. Other nodes leave
         // those routes out of the lookup index to save memory.
@@ -59,7 +51,6 @@ impl ClusterMachine {
         &self.state
     }
 
-    /// The cache of batches written by this node, which `apply` checks before decoding an entry.
     pub(crate) fn batch_cache(&self) -> Arc<BatchCache> {
         Arc::clone(&self.batch_cache)
     }
@@ -68,8 +59,6 @@ impl ClusterMachine {
         self.applied.subscribe()
     }
 
-    /// `applied` holds the results of the entry's commands, or is `None` for a blank or membership
-    /// entry.
     fn notify_applied(&self, index: u64, applied: Option<&Applied>) {
         self.observer.applied(&self.state, applied);
         self.applied.send_replace(index + 1);
@@ -92,7 +81,6 @@ impl Machine for ClusterMachine {
         Ok(Outcomes(applied.outcomes))
     }
 
-    /// Advances past a blank entry or a joint membership entry.
     fn skip(&mut self, index: u64) -> Outcomes {
         // The initial state is already at revision 0.
         if index > 0 {
@@ -119,7 +107,6 @@ impl Machine for ClusterMachine {
         }
     }
 
-    /// Decodes a snapshot without installing it, and checks that it ends at entry `last_index`.
     fn restore(
         &self,
         last_index: Option<u64>,

@@ -4,13 +4,11 @@ use quorate_model::ids::{NodeId, Origin};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::PeerHint;
 
-/// Returns the name of `node`, or `None` if it is not a member.
 pub(crate) fn member_name(state: &ClusterState, node: NodeId) -> Option<String> {
     let member = state.view().member(node);
     member.map(|member| member.name.to_string())
 }
 
-/// Returns the name of `node`, falling back to its ID if it is not a member.
 pub(crate) fn name_or_id(state: &ClusterState, node: NodeId) -> String {
     member_name(state, node).unwrap_or_else(|| node.to_string())
 }

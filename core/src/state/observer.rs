@@ -24,7 +24,6 @@ pub trait ApplyObserver: Send + Sync + 'static {
     }
 }
 
-/// An observer that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoObserver;
 

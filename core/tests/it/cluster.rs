@@ -1,10 +1,5 @@
 //! Tests of a three-node Raft group: replication, batching, deduplication of retries, leader
 //! failure and restart from disk.
-//!
-//! The members, called cores, run in one process on an in-memory network. `config` takes a core's
-//! ID and its incarnation (restart counter). A `claim` is the command that takes ownership of an
-//! MQTT client ID. A second claim of the same ID is rejected, which reveals a command that was
-//! applied twice.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,8 +25,7 @@ fn open_sled(dir: &Path, id: u64) -> Arc<dyn Engine> {
     Arc::new(SledEngine::open(&path).unwrap())
 }
 
-/// A leader that proposes a command stores the caller's string allocation rather than a decoded
-/// copy. The string here is a topic filter, stored as a *route* to a subscribing node.
+/// The leader stores the proposer's string allocation rather than a decoded copy.
 #[tokio::test]
 async fn leader_shares_proposed_strings_with_its_state() {
     let (network, cores) = start_cluster(|_| ()).await;
@@ -87,13 +81,12 @@ async fn sled_cluster_survives_leader_loss_and_restart() {
     assert_eq!(read_setting(&cores[0], "after").await, last_value);
     stop_all(std::mem::take(&mut cores), &network).await;
 
-    // Restart all nodes from disk. Their incarnation (restart counter) is now 2.
+    // Restart all nodes from disk.
     for id in 1..=3 {
         cores.push(start(config(id, 2), open_sled(dir.path(), id), &network).await);
     }
     for core in &cores {
         assert_eq!(read_setting(core, "after").await, last_value);
-        // Announce the new incarnation to the cluster.
         core.propose(member_up(2)).await.unwrap();
         write_setting(core, "again", "yes").await;
     }
@@ -118,7 +111,7 @@ async fn concurrent_proposals_are_batched() {
         let Reply::Claimed { epoch } = committed.reply else {
             panic!("{committed:?}");
         };
-        // A claim's epoch is the revision (Raft log index) of the entry that carried it.
+        // A claim's epoch is the revision of the entry that carried it.
         assert_eq!(epoch.revision(), committed.revision);
     }
     let count = cores[1].read(|state| state.owner_count()).await.unwrap();
@@ -170,7 +163,6 @@ async fn retried_request_is_applied_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn form_rejects_non_member_and_second_call() {
     let (network, cores) = start_cores(3, |_| ()).await;
-    // `form` initialises the Raft group with the given members, which must include the caller.
     let error = cores[0].form(nodes(&[2, 3])).await.unwrap_err();
     assert_eq!(error, quorate_core::FormError::NotAMember { node: node(1) });
     form_cluster(&cores[0], &[1, 2, 3]).await;

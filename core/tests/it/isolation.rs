@@ -1,9 +1,4 @@
-//! Tests of how a core (Raft member) responds when it is partitioned from its quorum, overloaded or
-//! sent malformed requests.
-//!
-//! The cores run in one process on an in-memory network; `config(id, 1)` configures the first start
-//! of node `id`. The tests write a key-value setting as their sample command. `read` needs a
-//! quorum, whereas `read_stale` returns the local state at once.
+//! Tests of a core that is partitioned from its quorum, overloaded or sent malformed requests.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -180,7 +175,6 @@ proptest! {
         } else {
             garbage
         };
-        // The revision is the index of the last applied Raft entry.
         let revision_before = core.read_stale(|state| state.revision()).value;
         let response = runtime.block_on(core.handle(NodeId::new(from), Bytes::from(request)));
         prop_assert_eq!(&response[..4], b"QPRS");

@@ -1,9 +1,7 @@
 //! Tests of Raft membership changes: adding, promoting and removing nodes, and catching up by
 //! snapshot.
 //!
-//! Each core is one Raft member, on in-memory storage and an in-memory network. Some calls are made
-//! twice, to check that they are idempotent. The tests write *settings*: key-value pairs in the
-//! replicated state.
+//! Some calls are made twice, to check that they are idempotent.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +36,6 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     form_cluster(&cores[0], &[1, 2, 3]).await;
     // Node 4 is not a member yet. Write enough that the leader purges the entries it will need.
     for number in 0..60 {
-        // 1024 letters, with `number` as the random seed.
         let value = random_letters(1024, number);
         write_setting(&cores[number % 3], &format!("key{number}"), &value).await;
     }
@@ -59,7 +56,6 @@ async fn learner_catches_up_by_snapshot_and_replaces_a_voter() {
     assert_eq!(follower.add_learner(node(4)).await, Err(not_leader));
     let result = leader.change_voters(nodes(&[1, 2, 3, 4])).await;
     assert_eq!(result, Err(MembershipError::UnknownNode { node: node(4) }));
-
     leader.add_learner(node(4)).await.unwrap();
     leader.add_learner(node(4)).await.unwrap();
     assert_eq!(leader.metrics().learners, nodes(&[4]));

@@ -1,7 +1,4 @@
 //! Tests that a restarted Raft leader never serves a read older than a write that it acknowledged.
-//!
-//! A core is one Raft member, and an engine is the key-value storage that survives its restart.
-//! `config` takes a node ID and the number of times that the node has been started.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +13,6 @@ use crate::support::*;
 /// Size of the last value written. Only an append request that carries this value is larger, which
 /// is how the test recognises such requests.
 const LARGE_VALUE_BYTES: usize = 4 * 1024;
-/// The store key under which the commit index is persisted.
 const COMMIT_INDEX_KEY: &[u8] = b"committed";
 
 /// The commit index on disk may be stale, so a restarted leader must not resume its term and serve
@@ -48,7 +44,7 @@ async fn restarted_leader_reads_its_acknowledged_writes() {
         key: COMMIT_INDEX_KEY.to_vec(),
         value: engine.get(Tree::Meta, COMMIT_INDEX_KEY).unwrap().unwrap(),
     };
-    // Random, so that compression cannot make the entry small. The last argument is the seed.
+    // Random, so that compression cannot make the entry small.
     let value = random_letters(LARGE_VALUE_BYTES, 1);
     write_setting(&leader_core, "key", &value).await;
     stop(leader_core, &network).await;

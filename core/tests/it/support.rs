@@ -1,7 +1,4 @@
-//! Helpers for running a cluster of cores (Raft members) in one process.
-//!
-//! Each core stores its data in an `Engine` and sends requests through a `Link` to a
-//! `MemoryNetwork`. A core receives requests only while it is attached to that network.
+//! Helpers for running a cluster of cores in one process, on a `MemoryNetwork`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,8 +29,7 @@ pub(crate) fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
-/// The configuration of node `id`; IDs start at 1. `incarnation` is 1 at the node's first start and
-/// increases with each restart.
+/// The configuration of node `id`. IDs and incarnations start at 1.
 pub(crate) fn config(id: u64, incarnation: u64) -> CoreConfig {
     let mut config = CoreConfig::new(node(id), Incarnation::new(incarnation));
     config.hash_seed = id;
@@ -62,7 +58,6 @@ async fn start_with_link(
     link: Arc<dyn Link>,
 ) -> Core {
     let (clock, observer) = (Arc::new(SystemClock), Arc::new(NoObserver));
-    // `IoMode::Thread` runs storage I/O on a dedicated thread, as in production.
     let core = Core::start(config, engine, IoMode::Thread, link, clock, observer);
     let core = core.await.unwrap();
     core.attach_to(network);
@@ -115,8 +110,6 @@ pub(crate) async fn stop(core: Core, network: &MemoryNetwork) {
     core.shutdown().await;
 }
 
-/// The membership record of core `id`: it is up, is not leaving (`retiring` is false) and has a
-/// dummy public key.
 fn member(id: u64) -> Member {
     Member {
         id: node(id),
@@ -142,7 +135,6 @@ pub(crate) async fn form_cluster(first: &Core, ids: &[u64]) {
     first.propose(command).await.unwrap();
 }
 
-/// A command that stores a key-value pair in the cluster state. Tests use it as a generic write.
 pub(crate) fn set_setting(key: &str, value: &str) -> Command {
     Command::SetSetting {
         key: key.to_owned(),
@@ -161,8 +153,7 @@ pub(crate) fn random_letters(count: usize, seed: usize) -> String {
     std::iter::repeat_with(next_letter).take(count).collect()
 }
 
-/// A command that makes the proposing node the owner of an MQTT client ID. It succeeds only if the
-/// ID has no owner yet, which is what `expected_epoch: None` requires.
+/// Claims a client ID that has no owner. A second claim is rejected, which reveals a duplicate.
 pub(crate) fn claim(client: &str) -> Command {
     Command::Claim {
         client: ClientId::new(client).unwrap(),
@@ -170,7 +161,6 @@ pub(crate) fn claim(client: &str) -> Command {
     }
 }
 
-/// A command that marks the proposing node as up with a new incarnation (restart counter).
 pub(crate) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -236,7 +226,6 @@ impl Link for LossyLink {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, LinkError>> {
         let drop_response = (self.should_drop_response)(&request);
-
         let call = self.inner.call(to, request, timeout);
         Box::pin(async move {
             let response = call.await;

@@ -1,21 +1,7 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! Through this trait, the MQTT broker:
-//!
-//! - Reads this node's copy of the cluster state (the *view*).
-//! - Proposes changes to that state to the *cores*, the Raft members. Proposals are batched and
-//!   committed in the order they were submitted. The Raft log index of a change is its *revision*.
-//! - Waits until a revision is *visible*, that is, applied by every node that serves clients. For
-//!   example, the broker delays a SUBACK until the other nodes know of the subscription, so that
-//!   the subscriber does not miss messages published on them.
-//! - Writes and reads the *message log*, which stores messages for persistent sessions on the cores
-//!   and is split into *shards*.
-//! - Fetches messages from that log for a *group*, the subscribers of one shared subscription. A
-//!   group can span nodes, so a shard's leader assigns each message to one of those nodes. The
-//!   response to a fetch is an *assignment*: the messages that this node is to deliver.
-//!
-//! Fetches, and reads at the end of the log, are long polls: if there are no new messages, the core
-//! holds the request until some arrive or a short timeout passes.
+//! Proposals are batched and committed in the order they were submitted. Group fetches, and reads
+//! at the end of the message log, are long polls.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,17 +36,12 @@ const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// further fetches would time out and retry while waiting for the channel.
 const MAX_GROUP_FETCHES: usize = 768;
 
-/// The control plane that a broker uses when it runs in a cluster node.
 pub struct ClusterControlPlane {
     cluster: ClusterHandle,
-    /// The queue that `run_proposer` drains.
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
     runtime: Handle,
-    /// Backoff for failed `read_log` calls.
     read_backoff: ShardBackoff,
-    /// Backoff for failed `fetch_for_group` calls.
     fetch_backoff: ShardBackoff,
-    /// Holds one permit for each group fetch that may be in flight.
     fetch_permits: Arc<Semaphore>,
     /// The configured time to wait for a revision to become visible.
     visibility_wait: Duration,
@@ -133,12 +114,8 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
-    /// Calls `callback` with `true` once `revision` is visible, or with `false` on timeout.
-    ///
-    /// `Brief` waits for the configured time. `UntilLeaseExpiry` outlasts an unresponsive node: a
-    /// node may serve clients only while it holds a *lease*, a time-limited permission from the
-    /// Raft leader. Within `failover_timeout`, an unresponsive node's lease has expired and the
-    /// leader has marked the node down, after which visibility no longer depends on it.
+    /// `UntilLeaseExpiry` outlasts an unresponsive node: within `failover_timeout`, the leader has
+    /// marked that node down, after which visibility no longer depends on it.
     fn when_visible(
         &self,
         revision: Revision,
@@ -179,8 +156,6 @@ impl ControlPlane for ClusterControlPlane {
         });
     }
 
-    /// Asks a shard's leader for more messages to deliver to this node's subscribers in a group.
-    /// `callback` receives the assignment, or `None` if the log stores nothing for that group.
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
         let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
         let (cluster, permits) = (self.cluster.clone(), Arc::clone(&self.fetch_permits));

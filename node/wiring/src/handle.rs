@@ -1,12 +1,5 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
-//! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
-//! *upstream*).
-//!
-//! Besides the cluster state, the handle gives access to the *message log*, which stores messages
-//! for persistent sessions in *shards* that are each a Raft group.
-//!
-//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
-//! leader. The node's *incarnation* (current run) ends when the node stops or loses that lease.
+//! cores from replicants.
 
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
@@ -54,7 +47,6 @@ impl ClusterHandle {
         replies.map(committed)
     }
 
-    /// Commits the commands to a message log shard exactly once, retrying without a time limit.
     pub async fn write_log(
         &self,
         shard: u8,
@@ -66,8 +58,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Reads the messages of a shard that may match this node's persistent sessions. If there are
-    /// no new ones, the core may hold the request for a short time (a long poll).
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
@@ -75,9 +65,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Fetches messages from the log for this node's subscribers in a shared subscription (a
-    /// *group*). The shard's leader assigns each message to one node, and the `Assignment` holds
-    /// this node's share. Returns `None` if the log stores nothing for that group.
+    /// Returns `None` if the log stores nothing for the group.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Option<Assignment>, Unavailable> {
         let assignment = match self {
             Self::Core(node) => node.fetch_group(fetch).await,
@@ -91,13 +79,11 @@ impl ClusterHandle {
         }
     }
 
-    /// Calls `read` with the cluster view (the part of the cluster state that every node holds),
-    /// unless the node has none yet.
+    /// Calls `read` with the local view, unless the node has none yet.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         match self {
             Self::Core(node) => {
                 if let Some(core) = node.core() {
-                    // Reads the local state, which may miss recent writes.
                     core.read_stale(|state| read(state.view()));
                 }
             }
@@ -105,8 +91,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Sends one control request, such as a status query, to a cluster member, which may be this
-    /// node.
     pub async fn call(
         &self,
         node: NodeId,
@@ -134,7 +118,6 @@ impl ClusterHandle {
         let upstream = node.upstream().map(|(core, _)| core);
         let mut cores: Vec<NodeId> = upstream.into_iter().collect();
         node.view(|view| {
-            // Skip cores that are leaving the cluster.
             let members = view.members().filter(|member| member.is_staying_core());
             let members = members.map(|core| core.id);
             cores.extend(members.filter(|core| Some(*core) != upstream));
@@ -161,7 +144,6 @@ impl ClusterHandle {
             let ring = ring.filter(|id| Some(**id) != view.local_node());
             others = ring.take(MAX_PROBED_PEERS).copied().collect();
         });
-        // Ask each node for a report of its status.
         let calls = others
             .iter()
             .map(|node| self.call(*node, ControlRequest::Report));
@@ -180,8 +162,6 @@ impl ClusterHandle {
         (reached + 1) * 2 <= others.len() + 1
     }
 
-    /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
-    /// acted on it.
     pub async fn wait_until_visible(&self, revision: Revision) {
         match self {
             Self::Core(node) => node.wait_applied_by_all(revision).await,
@@ -189,8 +169,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Waits for an error that is fatal to the node and returns its description. Stays pending if
-    /// there is none.
     pub async fn failed(&self) -> String {
         match self {
             Self::Core(node) => node.failed().await,
@@ -202,8 +180,6 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.shutdown().await,
             Self::Replicant(node) => {
-                // Have the node marked down, so that the cluster need not wait for its lease to
-                // expire.
                 node.deregister().await;
                 node.shutdown().await;
             }

@@ -1,5 +1,4 @@
-//! Connects a node's MQTT broker to its cluster role: core (a Raft member) or replicant (a node
-//! that replicates the cluster state from a core).
+//! Connects a node's MQTT broker to its cluster role: core or replicant.
 //!
 //! ```text
 //! broker ──> ClusterControlPlane ──> ClusterHandle (core or replicant) ──> cluster
@@ -7,9 +6,8 @@
 //!    `─── Peers <─── BrokerObserver, fencing <────────────────────────────────'
 //! ```
 //!
-//! `Peers` is the broker's handle for cluster events. Fencing stops the broker from acknowledging
-//! anything while the node has no valid lease, its time-limited permission from the Raft leader to
-//! serve clients. The server binary and the simulator share this wiring.
+//! `Peers` is the broker's handle for cluster events. The server binary and the simulator share
+//! this wiring.
 //!
 //! - `control_plane`: carries the broker's requests to the cluster.
 //! - `handle`: one interface over both roles.

@@ -1,16 +1,8 @@
-//! Passes cluster events to this node's MQTT broker, through the broker's `Peers` handle. The
-//! events are changes to the cluster's members, client bans, and *notices*. A notice is an
-//! instruction for one node, for example to disconnect a client that has connected elsewhere.
+//! Passes member changes, bans and notices to this node's broker, and fences it while the node has
+//! no lease. Cores report through `ApplyObserver`, and replicants through `ViewObserver`.
 //!
-//! `BrokerObserver` receives the events through one of two traits. Cores (Raft members) call
-//! `ApplyObserver`. Replicants, which only hold a copy of part of the cluster state (the *view*),
-//! call `ViewObserver`. When events may have been missed, the broker *resyncs*: it registers its
-//! clients and topic filters with the cluster again.
-//!
-//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
-//! leader. Without one, this module *fences* the broker, so that it acknowledges nothing. A fenced
-//! node is *isolated* if another node is ready to serve, or if it cannot reach a majority of the
-//! other nodes that it probes.
+//! A fenced node is *isolated* if another node is ready to serve, or if it cannot reach a majority
+//! of the other nodes that it probes.
 
 use std::time::Duration;
 
@@ -32,13 +24,11 @@ use tokio::time::Instant;
 
 use crate::handle::ClusterHandle;
 
-/// How often the lease deadline is passed to the broker.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a core waits for its broker to resync after a snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a fenced node checks whether it is isolated.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
@@ -49,8 +39,7 @@ pub struct BrokerObserver {
     pending: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
-/// The cluster and revision (Raft log index) of the newest state that a core has passed to its
-/// broker.
+/// The cluster and revision of the newest state that a core has passed to its broker.
 #[derive(Default)]
 struct LastObserved(Option<(ClusterId, Revision)>);
 
@@ -92,8 +81,6 @@ impl BrokerObserver {
 
 impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        // `applied` is `None` for Raft's blank and membership entries, which do not concern the
-        // broker.
         let Some(applied) = applied.filter(|_| self.observe(state)) else {
             return;
         };
@@ -124,7 +111,6 @@ impl ApplyObserver for BrokerObserver {
         join_all(pending).map(drop).boxed()
     }
 
-    /// Called after a snapshot has replaced the core's state.
     fn restored(&self, state: &ClusterState) {
         if !self.observe(state) {
             return;

@@ -1,7 +1,6 @@
-//! Limits the *backlog* of offline persistent sessions: their unread messages in the message log,
-//! which stores MQTT messages in several shards. Beyond `sessions.max_backlog_messages` or
+//! Limits the backlog of offline sessions. Beyond `sessions.max_backlog_messages` or
 //! `sessions.max_backlog_bytes`, the oldest messages are dropped by advancing the session's
-//! *cursors*, its read offsets in each shard.
+//! cursors.
 //!
 //! The cluster leader scans the sessions in turn, and caches its counts so that only new messages
 //! need counting. For each session and shard:
@@ -41,8 +40,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The cached size of one session's backlog.
 #[derive(Debug)]
 struct Backlog {
-    /// The session's epoch when it was counted: a version that changes when the client reconnects
-    /// or loses messages.
+    /// The session's epoch when it was counted.
     epoch: Epoch,
     /// Indexed by shard number.
     shards: Vec<ShardBacklog>,
@@ -81,9 +79,8 @@ struct Scanner {
     pass: u64,
 }
 
-/// Enforces the quota while this node is the cluster leader. Runs until the task is cancelled.
+/// Enforces the quota while this node is the cluster leader.
 pub(crate) async fn run(core: Core, shards: Arc<Shards>) {
-    // The default sets no limits.
     if core.config().backlog_quota != BacklogQuota::default() {
         let step = |enforcer: Enforcer| enforcer.step(&core, &shards);
         leader_task(core.replica(), CHECK_INTERVAL, step).await;
@@ -135,7 +132,6 @@ impl Enforcer {
 /// Commits the new cursors to the cluster state. Returns `false` if any proposal failed.
 async fn commit_advances(core: &Core, advances: CursorAdvances) -> bool {
     for (shard, sessions) in advances {
-        // `true`: the cursors skip messages that the sessions subscribe to.
         if let Err(error) = cursor_advance::advance_cursors(core, shard, sessions, true).await {
             tracing::debug!(shard, %error, "failed to drop excess backlog; will retry");
             return false;
@@ -239,8 +235,6 @@ impl Backlog {
     /// epoch is accepted if the cursors are where the last drop left them.
     fn is_valid_for(&self, session: &OfflineSession) -> bool {
         let is_same_cursor = |(cursor, counts): (&Offset, &ShardBacklog)| *cursor == counts.cursor;
-        // `need` is the part of the log that the session still needs; `need.next` holds its
-        // committed cursors, one per shard.
         let cursors = &session.need.next;
         let cursors_unchanged = || cursors.iter().zip(&self.shards).all(is_same_cursor);
         self.shards.len() == cursors.len() && (self.epoch == session.epoch || cursors_unchanged())
@@ -260,7 +254,6 @@ impl Backlog {
             self.shards = cursors.map(ShardBacklog::starting_at).collect();
         }
         self.epoch = session.epoch;
-        // Each topic filter is paired with the revision at which the session subscribed to it.
         let mut filters = FilterSet::from_revisions(&session.need.filters);
         for ((shard, counts), cursor) in shards.iter().zip(&mut self.shards).zip(&session.need.next)
         {

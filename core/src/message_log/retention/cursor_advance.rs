@@ -1,9 +1,4 @@
-//! Moves offline sessions forward in the message log, so that old messages can be deleted.
-//!
-//! The message log stores messages for persistent sessions and is divided into shards. A session's
-//! *cursor* is the offset up to which it has consumed a shard, and holds back the deletion of later
-//! messages. Cursors are part of the replicated cluster state, so they are changed by proposing a
-//! command through Raft.
+//! Commits new cursors for offline sessions, so that old messages can be deleted.
 
 use std::time::Duration;
 

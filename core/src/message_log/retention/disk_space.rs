@@ -1,8 +1,6 @@
-//! Monitors free disk space on a core, a node that stores the Raft logs and the messages for
-//! persistent sessions. When free space falls below the `sessions.min_free_disk` setting, the core
-//! raises its `FullDisk` flag in the replicated cluster state. While any core's flag is raised, all
-//! brokers refuse messages for persistent sessions, because a core cannot run without space for its
-//! logs.
+//! Raises a core's `FullDisk` flag in the cluster state when its free space falls below
+//! `sessions.min_free_disk`. While any flag is raised, all brokers refuse messages for persistent
+//! sessions, because a core cannot run without space for its logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +22,6 @@ const MAX_FAILED_PROBES: u32 = 5;
 
 /// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
 /// publishers indefinitely. A core that returns raises its flag again if its disk is still full.
-/// Runs until the task is cancelled.
 pub(crate) async fn clear_stale_flags(peers: Peers) {
     let step = |failed_probes| probe_flagged_cores(&peers, failed_probes);
     leader_task(peers.core().replica(), CHECK_INTERVAL, step).await;
@@ -52,7 +49,7 @@ async fn probe_flagged_cores(
     failed_probes
 }
 
-/// Raises and clears this core's full-disk flag. Runs until the task is cancelled.
+/// Raises and clears this core's full-disk flag.
 pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
     let Some(min_free_bytes) = core.config().min_free_disk else {
         return;
@@ -70,7 +67,6 @@ pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
         } else {
             min_free_bytes
         };
-        // Nothing to do if the flag already matches the state of the disk.
         if (free_bytes < threshold) == is_raised {
             continue;
         }

@@ -1,10 +1,6 @@
 //! Retention: frees space in the message log that persistent sessions no longer need, and enforces
 //! the configured limits.
 //!
-//! The message log stores the messages for those sessions on the *cores* (the nodes that run Raft).
-//! It is split into *shards*, each a Raft group. A session's *cursor* is the offset up to which it
-//! has consumed a shard, and its *backlog* is the messages that it has yet to consume.
-//!
 //! - `trim`: advances the offset before which a shard's messages are discarded, following session
 //!   cursors and the size and age limits.
 //! - `purge`: deletes trimmed entries from the shard's Raft log.

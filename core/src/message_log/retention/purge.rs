@@ -1,9 +1,5 @@
-//! Reclaims disk space on each replica of a message log shard.
-//!
-//! The message log stores MQTT messages for persistent sessions. Each of its shards is a Raft group
-//! that keeps the messages in its Raft log, so that log may be purged only up to the *purge point*:
-//! the index before which no message is needed any more. The shard's state machine keeps a
-//! copy of its state as it was at that point, and snapshots that copy instead of its current state.
+//! Reclaims disk space on each replica of a shard. Its Raft log holds the messages, so it may be
+//! purged only up to the *purge point*, before which no message is needed any more.
 
 use std::sync::{Arc, RwLock};
 
@@ -14,10 +10,6 @@ use crate::message_log::machine::{self, ShardMachine};
 use crate::raft::group::Group;
 
 /// Triggers a snapshot whenever the purge point advances, then purges the log up to that snapshot.
-/// Runs until the node stops.
-///
-/// `group` is the shard's Raft group and `machine` its state machine. `applied` changes whenever
-/// entries are applied, which may move the purge point.
 pub(crate) async fn run(
     group: Arc<Group>,
     machine: Arc<RwLock<ShardMachine>>,
@@ -30,7 +22,6 @@ pub(crate) async fn run(
     // request.
     let mut last_request = None;
     loop {
-        // Mark the value as seen, so that `changed` below waits for a newer one.
         applied.borrow_and_update();
         let snapshot_index = metrics.borrow_and_update().snapshot.map(|id| id.index);
         if let Some(index) = snapshot_index.filter(|_| snapshot_index > purged_index) {
@@ -40,7 +31,6 @@ pub(crate) async fn run(
             }
             purged_index = snapshot_index;
         }
-        // `machine::read` takes the read lock.
         let purge_point = machine::read(&machine).purge_point().get();
         let request = Some((snapshot_index, purge_point));
         if purge_point > snapshot_index.unwrap_or(0) && last_request != request {

@@ -1,10 +1,7 @@
-//! Discards the old messages of one shard of the message log.
+//! The shard leader's task that advances the *trim offset*, before which messages are discarded.
 //!
-//! The message log stores the messages of persistent MQTT sessions. Each of its shards is a Raft
-//! group of its own, and the shard's leader advances the *trim offset*, before which messages are
-//! discarded. That offset follows the slowest session's cursor (read offset), which is kept in the
-//! separately replicated cluster state. `sessions.max_log_bytes` or `sessions.max_message_age` can
-//! force it further, in which case sessions lose messages.
+//! That offset follows the slowest session's cursor. `sessions.max_log_bytes` or
+//! `sessions.max_message_age` can force it further, in which case sessions lose messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,12 +32,10 @@ const MAX_SCANNED_SESSIONS: usize = 1_000;
 const SCAN_TIME_LIMIT: Duration = Duration::from_millis(200);
 /// Bounds the time spent counting lost messages, because trimming waits for it.
 const LOSS_COUNT_TIME_LIMIT: Duration = Duration::from_secs(1);
-/// The `BlockedCursors` cache is cleared when it grows beyond this size.
 const MAX_BLOCKED_CURSORS: usize = 100_000;
-/// Minimum time between two warnings about lost messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Trims the shard while this node leads it. Runs until the task is cancelled.
+/// Trims the shard while this node leads it.
 pub(crate) async fn run(core: Core, shards: Arc<Shards>, shard: Shard) {
     let step = |trimmer: Trimmer| trimmer.step(&core, &shards, &shard);
     leader_task(&shard.replica, TRIM_INTERVAL, step).await;
@@ -66,12 +61,10 @@ impl Trimmer {
             // Use the clock that timestamps the shard's entries.
             shard.replica.entry_time().minus_millis(age_ms)
         });
-        // Each shard gets an equal share of the size limit. `size_cutoff` and `age_cutoff` in the
-        // result are the offsets to which the two limits require trimming.
+        // Each shard gets an equal share of the size limit.
         let stats = shard.stats(max_bytes / shard_count, oldest_allowed);
-        // Read the sessions linearizably, and only after taking `stats`, so that the result
-        // includes every subscription that may need a message up to `stats.end` (the end of the
-        // shard). `revision` is the Raft index of the state that was read.
+        // Read linearizably, and only after taking `stats`, so that the result includes every
+        // subscription that may need a message up to `stats.end`.
         let read = core.read_with_timeout(READ_TIMEOUT, |state| {
             let members = state.view().members().map(|member| member.id);
             (
@@ -180,7 +173,6 @@ async fn skip_unmatched_messages(
             break;
         }
     }
-    // `false`: the sessions lose no message that they subscribe to.
     if let Err(error) = cursor_advance::advance_cursors(core, shard.number, advances, false).await {
         tracing::debug!(shard = shard.number, %error, "failed to advance the cursors of offline sessions; will retry");
     }
@@ -194,7 +186,6 @@ struct Requirements {
     /// The sessions that still exist, among those for which the shard holds state to deduplicate
     /// QoS 2 publishes.
     sessions: BTreeSet<SessionId>,
-    /// The nodes that still belong to the cluster.
     members: BTreeSet<NodeId>,
 }
 
@@ -238,7 +229,6 @@ impl MessageLoss {
         let (mut loss, deadline) = (Self::default(), Instant::now() + LOSS_COUNT_TIME_LIMIT);
         let lagging = sessions.with_cursor_below(shard.number, before, MAX_SCANNED_SESSIONS);
         for session in lagging {
-            // `session.next` is the session's cursor.
             let from = session.next.max(shard.trim_offset());
             let max_messages = usize::try_from(before.get().saturating_sub(from.get()));
             let limits = (max_messages.unwrap_or(usize::MAX), deadline);
@@ -284,8 +274,6 @@ const MAX_ENDED_SESSIONS: usize = 100_000;
 /// ended sessions. Returns `None` if there is nothing to do.
 fn trim_command(stats: &ShardStats, requirements: &Requirements) -> Option<Command> {
     let before = requirements.trim_target(stats);
-    // `stats.nodes` and `stats.publishers` are the nodes and sessions for which the shard holds
-    // deduplication state.
     let nodes = stats.nodes.iter().copied();
     let removed_nodes: Vec<NodeId> = nodes
         .filter(|node| !requirements.members.contains(node))

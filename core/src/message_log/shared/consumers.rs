@@ -1,5 +1,4 @@
-//! Tracks the *consumers* of a shared subscription: the nodes that poll one shard of the message
-//! log (the replicated store of messages for persistent sessions) for the subscription's messages.
+//! Tracks the *consumers* of a shared subscription: the nodes that poll one shard for its messages.
 //!
 //! Messages are partitioned among the consumers by an *affinity key*, such as the publisher's
 //! client ID or the topic. Each consumer has its own *cursor*, an offset in the shard, and skips

@@ -1,8 +1,4 @@
-//! Tracks which node holds which message of one shared subscription (a *group*).
-//!
-//! Messages for persistent sessions are stored in the message log, which is split into *shards*,
-//! each replicated by its own Raft group. Nodes with subscribers in the group *fetch* messages from
-//! a shard's leader, which keeps this state in memory and *scans* the shard for messages to assign.
+//! Tracks which node holds which message of one group, in memory on the shard's leader.
 //!
 //! ```text
 //! undispatched ── assign ──> in flight ── node acks ──> done
@@ -13,8 +9,8 @@
 //! ```
 //!
 //! Each fetch lists all messages that the node holds, so a new leader rebuilds this state from the
-//! fetches. Only the offset of the oldest unacknowledged message, the group's *cursor*, is
-//! *checkpointed*: committed to the replicated cluster state.
+//! fetches. Only the group's cursor, the offset of its oldest unacknowledged message, is
+//! checkpointed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,10 +38,9 @@ const MAX_DISPATCH_WINDOW: u64 = 500_000;
 /// Tracks the dispatch and acknowledgement of one group's messages in one shard.
 pub(crate) struct GroupDeliveryState {
     filters: FilterSet,
-    /// The revision (Raft index of the cluster state) at which the group was created. Messages
-    /// routed earlier are skipped.
+    /// The revision at which the group was created. Messages routed earlier are skipped.
     created_revision: Revision,
-    /// The incarnation (run counter) and sequence number of each node's latest fetch.
+    /// The incarnation and sequence number of each node's latest fetch.
     latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
     /// A new leader starts in *recovery*: dispatch waits until all nodes with subscribers in the
     /// group have reported what they hold, or until this deadline. `None` once dispatch has
@@ -57,9 +52,7 @@ pub(crate) struct GroupDeliveryState {
     inherited_end: Offset,
     /// Every message before this offset has been dispatched.
     next: Offset,
-    /// The nodes among which messages are partitioned, if the group uses *affinity*: messages with
-    /// the same key, such as the publisher, go to the same node. Each of these nodes scans from its
-    /// own position.
+    /// The nodes among which messages are partitioned, if the group uses affinity.
     consumers: Consumers,
     /// Unacknowledged messages, each with the node and incarnation that holds it.
     in_flight: BTreeMap<Offset, Origin>,
@@ -67,7 +60,6 @@ pub(crate) struct GroupDeliveryState {
     redelivery: BTreeSet<Offset>,
     /// Acknowledged messages at or after `next`, which must not be dispatched again.
     acked: BTreeSet<Offset>,
-    /// The total number of assignments.
     dispatch_count: u64,
     oldest: OldestUnacked,
     /// Messages before this offset were recalled as overdue; a node's claim to hold one is ignored.
@@ -306,8 +298,6 @@ impl GroupDeliveryState {
                 }
                 false => !self.acked.contains(&offset) && !self.in_flight.contains_key(&offset),
             };
-            // `view_revision` is the revision that the publisher's node had applied when it routed
-            // the message.
             if message.view_revision < self.created_revision {
                 continue;
             }
@@ -317,9 +307,7 @@ impl GroupDeliveryState {
                 self.needs_checkpoint |= !is_redelivery;
                 continue;
             }
-            // `consumers.is_assigned` tells whether the message's affinity key belongs to this
-            // node. Any node may take a redelivery, because the key's node has already failed to
-            // deliver it.
+            // Any node may take a redelivery: the key's own node has already failed to deliver it.
             if !is_redelivery && !self.consumers.is_assigned(request, &message) {
                 continue;
             }
@@ -341,7 +329,6 @@ impl GroupDeliveryState {
             self.redelivery
                 .retain(|offset| *offset >= scanned_to || held.binary_search(offset).is_ok());
         } else {
-            // `advance` records this node's scan position and returns that of the slowest node.
             self.next = self
                 .next
                 .max(self.consumers.advance(request.origin.node, scanned_to));
@@ -365,7 +352,6 @@ impl GroupDeliveryState {
         is_due.then_some(cursor)
     }
 
-    /// Called when committing a checkpoint failed.
     pub(crate) const fn retry_checkpoint(&mut self) {
         self.needs_checkpoint = true;
     }

@@ -1,10 +1,5 @@
-//! Holds the delivery state of every MQTT shared subscription (*group*) on the leader of one shard
-//! of the message log.
-//!
-//! The message log stores MQTT messages for persistent sessions, and each of its shards is
-//! replicated with Raft. Nodes fetch a group's messages from the shard's leader, which tracks which
-//! node got which message. That state is in memory only and valid for one Raft term; the next
-//! leader rebuilds it from the nodes' fetch requests.
+//! Holds the delivery state of every group on the leader of one shard. That state is valid for one
+//! Raft term; the next leader rebuilds it from the nodes' fetches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +20,6 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) type DeliveryStateHandle = Arc<tokio::sync::Mutex<GroupDeliveryState>>;
 
-/// The delivery state of all groups in one shard.
 #[derive(Default)]
 pub(crate) struct SharedDispatcher {
     current: Mutex<Option<TermState>>,
@@ -36,8 +30,7 @@ pub(crate) struct SharedDispatcher {
 struct TermState {
     term: u64,
     started_at: Instant,
-    /// The revision (version number) of the cluster state when the term started. No earlier leader
-    /// has served a group that was created later, so such a group needs no recovery.
+    /// The revision when the term started. A group created later needs no recovery.
     start_revision: Revision,
     groups: BTreeMap<TopicFilter, DeliveryStateHandle>,
 }
@@ -75,7 +68,6 @@ impl SharedDispatcher {
         let current = current.as_mut().filter(|current| current.term == term)?;
         let (started_at, start_revision) = (current.started_at, current.start_revision);
         let state = current.groups.entry(group.clone()).or_insert_with(|| {
-            // `cursor.since` is the revision at which the group was created.
             let recovery_deadline =
                 (cursor.since <= start_revision).then(|| started_at + RECOVERY_TIMEOUT);
             Arc::new(tokio::sync::Mutex::new(GroupDeliveryState::new(
@@ -102,7 +94,6 @@ impl SharedDispatcher {
             .map_or(0, |current| current.groups.len() as u32)
     }
 
-    /// Drops the state of a group that no longer exists.
     pub(crate) fn remove(&self, group: &TopicFilter) {
         if let Some(current) = &mut *self.current.lock() {
             current.groups.remove(group);

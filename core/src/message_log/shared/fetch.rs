@@ -1,11 +1,8 @@
-//! Serves fetches for shared subscriptions (*groups*) from the message log, which stores MQTT
-//! messages for persistent sessions. Each *shard* of the log is replicated by its own Raft instance
-//! on the cores.
+//! Serves fetches for shared subscriptions.
 //!
 //! A node with subscribers in a group long-polls with *fetches*, which report its acks and ask for
-//! more messages. The shard's leader assigns messages to these nodes, and other cores forward
-//! fetches to it. The leader also checkpoints each group's *cursor*, the offset before which all
-//! messages are acknowledged, to the cluster state.
+//! more messages. The shard's leader assigns messages and checkpoints each group's cursor; other
+//! cores forward fetches to it.
 //!
 //! Assignments are kept only in memory, in the shard's `dispatcher`. A new leader therefore starts
 //! with a *recovery period*, in which it assigns nothing until the nodes have reported what they
@@ -64,7 +61,6 @@ pub(crate) async fn serve(
             .map(LogResponse::Assigned);
     }
     let no_leader = || FeedRefusal::unavailable("the shard has no known leader");
-    // `replica.group()` is the shard's Raft group, not a shared subscription.
     let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
     let leader = leader.ok_or_else(no_leader)?;
     let encoded = LogRequest::FetchGroup(request).encode();
@@ -115,8 +111,7 @@ async fn serve_as_leader(
         if !state.record_if_latest(request) {
             return Err(superseded());
         }
-        // `apply_report` returns `true` if the node gave up messages without acknowledging them.
-        // Wake the waiting fetches, which can take those messages.
+        // Wake the waiting fetches if the node released messages without acknowledging them.
         if state.apply_report(request, shard.end_offset()) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
@@ -134,14 +129,9 @@ async fn serve_as_leader(
         if !state.record_if_latest(request) {
             return Err(superseded());
         }
-        // `capacity` is how many more messages the node can accept. If nothing may be assigned, the
-        // response is sent at once, so that the node learns the current term and cursor.
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
         let expected_nodes = || member_nodes(core, &request.fetch.group);
-        // `start` holds the offset to scan from and whether the scan is for redeliveries. It is
-        // `None` if nothing may be assigned to this node, or while dispatch is paused: in the
-        // recovery period, or while the group is too far ahead of its oldest unacknowledged
-        // message.
+        // `None` if nothing may be assigned to this node, or while dispatch is paused.
         let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
             true => state.scan_start(request),
             false => None,
@@ -213,7 +203,6 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
     Ok(())
 }
 
-/// The nodes that have subscribers in the group.
 fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
     core.read_local(|state| {
         let view = state.view();
@@ -223,8 +212,6 @@ fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
     })
 }
 
-/// Searches the shard for the group's messages, starting at `from`, and assigns them to the
-/// fetching node.
 async fn scan_and_assign(
     core: &Core,
     shard: &Shard,
@@ -232,8 +219,6 @@ async fn scan_and_assign(
     (from, is_redelivery): (Offset, bool),
     request: &GroupFetchRequest,
 ) -> Result<MessageBatch, FeedRefusal> {
-    // The search stops at the first message published under a later revision of the cluster state
-    // than this core has applied.
     let revision = core.read_local(|state| state.revision());
     let deadline = Instant::now() + SCAN_TIME_LIMIT;
     let candidates = shard.search(from, revision, state.filters(), deadline);
@@ -242,7 +227,7 @@ async fn scan_and_assign(
 }
 
 /// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints
-/// the group cursors. Runs until the task is cancelled.
+/// the group cursors.
 pub(crate) async fn run(core: Core, shard: Shard) {
     leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {
         checkpoint(&core, &shard)
@@ -261,8 +246,7 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     if groups.is_empty() {
         return;
     }
-    // The nodes that are up. An incarnation is one run of a node, so the messages held by an
-    // earlier run are requeued too.
+    // Compared by incarnation, so that the messages held by an earlier run are requeued too.
     let live = core.read_local(|state| {
         let members = state.view().members().filter(|member| member.is_up());
         let origins = members.map(|member| Origin {

@@ -1,9 +1,5 @@
-//! Shared subscriptions served from the message log, the replicated store of messages for
-//! persistent sessions.
-//!
-//! The log is split into shards, each replicated by Raft. The leader of a shard assigns the
-//! messages of a *group* (the subscribers of one `$share/GROUP/FILTER`) to the nodes that host its
-//! members.
+//! Shared subscriptions served from the message log. The leader of a shard assigns a group's
+//! messages to the nodes that host its members.
 //!
 //! - `fetch`: serves the nodes' fetch requests and saves how far each group has consumed the shard.
 //! - `dispatcher`: holds the groups of a shard for one leader term.

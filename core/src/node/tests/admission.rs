@@ -1,12 +1,5 @@
-//! Tests of both sides of admission, in which a core verifies a joining node's token and issues its
-//! certificate: which candidates a core admits, and which responses a joining node accepts.
-//!
-//! The *candidate* is the joining node, and the *seed* is the core that it contacts. The candidate
-//! proves that it holds the token and its own private key by signing the `binding`, a value unique
-//! to the TLS session.
-//!
-//! The literal `1` is an arbitrary random seed in `Environment::system`, a node's restart counter
-//! in `Incarnation::new`, and the CA's serial number in `CertificateAuthority::generate`.
+//! Tests of both sides of admission: which candidates a core admits, and which responses a joining
+//! node accepts.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -69,7 +62,6 @@ async fn send_request(
             id: credentials.token.id,
             signature: credentials.token.prove(connection.binding()).unwrap(),
         },
-        // Empty, so the cluster issues the candidate's certificate on admission.
         certificates: Vec::new(),
     };
     let timeout = std::time::Duration::from_secs(20);
@@ -154,7 +146,6 @@ impl Serve for FakeAdmissionService {
                     addresses: vec![free_address().to_string()],
                     incarnation: Incarnation::new(1),
                 }],
-                // Needed only by nodes that join with the cluster's shared secret, the cookie.
                 cookie_proof: None,
             }),
             AdmissionRequest::Admit(application) => {
@@ -195,7 +186,6 @@ async fn start_fake_node(
     let options = JoinOptions {
         core: address,
         token: Some(token.unwrap()),
-        // The joiner has formed a cluster of its own, whose data it may discard.
         may_wipe: true,
     };
     (transport, options)
@@ -288,7 +278,6 @@ fn valid_admission(authority: &CertificateAuthority, candidate: &Candidate) -> A
         cluster: CLUSTER,
         cluster_name: ClusterName::new("fake").unwrap(),
         certificate: issue_certificate(authority, candidate.id, &key),
-        // The trusted CAs, each with its serial number.
         authorities: vec![(1, authority.certificate().to_vec())],
         peers: Vec::new(),
     }

@@ -1,10 +1,5 @@
-//! Tests of bootstrap: new cores (Raft members) discover each other and form exactly one cluster,
-//! or join an existing one.
-//!
-//! The cores *probe* each discovered address to learn whether it is already in a cluster. One core,
-//! the *founder* (here always the first machine), proposes a cluster, and the others durably
-//! *promise* to join it. The founder then *claims* the cluster ID with the discovery backend before
-//! it forms the cluster. `init` is the operator's command to form a single-node cluster instead.
+//! Tests that new cores discover each other and form exactly one cluster, or join an existing one.
+//! The founder is always the first machine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +17,6 @@ use crate::{BootstrapDiscovery, FaultPoint, InitError, MembershipState, Phase, P
 /// A discovery backend with a fixed address list and optional claim storage.
 struct FakeDiscovery {
     addresses: watch::Sender<Option<Vec<String>>>,
-    /// How many cores must be found before they form a cluster. With `None`, a core only joins an
-    /// existing one.
     expected_cores: Option<u16>,
     /// The first cluster that was claimed. The outer `None` means that claims are not stored.
     claim_store: Option<Arc<watch::Sender<Option<ClusterId>>>>,
@@ -69,8 +62,6 @@ fn fake_discovery(machines: &[Arc<TestMachine>], expected_cores: Option<u16>) ->
     }
 }
 
-/// Creates machines that share a cluster name and a cookie, the secret that admits them to each
-/// other.
 fn create_machines(count: usize) -> Vec<Arc<TestMachine>> {
     let machines: Vec<_> = (1..=count)
         .map(|index| TestMachine::new(&format!("c{index}")))

@@ -1,10 +1,5 @@
-//! Tests that a node resumes an interrupted join, whatever has happened to the seed: the core (Raft
-//! member) that admitted it to the cluster.
-//!
-//! A `TestMachine` holds a disk and an address, on which a node can be started repeatedly.
-//! `admit_then_fail_disk` gets the joiner admitted, then fails its disk before it can persist its
-//! new identity, which leaves it stopped with the join pending. `wait_for_outcome` waits for a
-//! node's running join or leave to finish.
+//! Tests that a node resumes an interrupted join, whatever has happened to the core that admitted
+//! it.
 
 use quorate_model::state::command::Command;
 
@@ -27,7 +22,6 @@ async fn join_resumes_after_disk_failure_and_token_revocation() {
 async fn join_resumes_after_the_seed_core_leaves() {
     let [first_machine, second_machine, joiner] = ["one", "two", "joiner"].map(TestMachine::new);
     let first = start_single_node(&first_machine).await;
-    // `second` joins through `first`, which runs on `first_machine`.
     let second = start_and_join(&second_machine, &first_machine, &first).await;
     admit_then_fail_disk(&joiner, &first_machine, &first).await;
     first.leave().await.unwrap();
@@ -50,8 +44,7 @@ async fn pending_join_accepts_a_new_core_address() {
     let node = joiner.start().await;
     // The join must complete with the node ID and key from the first attempt.
     let pending = node.identity().pending_join.unwrap();
-    // A second `join` is merged into the pending one, so it needs only the seed's new address, not
-    // a token. The node has no data to discard, so it does not need `may_wipe` either.
+    // A second `join` is merged into the pending one, so it needs no token.
     let options = JoinOptions {
         core: seed.address(),
         token: None,

@@ -11,7 +11,6 @@ use crate::metrics::{CoreMetrics, Role};
 
 const WRITERS: usize = 32;
 
-/// Generates write load by proposing an arbitrary command through the node's Raft member (`core`).
 async fn write_until_stopped(node: Node, writer_id: usize, stop: Arc<AtomicBool>) {
     let filter = TopicFilter::new(format!("load/{writer_id}")).unwrap();
     let core = node.core().expect("the node should be in a cluster");
@@ -35,7 +34,6 @@ async fn leader_leaves_under_write_load() {
             tokio::spawn(write_until_stopped(node, writer_id, Arc::clone(&stop)))
         })
         .collect();
-    // `leave` only starts the operation; `wait_for_outcome` waits for it to finish.
     leader.leave().await.unwrap();
     wait_for_outcome(&leader).await.unwrap();
     stop.store(true, Ordering::Relaxed);

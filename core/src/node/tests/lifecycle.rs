@@ -1,15 +1,5 @@
-//! Tests of edge cases in the lifecycle of a core (Raft member): cancelled and refused joins, lost
-//! or restored data, a changed cluster name, and shutdown.
-//!
-//! `joiner` is the machine that joins the cluster of `seed`; `node` runs on `joiner`, and `member`
-//! on `seed`. A machine's *identity* is its stored record of which cluster it belongs to.
-//! `admit_then_fail_disk` gets the joiner admitted, fails the write of its new identity and leaves
-//! the joiner stopped. `apply_failed_write` then lets that write take effect, as if the node had
-//! crashed just after it.
-//!
-//! A machine's configured cluster name defaults to its own name, and `joiner` runs a single-node
-//! cluster of its own before it joins. `wait_for_outcome` returns the result of a join or leave,
-//! which runs in the background.
+//! Tests of cancelled and refused joins, lost or restored data, a changed cluster name, and
+//! shutdown.
 
 use quorate_model::cluster::member::Roles;
 
@@ -92,8 +82,8 @@ async fn joining_node_with_lost_store_refuses_to_start() {
 }
 
 /// A restored log may lack acknowledged entries. The cluster detects the restore by the outdated
-/// incarnation (start counter). The node must then refuse to start, or repeated starts would raise
-/// the counter until the cluster accepted it.
+/// incarnation. The node must then refuse to start, or repeated starts would raise the counter
+/// until the cluster accepted it.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_restored_from_backup_stops_permanently() {
     let (seed, joiner, member) = start_seed().await;
@@ -117,7 +107,6 @@ async fn node_restored_from_backup_stops_permanently() {
     member.shutdown().await;
 }
 
-/// A replicant (a node that is not a Raft member) does not support the `join` operation.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_be_joined_manually() {
     let seed = TestMachine::new("seed");
@@ -131,8 +120,7 @@ async fn replicant_cannot_be_joined_manually() {
     stop_all([node, member]).await;
 }
 
-/// Peer hints are the stored addresses of the other cores. Stale ones would be dialled at every
-/// start.
+/// Stale hints would be dialled at every start.
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_hint_is_dropped_when_the_peer_leaves() {
     let (seed, joiner, member) = start_seed().await;
@@ -170,8 +158,7 @@ async fn changed_cluster_name_is_rejected_at_startup() {
     member.shutdown().await;
 }
 
-/// A node with `Roles::Both` is a core that also serves MQTT clients. If it did not mark itself
-/// down, publishers to those clients would have to wait until the leader timed it out.
+/// Otherwise, publishers to its clients would have to wait until its lease expired.
 #[tokio::test(flavor = "multi_thread")]
 async fn core_with_clients_marks_itself_down_on_shutdown() {
     let [seed, joiner] = ["seed", "joiner"].map(|name| TestMachine::with_roles(name, Roles::Both));

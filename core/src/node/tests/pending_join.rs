@@ -1,9 +1,5 @@
 //! Tests of a node whose request to join a cluster is still pending: the operator corrects the
 //! address, the caller goes away, or the wrong cluster responds.
-//!
-//! A `TestMachine` is a disk and an address on which a core (Raft member) can be started. `node`
-//! runs on `joiner` and joins the cluster of `member`, which runs on `seed`. `join` only starts the
-//! operation; `wait_for_outcome` returns its result.
 
 use std::time::Duration;
 
@@ -41,9 +37,8 @@ async fn join_completes_after_its_caller_is_dropped() {
     stop_all([node, member]).await;
 }
 
-/// Another cluster can accept the joiner's cookie (shared join secret) if a deployment template
-/// gives every node the same one, and a core that lost its disk forms a new cluster at its old
-/// address.
+/// Another cluster can accept the joiner's cookie if a deployment template gives every node the
+/// same one, and a core that lost its disk forms a new cluster at its old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     let [seed, joiner, impostor_machine] = ["seed", "joiner", "impostor"].map(TestMachine::new);
@@ -52,7 +47,6 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
         machine.use_shared_cookie();
     }
     let member = start_single_node(&seed).await;
-    // Leave the joiner stopped, admitted by the cluster but with its join still pending on disk.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
     impostor_machine.take_address_of(&seed);
@@ -64,8 +58,6 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     assert_eq!(member_names(&impostor).len(), 1);
     assert!(node.identity().pending_join.is_some());
     let member = seed.start().await;
-    // Retry at the seed's new address. Without a token, the cookie authenticates the node.
-    // `may_wipe` would allow the node's existing data to be discarded.
     let options = JoinOptions {
         core: seed.address(),
         token: None,

@@ -1,9 +1,7 @@
 //! Tests of time-dependent behaviour: certificate renewal, CA rotation, and cluster time (the
 //! timestamps of Raft entries) when a node's clock is wrong.
 //!
-//! All nodes are cores, each on a `TestMachine` with its own clock. `member`, the node on the
-//! machine `seed`, forms the cluster, and `node`, on the machine `joiner`, joins it. A node
-//! certificate is valid for 90 days and is renewed after 60.
+//! A node certificate is valid for 90 days and is renewed after 60.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +17,6 @@ use crate::{FaultPoint, Phase, QueryError};
 async fn certificates_are_renewed_before_they_expire() {
     let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
-
     // In total, advance the clocks by more than a certificate's lifetime.
     for _ in 0..3 {
         let before = [&seed, &joiner].map(|machine| issued_at(machine));
@@ -41,7 +38,6 @@ async fn certificate_is_renewed_without_a_quorum() {
     let (seed, joiner, member) = start_seed().await;
     let node = start_and_join(&joiner, &seed, &member).await;
     node.shutdown().await;
-
     let before = issued_at(&seed);
     for machine in [&seed, &joiner] {
         machine.advance_days(100);
@@ -65,16 +61,13 @@ async fn certificate_is_renewed_without_a_quorum() {
     stop_all([node, member]).await;
 }
 
-/// A CA rotation adds a new CA, waits for every node to get a certificate from it, and then removes
-/// the old CA. A node that is admitted just before the removal has a certificate from the old CA,
-/// so the removal would lock it out.
+/// A node that is admitted just before the old CA is removed has a certificate from that CA, so the
+/// removal would lock it out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn admission_racing_ca_removal_keeps_the_old_ca() {
     let (seed, joiner, member) = start_seed().await;
     member.rotate_ca().await.unwrap();
-    // Wait until `member` reports a certificate from the second CA; `authority` is the serial
-    // number of the signing CA. `finish_ca_rotation` checks that report, which lags behind the
-    // stored certificate.
+    // `finish_ca_rotation` checks the reports, which lag behind the stored certificates.
     let renewed = async {
         loop {
             let status = member.status().await.unwrap();
@@ -93,8 +86,6 @@ async fn admission_racing_ca_removal_keeps_the_old_ca() {
         async move { member.finish_ca_rotation().await }
     });
     was_reached.await;
-    // The cluster admits the joiner. The joiner then fails to write its new certificate to disk,
-    // and stops.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     resume.send(()).unwrap();
     let result = finish_task.await.unwrap();
@@ -169,8 +160,6 @@ async fn first_entry_after_outage_includes_the_downtime() {
     member.shutdown().await;
 }
 
-/// Commits an arbitrary entry and returns the resulting cluster time. `read_stale` reads the
-/// node's local state.
 async fn time_of_next_entry(member: &Node) -> Timestamp {
     let core = member.core().unwrap();
     let key = String::from("key");

@@ -1,10 +1,5 @@
-//! Tests which requests a core accepts from a replicant (a node that serves MQTT clients and
-//! proposes its changes through a core). A raw transport stands in for the replicant, so that it
-//! can break the rules. The core is `member`, which runs on the machine `seed`.
-//!
-//! `Service::Feed` carries proposals for the cluster state. `Service::Log` gives access to the
-//! message log, which stores messages for persistent sessions in shards that are Raft groups of
-//! their own.
+//! Tests which requests a core accepts from a replicant. A raw transport stands in for the
+//! replicant, so that it can break the rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +36,6 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const REPLICANT: NodeId = NodeId::new(9);
 
-/// Answers every request from the core with an empty response.
 struct EmptyResponder;
 
 impl Serve for EmptyResponder {
@@ -89,13 +83,8 @@ impl Fixture {
             core.add_to(&directory);
         }
         let (credentials, handler) = (grant.credentials.load().unwrap(), Arc::new(EmptyResponder));
-        let replicant = start_fake_transport(
-            grant.cluster,
-            candidate.clone(),
-            credentials,
-            directory,
-            handler,
-        );
+        let replicant =
+            start_fake_transport(grant.cluster, candidate, credentials, directory, handler);
         Self {
             core_id: seed.stored_membership().node,
             member,
@@ -142,7 +131,6 @@ fn request(node: NodeId, incarnation: u64, sequence: u64, command: Command) -> V
     })
 }
 
-/// The command with which a node announces its incarnation, a counter of its restarts.
 fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -154,7 +142,6 @@ fn member_up(incarnation: u64) -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
     let fixture = Fixture::start().await;
-
     let core_id = fixture.core_id;
     let propose = async |node, command| fixture.propose(request(node, 1, 1, command)).await;
     let filter = TopicFilter::new("t").unwrap();
@@ -182,9 +169,7 @@ async fn replicant_cannot_impersonate_nodes_or_send_core_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retried_proposal_gets_the_original_response() {
     let fixture = Fixture::start().await;
-
     assert_eq!(fixture.commit(1, member_up(1)).await.replies, [Reply::Done]);
-    // Take ownership of a client ID, provided that it has no owner yet.
     let claim = || Command::Claim {
         client: ClientId::new("meter").unwrap(),
         expected_epoch: None,
@@ -203,12 +188,10 @@ async fn retried_proposal_gets_the_original_response() {
     fixture.stop().await;
 }
 
-/// A connection may outlive the incarnation (run of a node) that opened it. This one was opened by
-/// incarnation 1, so the core must refuse its requests once incarnation 2 has been announced.
+/// A connection may outlive the incarnation that opened it, here incarnation 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_from_old_incarnation_is_refused() {
     let fixture = Fixture::start().await;
-
     let response = fixture
         .propose(request(REPLICANT, 2, 1, member_up(2)))
         .await;
@@ -225,39 +208,31 @@ async fn request_from_old_incarnation_is_refused() {
     fixture.stop().await;
 }
 
-/// A command that makes the sender the owner of a new persistent session for `client`.
 fn claim_session(client: &ClientId) -> Command {
     Command::ClaimSession {
         client: client.clone(),
         request: SessionRequest {
-            // The client ID must have no owner yet.
             expected: None,
             clean_start: true,
             expiry_s: 60,
             user: None,
             will: None,
-            // The session's initial position in each shard of the message log.
             cursors: Vec::new(),
-            // These two matter only if the session has had an owner.
             has_local_state: false,
             force_takeover: false,
         },
     }
 }
 
-/// `epoch` is the one returned when the session was claimed; it proves ownership.
 fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
     let subscription = Subscription {
         filter: TopicFilter::new(filter).unwrap(),
-        // Ignored: the state machine assigns the revision at which the subscription starts.
         since: Revision::default(),
         params: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
-            // Set only for a subscription that was downgraded to QoS 0.
             was_logged: false,
-            // No MQTT subscription identifier.
             id: 0,
         },
     };
@@ -275,7 +250,6 @@ fn subscribe(client: &ClientId, epoch: Epoch, filter: &str) -> Command {
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_has_limited_access_to_the_message_log() {
     let fixture = Fixture::start().await;
-
     fixture.commit(1, member_up(1)).await;
     let client = ClientId::new("meter").unwrap();
     let claim_outcome = fixture.commit(2, claim_session(&client)).await;
@@ -285,7 +259,6 @@ async fn replicant_has_limited_access_to_the_message_log() {
     let subscribe = subscribe(&client, session.epoch, "wanted/#");
     let replies = fixture.commit(3, subscribe).await.replies;
     assert!(matches!(replies[..], [Reply::Subscribed { .. }]));
-
     let propose_to_log = async |node, sequence, command| {
         let request = request(node, 1, sequence, command);
         let proposal = LogRequest::Propose { shard: 0, request };
@@ -295,14 +268,12 @@ async fn replicant_has_limited_access_to_the_message_log() {
         let mut messages = MessageWriter::default();
         for topic in topics {
             messages.add(&StoredMessage {
-                // Only QoS 2 messages have an ID, by which the log deduplicates them.
                 id: None,
                 topic,
                 body: b"body",
             });
         }
         Command::Append {
-            // The Raft index up to which the sender has applied the cluster state.
             view_revision: Revision::new(1),
             messages: messages.into_bytes(),
         }

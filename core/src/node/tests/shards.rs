@@ -1,14 +1,4 @@
 //! Tests of the message log as cores join, leave, restart and run out of disk space.
-//!
-//! The message log stores MQTT messages for persistent sessions. It is split into shards, each a
-//! Raft group with a replica on every core, and a message is addressed by its offset in its shard.
-//! A further Raft group, reached through `node.core()`, replicates the cluster state. A
-//! `TestMachine` is the in-memory disk and the port on which a node runs.
-//!
-//! `start_and_join` takes the new node's machine, then the machine and node of an existing member.
-//! `Shard::read` takes an offset and a byte limit, and returns Raft entries. `select` extracts
-//! their messages, given the reader's revision (Raft index of the cluster state), another byte
-//! limit and a topic predicate.
 
 use std::time::{Duration, Instant};
 
@@ -46,8 +36,6 @@ fn append_command(topics: &[impl AsRef<str>]) -> Command {
     let mut messages = MessageWriter::default();
     for (packet_id, topic) in (1..).zip(topics) {
         let topic: &str = topic.as_ref();
-        // `unreleased` identifies a QoS 2 message until its PUBREL arrives. `epoch` is the fencing
-        // token under which the publisher's node owns the session.
         let id = PublishId {
             unreleased: UnreleasedId {
                 session: SessionId::new(1),
@@ -62,7 +50,6 @@ fn append_command(topics: &[impl AsRef<str>]) -> Command {
         });
     }
     Command::Append {
-        // The revision (Raft index) of the cluster state under which the messages were routed.
         view_revision: Revision::new(5),
         messages: messages.into_bytes(),
     }
@@ -196,7 +183,6 @@ async fn messages_outlive_the_leader_of_their_shard() {
     // A leaving core leaves its shards first, and the remaining cores carry on.
     let leaver = nodes.remove(0);
     leaver.leave().await.unwrap();
-    // `leave` only starts the operation, so wait for it to finish.
     wait_for_outcome(&leaver).await.unwrap();
     assert!(leaver.open_shards().is_empty());
     let all_nodes = nodes.iter().collect::<Vec<_>>();
@@ -261,7 +247,6 @@ async fn replacement_core_receives_existing_messages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_of_a_stopped_core_is_ignored() {
     let (machines, [node1, node2, node3]) = start_three_nodes().await;
-
     machines[2].set_free_bytes(99);
     wait_until("the low-disk flag is set", || sees_full_disk(&node1)).await;
     node3.shutdown().await;
@@ -309,7 +294,6 @@ async fn leave_waits_until_joining_core_has_the_messages() {
 async fn majority_check_excludes_stopped_cores() {
     let (_machines, [node1, node2, node3]) = start_three_nodes().await;
     let ids = [&node1, &node2, &node3].map(|node| node.core().unwrap().node());
-    // The handle through which node 1 contacts the other cores.
     let peers = node1.active().unwrap().peers.clone();
     let has_majority = |indices: &[usize]| {
         let voters = indices.iter().map(|index| ids[*index]).collect();
@@ -379,8 +363,7 @@ async fn raft_log_is_purged_after_trim() {
     let node1 = start_single_node(&machines[0]).await;
     let shard = first_shard(&node1).await;
     write_large_batches(&shard, 100).await;
-    // Keep the last 10 of the 400 messages. The other two fields list nodes and sessions whose
-    // deduplication state can be dropped, and do not matter here.
+    // Keep the last 10 of the 400 messages.
     let trim = Command::Trim {
         before: Offset::new(390),
         removed_nodes: vec![NodeId::new(7)],
@@ -404,7 +387,6 @@ async fn raft_log_is_purged_after_trim() {
         read_topics(&new_replica, 390).len() == 10
     })
     .await;
-    // Digests are hashes of a replica's state and of all the entries applied to it.
     wait_until("the digests match", || {
         shard.digests() == new_replica.digests()
     })

@@ -1,9 +1,8 @@
 //! Fixtures for the node lifecycle tests: `TestMachine`, whose disk, address and clock survive node
 //! restarts, and helpers that form and join clusters.
 //!
-//! The nodes are cores unless a test chooses other roles. A node's identity is its persisted name,
-//! cluster membership and credentials. A node joins a cluster by contacting a seed, an existing
-//! member, which admits it.
+//! By convention, `member` runs on the machine `seed`, and `node` joins it from the machine
+//! `joiner`. A machine's configured cluster name defaults to its own name.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -50,15 +49,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub(super) struct TestMachine {
     name: NodeName,
     roles: Roles,
-    /// The configured `cluster.name`.
     cluster_name: Mutex<ClusterName>,
-    /// The key derived from the shared secret that admits nodes without a token.
     cookie: Mutex<Option<CookieKey>>,
     address: Mutex<SocketAddr>,
     disk: Mutex<Disk>,
     fault_hook: Mutex<Option<FaultHook>>,
     clock: Arc<OffsetClock>,
-    /// How the node finds the cores with which to bootstrap, that is, form or join a cluster.
     discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
 }
 
@@ -93,11 +89,8 @@ struct Disk {
     fails_join_write: bool,
     /// The Raft store of the cluster state, for each node ID that the machine has had.
     stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
-    /// The stores of the message log, which holds messages for persistent sessions, by node ID and
-    /// shard (partition of that log).
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
     blocks_shard_open: bool,
-    /// `None` if the free space is unknown.
     free_bytes: Option<u64>,
 }
 
@@ -159,8 +152,7 @@ impl TestMachine {
         *self.address.lock() = *other.address.lock();
     }
 
-    /// Configures a cookie (shared join secret) that is the same on all machines with the same
-    /// cluster name.
+    /// Configures a cookie that is the same on all machines with the same cluster name.
     pub(super) fn use_shared_cookie(&self) {
         let cookie =
             CookieKey::derive("a cookie for many nodes", self.cluster_name.lock().as_str());
@@ -195,9 +187,8 @@ impl TestMachine {
             .expect("no identity stored")
     }
 
-    /// Pauses the node at a fault point, a named step of an operation such as a join. The returned
-    /// future completes when the node gets there, and panics after `WAIT_TIMEOUT`. Send on the
-    /// returned channel to resume the node.
+    /// Pauses the node at a fault point. The returned future completes when the node gets there,
+    /// and a send on the channel resumes it.
     pub(super) fn pause_at(
         &self,
         pause_point: FaultPoint,
@@ -258,25 +249,20 @@ impl TestMachine {
             advertise: vec![self.address()],
             version: String::from("test"),
             cookie: self.cookie.lock().clone(),
-            // No external certificates: the cluster's own CA issues them.
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
-            // Partitions of the message log.
             shards: 2,
             timing: Timing::FAST,
             transport: TransportConfig::default(),
             environment: Environment {
                 time: self.clock.clone(),
-                // The 7 seeds the retry jitter.
                 ..Environment::system(7)
             },
-            // There is no MQTT broker, so no messages are forwarded and no clients are counted.
             forward_handler: Arc::new(NoForwarding),
             client_count: Arc::new(|| None),
             // No session reads the message log in these tests, so it has no size limit.
             adjust_config: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
-                // With fewer free bytes on the disk, messages for persistent sessions are refused.
                 min_free_disk: Some(100),
                 hash_seed: 7,
                 ..config
@@ -351,7 +337,6 @@ impl Platform for TestPlatform {
     }
 
     fn io_mode(&self) -> IoMode {
-        // Run storage I/O on a dedicated thread, as in production.
         IoMode::Thread
     }
 
@@ -380,7 +365,6 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>
     quinn::TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)
 }
 
-/// Polls `condition` until it holds, and panics with `description` on timeout.
 pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
@@ -410,7 +394,6 @@ pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions 
     JoinOptions {
         core: seed.address(),
         token: Some(token),
-        // Do not allow the joining node's existing data to be discarded.
         may_wipe: false,
     }
 }
@@ -502,7 +485,6 @@ pub(super) async fn wait_for_phase(node: &Node, phase: Phase) {
     wait_until(&format!("the phase is {phase:?}"), || node.phase() == phase).await;
 }
 
-/// Checks that the `Display` form of `message` contains `expected`.
 #[track_caller]
 pub(super) fn assert_contains(message: impl ToString, expected: &str) {
     let message = message.to_string();

@@ -28,8 +28,6 @@ impl BatchCache {
         }
     }
 
-    /// Stores `batch` under the key `encoded` for [`take`](Self::take), evicting the oldest if
-    /// full.
     pub(crate) fn put(&self, encoded: Bytes, batch: Batch) {
         let mut pending = self.pending.lock();
         if pending.len() >= self.capacity {

@@ -1,6 +1,4 @@
-//! The Raft leader's task that writes queued requests to the Raft log and returns their outcomes. A
-//! *request* holds the state machine commands of one node; several requests form a *batch*, which
-//! is one Raft entry.
+//! The leader's task that writes queued requests to the Raft log and returns their outcomes.
 //!
 //! By default one entry is in flight, and the requests that arrive from all nodes in the meantime
 //! are batched into the next.
@@ -30,14 +28,9 @@ use crate::raft::types::{Outcomes, ServerMetricsWatch, current_leader, leader_te
 use crate::raft::wire::message::Refusal;
 
 pub(crate) struct EntryWriter {
-    /// This node's handle to the Raft group.
     group: Arc<Group>,
-    /// The requests that wait to be written, and the callers that wait for their outcomes.
     leader_queue: Arc<LeaderQueue>,
-    /// Keeps each written batch, so that the leader can apply it without decoding the entry.
     batch_cache: Arc<BatchCache>,
-    /// Supplies each entry's timestamp. Nothing is written until its clock is ready, because a
-    /// wrong timestamp would make expiries in the replicated state fire early or late.
     entry_time: Arc<EntryTime>,
     counters: Arc<ProposalCounters>,
     server_metrics: ServerMetricsWatch,
@@ -71,7 +64,6 @@ impl EntryWriter {
         }
     }
 
-    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         let stop = self.group.stop.clone();
         let mut last_term = leader_term(&self.server_metrics.borrow_and_update());

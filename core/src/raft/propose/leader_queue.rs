@@ -1,5 +1,4 @@
-//! The leader's queue of requests, from all nodes, that wait to be batched into a Raft entry. A
-//! *request* holds the state machine commands of one node.
+//! The leader's queue of requests, from all nodes, that wait to be batched into a Raft entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,8 +30,7 @@ const MAX_CALLERS_PER_REQUEST: usize = 4;
 
 pub(crate) type RequestResult = Result<RequestOutcome, Refusal>;
 
-/// Identifies a request across retries: the sending node, its incarnation (restart counter) and a
-/// sequence number.
+/// Identifies a request across retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequestKey {
     origin: Origin,
@@ -167,7 +165,6 @@ impl LeaderQueue {
         state.expected_len = state.waiting.len() + requests;
     }
 
-    /// Sends `result` to all callers waiting for the request.
     pub(crate) fn respond(&self, key: RequestKey, result: &RequestResult) {
         let callers = self.state.lock().callers.remove(&key).unwrap_or_default();
         for caller in callers {
@@ -210,7 +207,6 @@ impl LeaderQueue {
     }
 }
 
-/// Estimates the encoded size of a request.
 fn request_bytes(request: &Request) -> usize {
     let total_command_bytes: usize = request.commands.iter().map(command_bytes).sum();
     REQUEST_OVERHEAD_BYTES + total_command_bytes

@@ -6,10 +6,9 @@
 //!    +----------------------- outcome ----------------------+
 //! ```
 //!
-//! A *command* is one change to the replicated state, and a *request* carries the commands of one
-//! or more callers. There is no batching timer: an idle node sends a single command at once, and a
-//! busy one sends whatever was queued while the previous request was in flight. A request keeps its
-//! sequence number across retries, so the cluster applies it once however often it arrives.
+//! There is no batching timer: an idle node sends a single command at once, and a busy one sends
+//! whatever was queued while the previous request was in flight. A request keeps its sequence
+//! number across retries, so the cluster applies it once however often it arrives.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,12 +27,10 @@ use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 /// The result of a committed and applied command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// The revision (Raft log index) at which the command was first applied.
     pub revision: Revision,
     pub reply: Reply,
 }
 
-/// Why a proposal produced no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The request was sent but timed out. It may have been applied, or may be applied later.
@@ -62,7 +59,6 @@ pub enum ProposeError {
 
 /// The task that sends this node's queued commands to the leader, one request at a time.
 pub(crate) struct Proposer {
-    /// This node's handle to the Raft group.
     group: Arc<Group>,
     queue: Arc<ProposalQueue>,
     /// Where requests wait to be written to the Raft log. Used directly when this node is the
@@ -88,7 +84,6 @@ impl Proposer {
         }
     }
 
-    /// Runs until the node stops.
     pub(crate) async fn run(mut self) {
         let stop = self.group.stop.clone();
         loop {
@@ -145,10 +140,8 @@ impl Proposer {
         let mut encoded = None;
         let mut search = self.group.search_leader();
         loop {
-            // Waits until a leader is known, backing off first if the previous attempt failed.
             let leader = search.next().await;
             let attempt = if leader == self.group.node() {
-                // `None`: a local request has no encoded length, so the queue estimates its size.
                 let outcome = self.leader_queue.submit(request.clone(), None).await;
                 outcome.map_err(LeaderCallError::Refused)
             } else {

@@ -1,6 +1,5 @@
-//! The queue of state machine commands that this node's callers have proposed but that have not yet
-//! been sent to the Raft leader. Queued proposals are sent together as one *request*, and only one
-//! request is in flight at a time.
+//! The commands that this node's callers have proposed but that have not been sent to the leader
+//! yet.
 
 use std::collections::VecDeque;
 
@@ -131,7 +130,6 @@ impl ProposalQueue {
         loop {
             let expected_len = self.state.lock().expected_len;
             if self.proposal_count() > 0 {
-                // Yield briefly, so that callers that have just had replies can join this batch.
                 wait_for_batch(expected_len, MAX_IDLE_YIELDS, || self.proposal_count()).await;
             }
             let batch = self.try_next_batch();

@@ -1,6 +1,4 @@
-//! Forwards write requests from replicants (broker nodes that are not Raft members) to the current
-//! leader. The requests arrive over the *feed* protocol, which replicants also use to poll a Raft
-//! member for changes.
+//! Forwards the write requests of replicants to the current leader.
 
 use bytes::Bytes;
 use quorate_model::protocol::feed::FeedRefusal;
@@ -11,13 +9,9 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::propose::leader_queue::LeaderQueue;
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// Sends `request` to the Raft leader and returns the encoded outcome. Retries without a time
-/// limit, unless the request is too large or this node is stopping. If this node is the leader, the
-/// request goes straight into `leader_queue`.
-///
-/// `encoded` is `request` as received. The request keeps the sequence number that the replicant
-/// gave it, so it is applied once however often it arrives. A `FeedRefusal` is the error that is
-/// sent back to the replicant.
+/// Sends `request` to the leader and returns the encoded outcome. Retries without a time limit,
+/// unless the request is too large or this node is stopping. The request keeps its sequence number,
+/// so it is applied once however often it arrives. `encoded` is `request` as received.
 pub(crate) async fn relay(
     group: &Group,
     leader_queue: &LeaderQueue,
@@ -28,10 +22,8 @@ pub(crate) async fn relay(
     let mut message: Option<Bytes> = None;
     let mut search = group.search_leader();
     loop {
-        // Waits until a leader is known, and backs off first if the previous attempt failed.
         let leader = search.next().await;
         let attempt = if leader == group.node() {
-            // The encoded size is already known, so the queue need not estimate it.
             let outcome = leader_queue
                 .submit(request.clone(), Some(encoded.len()))
                 .await;

@@ -15,8 +15,7 @@ use crate::raft::group::{Group, LeaderCallError};
 use crate::raft::read::rounds::{ReadIndex, ReadRounds};
 use crate::raft::wire::message::{PeerRequest, PeerResponse, Refusal};
 
-/// The result of a linearizable read. `revision`, a Raft log index, covers every write committed
-/// before the read began.
+/// The result of a linearizable read. `revision` covers every write committed before it began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read<T> {
     pub revision: Revision,
@@ -28,14 +27,12 @@ pub struct Read<T> {
 pub struct Stale<T> {
     pub revision: Revision,
     pub value: T,
-    /// The leader known to this node, if any.
     pub leader: Option<NodeId>,
     /// Whether this node knows of no leader, or is a leader that no quorum has acknowledged
     /// recently.
     pub is_isolated: bool,
 }
 
-/// Why a linearizable read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("no leader confirmed the read in time")]

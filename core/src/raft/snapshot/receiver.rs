@@ -1,9 +1,7 @@
 //! Receives a Raft snapshot from the leader in chunks and validates it before openraft installs it.
 //!
 //! A *transfer* starts with a `SnapshotBegin` message, which announces the snapshot's size and
-//! digest. Numbered chunks follow, and `finish` ends the transfer. There are two kinds of snapshot,
-//! each with its own validator: that of the cluster state, and that of a *shard*, one partition of
-//! the log of messages for persistent sessions.
+//! digest. Numbered chunks follow, and `finish` ends the transfer.
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
@@ -42,7 +40,6 @@ pub(crate) struct ReceivedSnapshot {
     pub(crate) file: SnapshotFile,
 }
 
-/// A transfer in progress.
 struct Transfer {
     from: NodeId,
     begin: SnapshotBegin,
@@ -55,11 +52,10 @@ struct Transfer {
 /// Validates the chunks of one snapshot as they arrive.
 pub(crate) trait ValidateChunks: Send {
     fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
-    /// Checks that the snapshot is complete and returns its revision (last applied log index).
+    /// Checks that the snapshot is complete and returns its revision.
     fn finish(&self) -> Result<Revision, RestoreError>;
 }
 
-/// Creates a fresh validator for each snapshot.
 pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
 
 pub(crate) fn cluster_state_validator() -> Box<dyn ValidateChunks> {
@@ -114,8 +110,6 @@ impl SnapshotReceiver {
 
     /// Starts or resumes a transfer and returns the index of the next chunk to send.
     pub(crate) fn begin(&mut self, from: NodeId, begin: SnapshotBegin) -> Result<u64, Refusal> {
-        // Rejects an announcement that is malformed, too large, or whose vote does not name the
-        // sender as leader.
         check::check_snapshot(from, &begin, self.max_bytes)?;
         match &mut self.current {
             Some(current) if current.begin.vote.term > begin.vote.term => {
@@ -245,7 +239,6 @@ mod tests {
 
     /// Encodes an empty state at `revision` as two chunks: a header and an end marker.
     fn snapshot_chunks(revision: u64) -> Vec<Bytes> {
-        // The argument is a hash seed. `skip` advances the revision without applying a command.
         let mut state = ClusterState::new(0);
         state.skip(Revision::new(revision));
         let mut encoder = state.snapshot();

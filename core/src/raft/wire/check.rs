@@ -127,8 +127,7 @@ pub(crate) fn check_response(response: &PeerResponse) -> Result<(), Refusal> {
     }
 }
 
-/// Appends, snapshots and leader transfers must carry the sender's own committed vote. In openraft, a vote is
-/// committed once a quorum has granted it, which makes the candidate the leader.
+/// Appends, snapshots and leader transfers must carry the sender's own committed vote.
 pub(crate) fn check_leader(from: NodeId, vote: WireVote) -> Result<(), Refusal> {
     check_term_and_index(vote.term, 0)?;
     if !vote.committed || vote.voted_for != from.get() {

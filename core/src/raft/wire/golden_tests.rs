@@ -42,7 +42,6 @@ fn append() -> PeerRequest {
         prev_log_id: Some(log_id(41)),
         entries: vec![
             entry(42, WireBody::Blank),
-            // A batch of state machine requests. The wire format treats it as opaque bytes.
             entry(43, WireBody::Batch(vec![0xca, 0xfe])),
             entry(44, WireBody::Membership(membership())),
         ],
@@ -50,8 +49,7 @@ fn append() -> PeerRequest {
     })
 }
 
-/// One sample of each request, with the name of its golden file. Here and in `responses`, a file's
-/// name is only a label, and does not always match the variant's name.
+/// One sample of each request, with the name of its golden file.
 fn requests() -> Vec<(&'static str, PeerRequest)> {
     let begin = SnapshotBegin {
         transfer_id: 9,
@@ -103,10 +101,8 @@ fn requests() -> Vec<(&'static str, PeerRequest)> {
     ]
 }
 
-/// One sample of each response, with the name of its golden file.
 fn responses() -> Vec<(&'static str, PeerResponse)> {
     let refused = |refusal| PeerResponse::Refused(refusal);
-    // Arbitrary text for the refusals that carry an explanation.
     let detail = "why".to_owned();
     vec![
         ("appended", PeerResponse::Appended),
@@ -131,7 +127,6 @@ fn responses() -> Vec<(&'static str, PeerResponse)> {
                 outcome: vec![7, 8],
             },
         ),
-        // The response to the `read_index` request.
         ("read_index_is", PeerResponse::ReadIndex { read_index: 45 }),
         ("transfer_noted", PeerResponse::TransferNoted),
         (

@@ -17,7 +17,6 @@ use crate::raft::types::TypeConfig;
 const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 
-/// A request from one Raft member to another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerRequest {
     Append(Append),
@@ -82,7 +81,6 @@ pub struct SnapshotChunk {
     pub bytes: Vec<u8>,
 }
 
-/// The response to a `PeerRequest`.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerResponse {
     Appended,
@@ -117,7 +115,6 @@ pub enum PeerResponse {
     TransferNoted,
 }
 
-/// Why a Raft member refused a request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("malformed message: {detail}")]
