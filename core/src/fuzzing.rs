@@ -71,7 +71,6 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
             receiver.finish(from, begin.transfer_id)?;
         }
         PeerRequest::TransferLeader { vote, .. } => check::check_leader(from, vote)?,
-        // A write forwarded to the leader. Its payload has an encoding of its own.
         PeerRequest::Propose { request } => drop(wire::decode_request(&request)?),
         PeerRequest::SnapshotChunk(_)
         | PeerRequest::SnapshotFinish { .. }
@@ -82,7 +81,6 @@ fn validate_request(from: NodeId, request: PeerRequest) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use std::path::PathBuf;
 
     use proptest::prelude::*;
@@ -93,7 +91,6 @@ mod tests {
     /// The sender's node ID in the golden files.
     const SENDER: u64 = 0x1122_3344_5566_7788;
 
-    /// Reads the golden files (recorded sample messages) whose names start with `kind`.
     fn golden_files(kind: &str) -> Vec<Vec<u8>> {
         let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
         let mut files: Vec<PathBuf> = std::fs::read_dir(dir)
@@ -136,7 +133,6 @@ mod tests {
                     body.truncate(truncate_at.index(body.len()));
                 }
                 let magic = framed.first_chunk::<4>().unwrap();
-                // Keep the message's magic bytes; 1 is the format version.
                 let framed = frame::encode_raw(Format::new(*magic, 1), &body);
                 // Both `Ok` and `Err` are acceptable; only a panic fails the test.
                 let _ = match kind {
@@ -149,21 +145,16 @@ mod tests {
 
     #[test]
     fn golden_messages_have_valid_frames() {
+        // Frame errors name the magic bytes. Rejecting the content is acceptable.
+        let check = |result: Result<(), String>, magic: &str| {
+            let reason = result.err().unwrap_or_default();
+            assert!(!reason.contains(magic), "{reason}");
+        };
         for framed in golden_files("request") {
-            let refusal = peer_request(SENDER, &framed).err();
-            // Frame errors name the magic bytes (`QPRQ` for requests, `QPRS` for responses).
-            // Rejecting the content is acceptable.
-            let is_frame_valid = refusal
-                .as_deref()
-                .is_none_or(|reason| !reason.contains("QPRQ"));
-            assert!(is_frame_valid, "{refusal:?}");
+            check(peer_request(SENDER, &framed), "QPRQ");
         }
         for framed in golden_files("response") {
-            let refusal = peer_response(&framed).err();
-            let is_frame_valid = refusal
-                .as_deref()
-                .is_none_or(|reason| !reason.contains("QPRS"));
-            assert!(is_frame_valid, "{refusal:?}");
+            check(peer_response(&framed), "QPRS");
         }
     }
 }

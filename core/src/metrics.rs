@@ -1,20 +1,19 @@
-//! Point-in-time status of a Raft replica on this core (a node that is a Raft member), as plain
-//! values without openraft types.
+//! Point-in-time status of a Raft replica, as plain values without openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 
 use openraft::ServerState;
 use quorate_model::ids::{NodeId, Revision};
 pub use quorate_model::protocol::control::Role;
 
-/// The status of one Raft replica. A `Revision` is the index of a log entry.
+/// The status of one Raft replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CoreMetrics {
     pub node: NodeId,
     pub role: Role,
     pub term: u64,
     pub leader: Option<NodeId>,
-    /// The last entry in the log.
     pub last_log: Option<Revision>,
     /// The last entry applied to the state machine.
     pub applied: Option<Revision>,
@@ -24,7 +23,6 @@ pub struct CoreMetrics {
     pub purged: Option<Revision>,
     /// All voters; during joint consensus, the union of the old and new sets.
     pub voters: BTreeSet<NodeId>,
-    /// Whether the group is in joint consensus.
     pub is_joint: bool,
     pub learners: BTreeSet<NodeId>,
     /// Leader only: time since a quorum last acknowledged it.
@@ -32,11 +30,10 @@ pub struct CoreMetrics {
     /// Leader only: the highest index known to be replicated on each node.
     pub matched: BTreeMap<NodeId, Option<Revision>>,
     pub proposals: ProposalMetrics,
-    pub store: StoreMetrics,
 }
 
-/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft does not
-/// make it step down.
+/// A leader that no quorum has acknowledged for this long has lost its quorum. openraft keeps
+/// reporting such a node as leader.
 const QUORUM_TIMEOUT_MS: u64 = 2_000;
 
 impl CoreMetrics {
@@ -47,29 +44,25 @@ impl CoreMetrics {
     }
 }
 
-/// Queue lengths and counters of the proposal path. A node sends *commands* (changes to the state)
-/// to the leader in *requests*, and the leader writes several requests as one Raft entry.
+/// The queue length and counters of the proposal path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposalMetrics {
     /// Commands that this node has queued but not yet sent to the leader.
     pub waiting_commands: u64,
-    /// Requests that this node, as leader, has queued but not yet written to the log.
-    pub waiting_requests: u64,
-    /// Totals since startup: requests and commands that this node proposed, and retries.
-    pub requests: u64,
+    /// Commands that this node has sent to the leader since startup.
     pub commands: u64,
+    /// Requests that this node has had to send again since startup.
     pub retries: u64,
-    /// Totals since startup: entries and bytes that this node wrote as leader.
+    /// Entries that this node has written as leader since startup.
     pub entries: u64,
-    pub entry_bytes: u64,
 }
 
-/// Size of the latest snapshot and of the log written since.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct StoreMetrics {
-    pub log_bytes_since_snapshot: u64,
-    pub log_entries_since_snapshot: u64,
-    pub snapshot_bytes: u64,
+/// The totals behind [`ProposalMetrics`].
+#[derive(Default)]
+pub(crate) struct ProposalCounters {
+    pub(crate) commands: AtomicU64,
+    pub(crate) retries: AtomicU64,
+    pub(crate) entries: AtomicU64,
 }
 
 pub(crate) const fn role_from_state(state: ServerState) -> Role {

@@ -1,9 +1,10 @@
 //! Joins a replicant to the cluster: asks each known core in turn for admission.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 
 use crate::identity::{Membership, ReplicantIdentity};
 use crate::identity_store::IdentityStore;
-use crate::lock::lock;
 use crate::platform::Platform;
 use crate::settings::ReplicantSettings;
 
@@ -25,7 +25,6 @@ const MAX_LOGGED_ERRORS: usize = 100;
 /// Joining a healthy cluster takes less time than this. A slower join logs a warning.
 const SLOW_JOIN_THRESHOLD: Duration = Duration::from_secs(15);
 
-/// Why an attempt to join the cluster failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
@@ -74,7 +73,7 @@ impl Joiner {
 
     /// Why the latest attempt failed, if it did.
     pub(crate) fn last_error(&self) -> Option<JoinError> {
-        lock(&self.last_error).clone()
+        self.last_error.lock().clone()
     }
 
     /// Retries until a core admits this node.
@@ -108,7 +107,7 @@ impl Joiner {
     /// Requests admission from one core, selected round-robin by `attempt_number`.
     pub(crate) async fn try_join(&self, attempt_number: usize) -> Result<Membership, JoinError> {
         let result = self.request_admission(attempt_number).await;
-        *lock(&self.last_error) = result.as_ref().err().cloned();
+        *self.last_error.lock() = result.as_ref().err().cloned();
         result
     }
 
@@ -124,7 +123,6 @@ impl Joiner {
             .borrow()
             .clone()
             .unwrap_or_default();
-        // `dial_overrides` replaces the addresses that the named cores advertise.
         let mut targets = join_targets(&discovered, cores, &settings.transport.dial_overrides);
         if targets.is_empty() {
             return Err(JoinError::NoCore);
@@ -140,14 +138,11 @@ impl Joiner {
         let applicant = Applicant {
             environment: &settings.environment,
             transport: &settings.transport,
-            // The cookie is the secret that all nodes of the cluster share.
             cookie: settings.cookie.as_ref(),
-            // A certificate from the operator's own CA, if configured.
             external_credentials: settings.pki.as_ref(),
             token: settings.token.as_ref(),
             candidate: &candidate,
             key: &identity.key,
-            // Used to detect an address that leads back to this node.
             own_id: Some(identity.node),
             expected_cluster: stored.map(|membership| membership.cluster),
             now: self.platform.now(),
@@ -175,9 +170,8 @@ impl Joiner {
         })
     }
 
-    /// Refines an admission error. A refusal of the cookie (the cluster's shared secret) can also
-    /// mean that the core belongs to a cluster with another name, so this probes the core for that
-    /// mismatch, which is the more helpful error. Otherwise returns `error` unchanged.
+    /// A refused cookie can also mean that the core's cluster has another name. Probes for that,
+    /// which is the more helpful error; otherwise returns `error` unchanged.
     async fn diagnose(&self, error: AdmissionError, addresses: &[String]) -> JoinError {
         let settings = &self.settings;
         let is_wrong_cookie = matches!(
@@ -198,14 +192,12 @@ impl Joiner {
             cookie,
             external_credentials: settings.pki.as_ref(),
             cluster_name: &settings.cluster_name,
-            // Only cores that are forming a cluster expect a number of cores.
             expected_cores: None,
             now: self.platform.now(),
         };
         let Ok(socket) = self.platform.bind_for_join() else {
             return error.into();
         };
-        // `None`: the probe only queries the core, without asking it to help form a new cluster.
         match prober.probe(address, socket, None).await {
             Err(ProbeError::Refused(ProbeRefusal::ClusterMismatch { name })) => {
                 JoinError::ClusterMismatch {
@@ -218,7 +210,6 @@ impl Joiner {
         }
     }
 
-    /// Describes this node to the core that is asked to admit it.
     fn candidate(&self, identity: &ReplicantIdentity) -> Result<Candidate, AdmissionError> {
         let settings = &self.settings;
         let key = NodeKey::restore(identity.key.as_bytes())?;

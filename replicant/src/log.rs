@@ -1,9 +1,10 @@
 //! Appends to and reads from the message log. All requests go through the upstream core.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_model::message_log::{
     Assignment, GroupFetch, GroupFetchRequest, LogRead, LogRequest, LogResponse, MessageBatch,
 };
@@ -13,7 +14,6 @@ use quorate_model::state::reply::Replies;
 use quorate_transport::Service;
 
 use crate::identity_store::IdentityStore;
-use crate::lock::lock;
 use crate::proposer::Sequencer;
 use crate::readiness::Stage;
 use crate::status::Status;
@@ -21,9 +21,9 @@ use crate::upstream::{ProposeError, Upstream};
 
 /// Must exceed the time for which a core holds a long poll.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout of a fetch for a shared subscription (a *group*). Shorter than `READ_TIMEOUT`, because
-/// after a core fails, the shard's next leader waits for this node's next fetch before it
-/// dispatches messages to shared subscriptions.
+/// Timeout of a fetch for a shared subscription. Shorter than `READ_TIMEOUT`, because after a core
+/// fails, the shard's next leader waits for this node's next fetch before it dispatches messages to
+/// shared subscriptions.
 const GROUP_FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const UNEXPECTED_RESPONSE: &str = "unexpected response from the core";
 
@@ -91,7 +91,7 @@ impl MessageLog {
         shard: u8,
         commands: Vec<Command>,
     ) -> Result<Replies, ProposeError> {
-        let sequencer = Arc::clone(lock(&self.sequencers).entry(shard).or_default());
+        let sequencer = Arc::clone(self.sequencers.lock().entry(shard).or_default());
         let mut sequencer = sequencer.lock().await;
         let request = sequencer.encode_next(self.identity.origin(), commands);
         let message = LogRequest::Propose { shard, request }.encode();
@@ -102,8 +102,6 @@ impl MessageLog {
             Ok(_) => Err(String::from(UNEXPECTED_RESPONSE)),
             Err(error) => Err(error.to_string()),
         };
-        // Retries, through whichever core is the upstream, until there is an outcome or a permanent
-        // refusal. The shard recognises a retry by its unchanged sequence number.
         self.upstream
             .submit(Service::Log, message.into(), decode)
             .await

@@ -39,7 +39,6 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Minimum interval between repeats of a log message. Metrics count every occurrence.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why replication from a core stopped.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
     #[error("{0}")]
@@ -50,6 +49,12 @@ enum Interruption {
     /// The view no longer matches the core's, and has already been invalidated.
     #[error("{0}")]
     Diverged(Divergence),
+}
+
+impl Interruption {
+    fn upstream_failed(reason: impl ToString) -> Self {
+        Self::UpstreamFailed(reason.to_string())
+    }
 }
 
 /// Allows a log message at most once per `LOG_INTERVAL`.
@@ -187,8 +192,6 @@ impl Replication<'_> {
             timeout = POLL_TIMEOUT;
             *failures = 0;
             partial.reassemble(&mut update);
-            // The update brings the view to `revision`; `core_revision` is the latest that the core
-            // has.
             let is_caught_up = update.revision >= update.core_revision;
             if let Err(divergence) = self.process_update(update).await {
                 self.view.count_divergence();
@@ -226,8 +229,6 @@ impl Replication<'_> {
             let notices = std::mem::take(&mut update.notices);
             self.settings.observer.notices(notices).await;
         }
-        // `leased_poll_seq` is the latest poll for which the leader has granted a lease. The grant
-        // takes effect once this node has processed everything up to `core_revision`.
         self.status.lease().record_response(
             update.leased_poll_seq,
             update.core_revision,
@@ -257,14 +258,14 @@ impl Replication<'_> {
                     }
                 };
             let pushed = restoring.push(&bytes);
-            pushed.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
+            pushed.map_err(Interruption::upstream_failed)?;
             chunk += 1;
             if is_last {
                 break;
             }
         }
         let restored = restoring.finish(self.settings.hash_seed);
-        let restored = restored.map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
+        let restored = restored.map_err(Interruption::upstream_failed)?;
         self.status.advance(StageEvent::SnapshotFetched);
         if !self.view.install(restored, self.identity.origin().node) {
             return Err(Interruption::UpstreamFailed(String::from(
@@ -294,10 +295,8 @@ async fn call_feed(
     timeout: Duration,
 ) -> Result<FeedResponse, Interruption> {
     let call = transport.call(core, Service::Feed, request.encode().into(), timeout);
-    let response = call
-        .await
-        .map_err(|error| Interruption::UpstreamFailed(error.to_string()))?;
-    FeedResponse::decode(&response).map_err(|error| Interruption::UpstreamFailed(error.to_string()))
+    let response = call.await.map_err(Interruption::upstream_failed)?;
+    FeedResponse::decode(&response).map_err(Interruption::upstream_failed)
 }
 
 #[cfg(test)]

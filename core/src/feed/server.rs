@@ -1,9 +1,5 @@
-//! Serves the *feed* RPCs on a core. They come from replicants: long polls for changes to their
-//! *view* of the cluster state, requests for snapshot chunks, and proposals to relay to the leader.
-//! Positions in the feed are *revisions* (Raft log indexes).
-//!
-//! Each poll also counts as a heartbeat for the replicant's *lease*, its permission to serve
-//! clients. A lease belongs to one *incarnation* (run) of a node.
+//! Serves the feed RPCs of replicants: long polls, requests for snapshot chunks, and proposals to
+//! relay to the leader. Each poll also asks for a lease renewal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +8,6 @@ use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::protocol::feed::{FeedPoll, FeedRefusal, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::Request;
 use quorate_model::state::permissions::may_replicant_propose;
 use quorate_transport::{KnownPeer, RefusalLog};
 use tokio::sync::watch;
@@ -28,23 +23,15 @@ use crate::state::core::Core;
 /// which a replicant switches to another core.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// With this many routes (pairs of topic filter and node) in the view, encoding a snapshot on the
-/// leader would delay commits.
+/// With this many routes, encoding a snapshot on the leader would delay commits.
 const LARGE_SNAPSHOT_ROUTES: usize = 100_000;
 
 pub(crate) struct FeedServer {
-    /// Handle to the replicated cluster state. `read_stale` reads the local copy, which may lag.
     core: Core,
-    /// A ring buffer with the changes made by recent Raft entries.
     log: Arc<FeedLog>,
-    /// The replicants that poll this core, with their progress and lease grants.
     subscribers: Arc<FeedSubscribers>,
-    /// The snapshots being sent to replicants.
     transfers: Transfers,
-    /// The visibility watermark: the highest revision that every node with a lease has applied and
-    /// acted on. Replicants delay a SUBACK until the watermark covers the subscription.
     watermark: watch::Receiver<Revision>,
-    /// Counts and logs refused requests.
     refusals: Arc<RefusalLog>,
 }
 
@@ -80,17 +67,14 @@ impl FeedServer {
                 FeedResponse::Refused(FeedRefusal::LeaderBusy)
             }
             Ok(FeedRequest::Snapshot { chunk, poll_seq }) => {
-                // A snapshot request counts as a poll for the lease, but reports no progress
-                // (`None`). `poll_seq` identifies the poll, and `origin` is the node ID and
-                // incarnation.
+                // A snapshot request counts as a poll for the lease, but reports no progress.
                 self.subscribers.record_poll(from.origin(), poll_seq, None);
                 // Keep the entries after the snapshot in the buffer until the replicant polls for
                 // them.
                 self.log.renew_pin(from.node);
                 let capture_snapshot = || {
                     self.core
-                        .read_stale(|state| self.log.begin_snapshot(from.node, state))
-                        .value
+                        .read_local(|state| self.log.begin_snapshot(from.node, state))
                 };
                 self.transfers.chunk(from.node, chunk, capture_snapshot)
             }
@@ -117,18 +101,16 @@ impl FeedServer {
     /// incarnation may still have a connection. A stale read is enough, because the leader checks
     /// membership and incarnation again before it renews a lease.
     fn is_current_member(&self, from: &KnownPeer) -> bool {
-        let current = self.core.read_stale(|state| {
+        let current = self.core.read_local(|state| {
             let member = state.view().member(from.node);
             member.map(|member| member.incarnation)
         });
-        let is_superseded = current
-            .value
-            .is_some_and(|current| current > from.incarnation);
+        let is_superseded = current.is_some_and(|current| current > from.incarnation);
         if is_superseded {
             let detail = format!("incarnation {} has been superseded", from.incarnation);
             self.refusals.record_request(from.name.as_str(), &detail);
         }
-        current.value.is_some() && !is_superseded
+        current.is_some() && !is_superseded
     }
 
     /// Whether the leader should refuse a large snapshot so that another core serves it. A
@@ -137,17 +119,15 @@ impl FeedServer {
     fn should_redirect_snapshot(&self, replicant: NodeId) -> bool {
         let metrics = self.core.metrics();
         let leads_other_voters = metrics.role == Role::Leader && metrics.voters.len() > 1;
-        let routes = self.core.read_stale(|state| state.view().route_count());
+        let routes = self.core.read_local(|state| state.view().route_count());
         leads_other_voters
-            && routes.value >= LARGE_SNAPSHOT_ROUTES
+            && routes >= LARGE_SNAPSHOT_ROUTES
             && self.transfers.try_redirect(replicant)
     }
 
     /// Long poll: returns on new entries, on a higher visibility watermark, or after
     /// `LONG_POLL_TIMEOUT`.
     async fn poll(&self, from: &KnownPeer, poll: FeedPoll) -> FeedResponse {
-        // `poll.after` is the revision of the replicant's view. `poll.processed` is the revision up
-        // to which the replicant has also acted on the changes.
         let processed = Some(poll.processed);
         self.subscribers
             .record_poll(from.origin(), poll.poll_seq, processed);
@@ -158,27 +138,21 @@ impl FeedServer {
         loop {
             log_changed.borrow_and_update();
             let visible = *watermark.borrow_and_update();
-            // The latest poll for which the leader renewed the lease. Read before the log's last
-            // revision, so that the reported `core_revision` covers every entry that the lease
+            // Read before the log, so that `core_revision` covers every entry that the lease
             // depends on.
             let granted_seq = self.subscribers.granted_seq(from.node);
             let range = match self.log.read_after(from.node, &poll) {
                 Ok(range) => range,
-                // The log cannot continue from the replicant's position, so it needs a snapshot.
                 Err(reason) => return FeedResponse::Resync(reason),
             };
             let timed_out = Instant::now() >= deadline;
             if range.is_some() || visible > poll.watermark || timed_out {
                 let empty_update = FeedUpdate {
                     revision: poll.after,
-                    // A hash of all entries so far, which detects a diverged history.
                     chain_hash: poll.chain_hash,
-                    // A hash of the view after `changes`.
                     digest: None,
                     changes: Vec::new(),
-                    // A page of an entry that is too large for one response.
                     partial: Vec::new(),
-                    // Notifications for this replicant only, such as client takeovers.
                     notices: Vec::new(),
                     core_revision: self.log.last_revision().unwrap_or(poll.after),
                     watermark: visible,
@@ -215,18 +189,11 @@ impl FeedServer {
             let detail = format!("node {from} cannot propose on behalf of {}", request.origin);
             return Err(FeedRefusal::NotAllowed { detail });
         }
-        check_commands(&request)?;
-        self.core.relay(request, bytes).await
-    }
-}
-
-fn check_commands(request: &Request) -> Result<(), FeedRefusal> {
-    let mut commands = request.commands.iter();
-    let node = request.origin.node;
-    match commands.find(|command| !may_replicant_propose(node, command)) {
-        None => Ok(()),
-        Some(_) => Err(FeedRefusal::NotAllowed {
-            detail: String::from("only cores may propose this command"),
-        }),
+        let is_allowed = |command| may_replicant_propose(from, command);
+        if !request.commands.iter().all(is_allowed) {
+            let detail = String::from("only cores may propose this command");
+            return Err(FeedRefusal::NotAllowed { detail });
+        }
+        self.core.replica().relay(request, bytes).await
     }
 }

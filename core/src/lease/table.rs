@@ -1,15 +1,8 @@
 //! The leader's lease table: tracks which of the nodes that serve clients are alive, and how far
 //! each has caught up with the cluster state.
 //!
-//! # Leases
-//!
-//! A node may serve clients only while it holds a lease. A lease belongs to one *incarnation* (run)
-//! of a node; an `Origin` is a node ID together with an incarnation. If a lease is not renewed in
-//! time, the leader marks the node down.
-//!
-//! Nodes that serve clients have the *replicant* role. Unless they are also *cores* (Raft members),
-//! they poll a core for changes to the cluster state. Each poll also asks for a lease renewal and
-//! reports the node's progress, and the core passes both on to the leader:
+//! Each poll of a replicant asks for a lease renewal and reports the node's progress, and its core
+//! passes both on to the leader:
 //!
 //! ```text
 //! replicant ── poll ──> its core ── renewals, progress ──> leader
@@ -20,18 +13,12 @@
 //! Clocks are never compared across nodes. A node counts its lease from when it sent the request,
 //! and the leader from when the request arrived, so the node's lease always ends first.
 //!
-//! # Visibility watermark
-//!
-//! Each serving node reports the latest *revision* (Raft index) that it has *processed*, that is,
-//! applied and put into effect in its broker, for example by disconnecting a client that another
-//! node has taken over. The lowest of those revisions is the watermark: every serving node knows of
-//! the changes up to it. A SUBACK is delayed until the watermark reaches the revision of the
-//! subscription.
+//! The visibility watermark is the lowest revision that any serving node has reported as processed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_model::cluster::member::Member;
 use quorate_model::ids::{Incarnation, NodeId, Origin, Revision};
 use quorate_model::state::ClusterState;
@@ -51,8 +38,7 @@ pub(crate) struct LeaseTable {
 #[derive(Debug, Default)]
 struct TermState {
     term: u64,
-    /// The version of the cluster state's list of nodes (*members*) that `by_revision` was built
-    /// from.
+    /// The version of the member table that `by_revision` was built from.
     members_version: Option<u64>,
     /// When each node's lease expires, and the incarnation that holds the lease.
     deadlines: BTreeMap<NodeId, (Incarnation, Instant)>,
@@ -152,25 +138,14 @@ impl LeaseTable {
     /// Raises the watermark, but not beyond this core's applied revision: later entries may add
     /// serving nodes that this core does not know of yet.
     fn publish_watermark(&self, term_state: &TermState, state: &ClusterState) {
-        if let Some(lowest) = term_state
-            .lowest()
-            .map(|lowest| lowest.min(state.revision()))
-        {
-            self.watermark.send_if_modified(|watermark| {
-                let advanced = lowest > *watermark;
-                *watermark = lowest.max(*watermark);
-                advanced
-            });
+        if let Some(lowest) = term_state.lowest() {
+            raise_watermark(&self.watermark, lowest.min(state.revision()));
         }
     }
 
     /// Locks the state for `term`. If the stored state belongs to another term, it is reset first.
     fn lock_term(&self, term: u64) -> MutexGuard<'_, TermState> {
-        // No code panics while holding this lock.
-        let mut term_state = self
-            .term_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut term_state = self.term_state.lock();
         if term_state.term != term {
             *term_state = TermState {
                 term,
@@ -179,6 +154,15 @@ impl LeaseTable {
         }
         term_state
     }
+}
+
+/// Raises `watermark` to `revision`. Its receivers are woken only if it advances.
+pub(crate) fn raise_watermark(watermark: &watch::Sender<Revision>, revision: Revision) {
+    watermark.send_if_modified(|current| {
+        let advanced = revision > *current;
+        *current = revision.max(*current);
+        advanced
+    });
 }
 
 fn serves_clients(member: &Member) -> bool {
@@ -238,7 +222,6 @@ mod tests {
 
     use super::*;
 
-    /// A member that is up. Only its ID, roles, incarnation and liveness matter to these tests.
     fn member(id: u64, roles: Roles) -> Member {
         Member {
             id: NodeId::new(id),
@@ -286,7 +269,6 @@ mod tests {
 
     #[test]
     fn watermark_follows_the_slowest_serving_node() {
-        // The argument is the hash seed.
         let mut view = ClusterView::new(1);
         let mut term_state = TermState::default();
         // Records `(node, revision)` reports and returns the lowest revision among the serving

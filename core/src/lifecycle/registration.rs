@@ -26,7 +26,6 @@ pub(crate) enum IncarnationStatus {
     Up,
     /// The leader marked this incarnation down because its lease was not renewed in time.
     LeaseExpired,
-    /// The cluster has removed the node.
     Removed,
     /// The cluster knows a later incarnation: this node's data was copied or restored from a
     /// backup.
@@ -69,7 +68,6 @@ async fn wait_for_peer_refusal(transport: &Transport) -> IncarnationStatus {
     }
 }
 
-/// Registers this incarnation, then waits until the cluster state shows it as down or removed.
 async fn register_and_watch_state(
     context: &NodeContext,
     peers: &Peers,
@@ -91,14 +89,12 @@ async fn register_and_watch_state(
         let node = core.node();
         // A stale read only delays detection: a removed node leaves a tombstone in the cluster
         // state, and a down record counts only if it is for this incarnation.
-        let (is_removed, is_down) = core
-            .read_stale(|state| {
-                let member = state.view().member(node);
-                let is_down = member
-                    .is_some_and(|member| !member.is_up() && member.incarnation == incarnation);
-                (state.has_tombstone(node), is_down)
-            })
-            .value;
+        let (is_removed, is_down) = core.read_local(|state| {
+            let member = state.view().member(node);
+            let is_down =
+                member.is_some_and(|member| !member.is_up() && member.incarnation == incarnation);
+            (state.has_tombstone(node), is_down)
+        });
         if is_removed {
             return IncarnationStatus::Removed;
         }
@@ -126,9 +122,9 @@ async fn probe_for_removal(peers: &Peers) {
     if core.metrics().voters.contains(&node) {
         return;
     }
-    let cores = core.read_stale(|state| core_peers(state, node));
+    let cores = core.read_local(|state| core_peers(state, node));
     // Only the connection attempt matters, not the peer's status report.
-    for peer in cores.value {
+    for peer in cores {
         peers.fetch_report(peer.node).await;
     }
 }

@@ -1,7 +1,5 @@
-//! The admission service of a core: verifies a joining node's credential, adds the node to the
-//! cluster state and issues its certificate. The credential is a *token* created by an operator, or
-//! the *cookie*, a secret shared by all nodes. The service also answers *probes*, with which new
-//! cores look for a cluster to join before they form one.
+//! The admission service: verifies a joining node's token or cookie, adds the node to the cluster
+//! state and issues its certificate. It also answers the probes of new cores.
 //!
 //! Callers are not members yet, so every request must carry a proof bound to its TLS session.
 //! Admission is idempotent: a node that lost the response can repeat its request.
@@ -27,32 +25,18 @@ use rustls_pki_types::CertificateDer;
 use crate::local::context::NodeContext;
 use crate::local::identity_store::IdentityStore;
 use crate::local::platform::FaultPoint;
-use crate::membership::certificates::{oldest_authority, trusted_authorities};
+use crate::membership::certificates::{load_authority, trusted_authorities};
 use crate::state::core::Core;
 use crate::state::members::core_peers;
 
 pub(crate) struct AdmissionService {
-    context: Arc<NodeContext>,
-    identity: Arc<IdentityStore>,
-    core: Core,
-    cluster: ClusterId,
+    pub(crate) context: Arc<NodeContext>,
+    pub(crate) identity: Arc<IdentityStore>,
+    pub(crate) core: Core,
+    pub(crate) cluster: ClusterId,
 }
 
 impl AdmissionService {
-    pub(crate) const fn new(
-        context: Arc<NodeContext>,
-        identity: Arc<IdentityStore>,
-        core: Core,
-        cluster: ClusterId,
-    ) -> Self {
-        Self {
-            context,
-            identity,
-            core,
-            cluster,
-        }
-    }
-
     fn timeout(&self) -> Duration {
         self.core.config().timing.admission_timeout
     }
@@ -83,10 +67,7 @@ impl AdmissionService {
         AdmissionResponse::Refused(refusal).encode()
     }
 
-    /// Responds to a new core that is looking for a cluster. This core reports its own cluster,
-    /// unless it is about to leave that cluster for another. `expected_cores` and `promise` are
-    /// empty because they matter only while cores are still agreeing on which of them forms a
-    /// cluster.
+    /// Reports this core's cluster to a probing core, unless this core is about to leave it.
     fn handle_probe(&self, session: &SessionBinding, probe: &ProbeRequest) -> ProbeReply {
         let settings = &self.context.settings;
         let is_joining = self.identity.is_joining();
@@ -132,9 +113,8 @@ impl AdmissionService {
         }
     }
 
-    /// Verifies that the candidate (the joining node) holds its private key and a token or the
-    /// cookie. It must prove that it holds a token before it learns whether that token is expired
-    /// or used.
+    /// Verifies that the candidate holds its private key and a token or the cookie. It must prove
+    /// that it holds a token before it learns whether that token is expired or used.
     async fn authenticate(
         &self,
         session: &SessionBinding,
@@ -219,7 +199,7 @@ impl AdmissionService {
             _ => None,
         };
         // The list is only a hint, so this core's local state will do, even if it is out of date.
-        let read = self.core.read_stale(|state| {
+        self.core.read_local(|state| {
             let cluster = state.view().cluster();
             let cluster_name = cluster.ok_or_else(not_formed)?.name.clone();
             Ok(KnownCores {
@@ -228,8 +208,7 @@ impl AdmissionService {
                 cores: core_peers(state, node),
                 cookie_proof,
             })
-        });
-        read.value
+        })
     }
 
     /// Commits the candidate as a member and returns its credentials.
@@ -267,12 +246,9 @@ impl AdmissionService {
         state: &ClusterState,
         candidate: &Candidate,
     ) -> Result<Admitted, AdmissionRefusal> {
-        let (Some(cluster), Some(authority)) = (
-            state.view().cluster(),
-            oldest_authority(self.cluster, state),
-        ) else {
-            return Err(not_formed());
-        };
+        let cluster = state.view().cluster().ok_or_else(not_formed)?;
+        let (oldest, _) = state.authorities().next().ok_or_else(not_formed)?;
+        let authority = load_authority(self.cluster, state, oldest).ok_or_else(not_formed)?;
         let identity = PeerIdentity::for_node(self.cluster, candidate.id, candidate.roles);
         let authority = authority.map_err(unavailable)?;
         let key = NodePublicKey::new(candidate.key);
@@ -299,7 +275,6 @@ fn not_formed() -> AdmissionRefusal {
     unavailable("the cluster is not formed yet")
 }
 
-/// Builds the refusal for a transient failure, such as a missing quorum. The caller may retry.
 fn unavailable(error: impl ToString) -> AdmissionRefusal {
     AdmissionRefusal::Unavailable {
         detail: error.to_string(),

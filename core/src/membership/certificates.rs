@@ -1,9 +1,7 @@
-//! Automatic renewal of node certificates, and rotation of the cluster's certificate authority
-//! (CA).
+//! Automatic renewal of node certificates, and rotation of the cluster's CA.
 //!
-//! Cores hold the CA keys in the replicated cluster state and issue their own certificates.
-//! *Replicants* (the other nodes) get theirs from a core. CAs are numbered by an increasing
-//! *serial*, and are passed around here as `(serial, certificate)` pairs.
+//! Cores hold the CA keys in the cluster state and issue their own certificates; replicants get
+//! theirs from a core. CAs are passed around here as `(serial, certificate)` pairs.
 //!
 //! ```text
 //! rotate: CA n+1 is added       ── every core trusts both CAs
@@ -110,7 +108,6 @@ impl Certificates {
         self.newest_trusted_ca_serial.load(Relaxed)
     }
 
-    /// Periodically renews this core's certificate and updates its trusted CAs.
     pub(crate) async fn run(self: Arc<Self>, transport: Transport) {
         if self.context.settings.pki.is_some() {
             // Certificates from an external CA are renewed by the operator.
@@ -120,16 +117,12 @@ impl Certificates {
             tokio::time::sleep(self.context.settings.timing.certificate_check).await;
             let membership = self.identity.membership();
             let node = self.peers.core().node();
-            let Some(membership) = membership
-                .as_ref()
-                .filter(|membership| membership.node == node)
-            else {
+            let Some(membership) = &membership.filter(|membership| membership.node == node) else {
                 return;
             };
             let now = self.context.clock.now();
-            // `read_stale` reads this core's copy of the cluster state, which may miss recent
-            // commits. A later check picks those up.
-            let cluster_cas = self.peers.core().read_stale(trusted_authorities).value;
+            // A later check picks up whatever this stale read misses.
+            let cluster_cas = self.peers.core().read_local(trusted_authorities);
             let result = match next_action(&membership.credentials, &cluster_cas, now) {
                 CredentialAction::UpToDate => continue,
                 CredentialAction::UpdateTrust => {
@@ -169,10 +162,7 @@ impl Certificates {
         node: NodeId,
         current: &HeldCredentials,
     ) -> Result<Option<IssuedCredentials>, String> {
-        let (now, signer) = (
-            self.context.clock.now(),
-            self.signing_ca_serial.load(Relaxed),
-        );
+        let (now, signer) = (self.context.clock.now(), self.signing_ca_serial());
         let issue = |state: &ClusterState| {
             let cluster_cas = trusted_authorities(state);
             let mut trusted = current.trusted.clone();
@@ -200,14 +190,14 @@ impl Certificates {
                 issued: now,
             }))
         };
-        self.peers.core().read_stale(issue).value
+        self.peers.core().read_local(issue)
     }
 
     /// Whether every other core, and every replicant that is up, reports that it trusts the newest
     /// CA.
     async fn is_trusted_by_all(&self, cluster_cas: &[(u32, Vec<u8>)]) -> bool {
         let newest = cluster_cas.last().map_or(0, |(serial, _)| *serial);
-        let peers = self.peers.core().read_stale(|state| {
+        let peers = self.peers.core().read_local(|state| {
             let members = state.view().members();
             let peers = members.filter(|member| member.id != self.peers.core().node());
             // A replicant that is down need not be waited for: if it cannot connect when it
@@ -215,9 +205,8 @@ impl Certificates {
             let required = peers.filter(|member| member.roles.is_core() || member.is_up());
             required.map(|member| member.id).collect::<Vec<_>>()
         });
-        for node in peers.value {
+        for node in peers {
             let report = self.peers.fetch_report(node).await;
-            // `trusted` is the serial of the newest CA that the node trusts.
             if report.is_none_or(|report| report.trusted < newest) {
                 return false;
             }
@@ -235,14 +224,9 @@ impl Certificates {
         signer: u32,
     ) -> Result<(), NodeError> {
         let (cluster, now) = (membership.cluster, self.context.clock.now());
-        let load_signer = |state: &_| load_authority(cluster, state, signer);
-        let Some(authority) = self
-            .peers
-            .core()
-            .read_stale(load_signer)
-            .value
-            .transpose()?
-        else {
+        let core = self.peers.core();
+        let authority = core.read_local(|state| load_authority(cluster, state, signer));
+        let Some(authority) = authority.transpose()? else {
             return Ok(());
         };
         let key = NodeKey::restore(membership.credentials.key.as_bytes())?;
@@ -286,36 +270,19 @@ pub(crate) fn trusted_authorities(state: &ClusterState) -> Vec<(u32, Vec<u8>)> {
         .collect()
 }
 
-/// Loads the oldest CA, which every member trusts even during a rotation.
-pub(crate) fn oldest_authority(
-    cluster: ClusterId,
-    state: &ClusterState,
-) -> Option<Result<CertificateAuthority, CaError>> {
-    let first = state.authorities().next()?;
-    Some(restore_authority(cluster, first))
-}
-
-/// Loads the CA with the given serial from the cluster state.
-fn load_authority(
+pub(crate) fn load_authority(
     cluster: ClusterId,
     state: &ClusterState,
     serial: u32,
 ) -> Option<Result<CertificateAuthority, CaError>> {
-    let entry = state
-        .authorities()
-        .find(|(ca_serial, _)| *ca_serial == serial)?;
-    Some(restore_authority(cluster, entry))
-}
-
-fn restore_authority(
-    cluster: ClusterId,
-    (serial, authority): (
-        u32,
-        &quorate_model::cluster::authority::CertificateAuthority,
-    ),
-) -> Result<CertificateAuthority, CaError> {
-    let certificate = authority.certificate.clone();
-    CertificateAuthority::restore(cluster, serial, certificate, authority.key.as_bytes())
+    let (_, stored) = state.authorities().find(|(other, _)| *other == serial)?;
+    let (certificate, key) = (stored.certificate.clone(), stored.key.as_bytes());
+    Some(CertificateAuthority::restore(
+        cluster,
+        serial,
+        certificate,
+        key,
+    ))
 }
 
 /// Whether two thirds of the certificate's lifetime have passed, or it is not valid yet because the
@@ -338,59 +305,35 @@ mod tests {
 
     use super::*;
 
-    fn test_ca(serial: u32) -> (u32, Vec<u8>) {
-        (serial, vec![1])
-    }
-
-    fn stored_credentials(authorities: Vec<(u32, Vec<u8>)>) -> StoredCredentials {
-        StoredCredentials {
-            key: SecretKey::new(Vec::new()),
-            certificate: Vec::new(),
-            authorities,
-            issued_at: Timestamp::new(0),
-        }
-    }
-
     #[test]
     fn new_ca_is_trusted_before_switching_certificate() {
+        use CredentialAction::{Renew, SwitchCa, UpToDate, UpdateTrust};
+        let cas = |serials: &[u32]| -> Vec<(u32, Vec<u8>)> {
+            serials.iter().map(|serial| (*serial, vec![1])).collect()
+        };
+        assert_eq!(with_signer_first(cas(&[1, 2]), 2), cas(&[2, 1]));
         // Certificates are valid for 90 days, so renewal is due after 60.
-        let day_ms = 24 * 3600 * 1000;
-        let at_day = |days: u64| Timestamp::new(days * day_ms);
-        let (old_only, both) = (vec![test_ca(1)], vec![test_ca(1), test_ca(2)]);
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(59)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &old_only, at_day(61)),
-            CredentialAction::Renew
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only.clone()), &[], at_day(61)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(old_only), &both, at_day(1)),
-            CredentialAction::UpdateTrust
-        );
-        assert_eq!(
-            next_action(&stored_credentials(both.clone()), &both, at_day(1)),
-            CredentialAction::SwitchCa
-        );
-        // Renewal does not wait for the switch, which a node that is down can delay indefinitely.
-        assert_eq!(
-            next_action(&stored_credentials(both.clone()), &both, at_day(61)),
-            CredentialAction::Renew
-        );
-        let rotated = with_signer_first(both.clone(), 2);
-        assert_eq!(rotated, [test_ca(2), test_ca(1)]);
-        assert_eq!(
-            next_action(&stored_credentials(rotated.clone()), &both, at_day(1)),
-            CredentialAction::UpToDate
-        );
-        assert_eq!(
-            next_action(&stored_credentials(rotated), &[test_ca(2)], at_day(1)),
-            CredentialAction::UpdateTrust
-        );
+        let cases: [(&[u32], &[u32], u64, CredentialAction); 8] = [
+            (&[1], &[1], 59, UpToDate),
+            (&[1], &[1], 61, Renew),
+            (&[1], &[], 61, UpToDate),
+            (&[1], &[1, 2], 1, UpdateTrust),
+            (&[1, 2], &[1, 2], 1, SwitchCa),
+            // Renewal does not wait for the switch, which a node that is down can delay for ever.
+            (&[1, 2], &[1, 2], 61, Renew),
+            (&[2, 1], &[1, 2], 1, UpToDate),
+            (&[2, 1], &[2], 1, UpdateTrust),
+        ];
+        for (stored, cluster, day, expected) in cases {
+            let credentials = StoredCredentials {
+                key: SecretKey::new(Vec::new()),
+                certificate: Vec::new(),
+                authorities: cas(stored),
+                issued_at: Timestamp::new(0),
+            };
+            let now = Timestamp::new(day * 24 * 3_600_000);
+            let action = next_action(&credentials, &cas(cluster), now);
+            assert_eq!(action, expected, "{stored:?} in {cluster:?} on day {day}");
+        }
     }
 }

@@ -32,9 +32,7 @@ pub(crate) fn single_node_membership(
     state: &MembershipState,
 ) -> Result<Membership, NodeError> {
     let (node, cluster) = match state {
-        // An unfinished bootstrap, in which new cores agree on a founder, left a `promise`: this
-        // node's durable choice of a founder and a cluster ID. Callers have checked that the chosen
-        // founder is this node.
+        // Callers have checked that the promised founder is this node.
         MembershipState::Bootstrapping(Candidacy {
             promise: Some(promise),
             ..
@@ -57,7 +55,6 @@ pub(crate) fn founding_membership(
     cluster: ClusterId,
 ) -> Result<Membership, NodeError> {
     let now = context.clock.now();
-    // A cluster's first CA has serial 1.
     let authority = CertificateAuthority::generate(cluster, 1, now)?;
     let key = NodeKey::generate()?;
     let identity = PeerIdentity::for_node(cluster, node, context.settings.roles);
@@ -96,12 +93,8 @@ pub(crate) async fn run(
             return context.fail(error);
         }
     }
-    let commands = match initial_commands(
-        &context.settings,
-        identity.get().incarnation,
-        &membership,
-        &ca_key,
-    ) {
+    let incarnation = identity.get().incarnation;
+    let commands = match initial_commands(&context.settings, incarnation, &membership, &ca_key) {
         Ok(commands) => commands,
         Err(error) => {
             return context.fail(format!("failed to form the cluster: {error}"));
@@ -125,7 +118,6 @@ pub(crate) async fn run(
             }
         }
     }
-    // Leave the `Forming` stage, so that the next start does not run this function again.
     let update = identity.update_membership(|membership| membership.stage = MemberStage::Member);
     match update.await {
         Ok(()) => tracing::info!(
@@ -161,8 +153,6 @@ fn initial_commands(
         name: membership.cluster_name.clone(),
         founders: vec![founder],
     }];
-    // The message log, which stores messages for persistent sessions, is split into shards. Each is
-    // a Raft group that this node will initialise.
     let layout = LogLayout {
         shards: settings.shards,
         founder: membership.node,
@@ -180,6 +170,5 @@ fn initial_commands(
 
 /// Whether this core has applied the cluster's first entry, which includes its first CA.
 pub(crate) fn is_formed(core: &Core) -> bool {
-    core.read_stale(|state| state.authorities().next().is_some())
-        .value
+    core.read_local(|state| state.authorities().next().is_some())
 }

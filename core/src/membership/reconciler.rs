@@ -2,12 +2,8 @@
 //! replicated member table, one step at a time. A member that has asked to leave is marked
 //! *retiring* in that table.
 //!
-//! A *core* is a node that takes part in Raft. It belongs to several Raft groups: the *metadata
-//! group*, which replicates the cluster state, and one for each *shard* of the message log, which
-//! stores MQTT messages for persistent sessions. A core joins the metadata group first and leaves
-//! it last.
-//!
-//! The reconciler keeps no state, so any leader can finish a change that another one started.
+//! A core joins the metadata group first and leaves it last. The reconciler keeps no state, so any
+//! leader can finish a change that another one started.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +11,7 @@ use std::time::Duration;
 
 use quorate_model::cluster::member::Member;
 use quorate_model::cluster::rules::{RaftMembership, ReconcileStep, next_step};
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Revision};
 use quorate_model::state::command::Command;
 use tokio::sync::watch;
 
@@ -37,11 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner counts as caught up when it lags the leader by at most this many entries.
 const MAX_PROMOTION_LAG: u64 = 32;
 
-/// The Raft group that a reconciler manages.
 pub(crate) enum ReconciledGroup {
-    /// The group that replicates the cluster state.
     Metadata,
-    /// One shard of the message log.
     Shard(Shard),
 }
 
@@ -54,17 +47,11 @@ impl ReconciledGroup {
     }
 
     /// The members to reconcile the group with. For a shard, retiring members are left out, so that
-    /// the shard removes them while they are still in the member table.
-    ///
-    /// The metadata group's leader commits the changes to the member table, so it reads its local
-    /// copy (`read_stale`). A shard's leader may lag behind those changes, so it uses a
-    /// linearizable read and gets an empty list if that fails.
+    /// the shard removes them while they are still in the member table. A shard's leader may lag
+    /// behind that table, so it reads linearizably and gets an empty list if that fails.
     async fn members(&self, core: &Core) -> Vec<Member> {
         match self {
-            Self::Metadata => {
-                let members = core.read_stale(|state| state.view().members().cloned().collect());
-                members.value
-            }
+            Self::Metadata => core.read_local(|state| state.view().members().cloned().collect()),
             Self::Shard(_) => {
                 let members = core.read_with_timeout(COMMIT_TIMEOUT, |state| {
                     let members = state.view().members().filter(|member| !member.retiring);
@@ -83,20 +70,12 @@ enum RoundOutcome {
 }
 
 pub(crate) struct Reconciler {
-    peers: Peers,
-    shards: Arc<Shards>,
-    platform: Arc<dyn Platform>,
+    pub(crate) peers: Peers,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 impl Reconciler {
-    pub(crate) fn new(peers: Peers, shards: Arc<Shards>, platform: Arc<dyn Platform>) -> Self {
-        Self {
-            peers,
-            shards,
-            platform,
-        }
-    }
-
     /// Reconciles `target` whenever this core is its leader. `changed` signals membership changes.
     pub(crate) async fn run(
         self: Arc<Self>,
@@ -105,13 +84,10 @@ impl Reconciler {
     ) {
         loop {
             let delay = match self.reconcile_once(&target).await {
-                RoundOutcome::Progressed => Duration::ZERO,
+                RoundOutcome::Progressed => continue,
                 RoundOutcome::Blocked => RETRY_INTERVAL,
                 RoundOutcome::Idle => IDLE_INTERVAL,
             };
-            if delay.is_zero() {
-                continue;
-            }
             tokio::select! {
                 biased;
                 result = changed.changed() => if result.is_err() { return },
@@ -266,13 +242,12 @@ pub(crate) async fn is_majority_reachable(peers: &Peers, voters: &BTreeSet<NodeI
 }
 
 fn target_voter_count(members: &[Member]) -> usize {
-    let should_vote =
-        |member: &&Member| member.roles.is_core() && !member.retiring && member.is_up();
+    let should_vote = |member: &&Member| member.is_staying_core() && member.is_up();
     members.iter().filter(should_vote).count()
 }
 
 fn describe_step(core: &Core, step: &ReconcileStep) -> String {
-    let description = core.read_stale(|state| {
+    core.read_local(|state| {
         let name = |node: &NodeId| name_or_id(state, *node);
         match step {
             ReconcileStep::AddLearner(node) => format!("add {} as a learner", name(node)),
@@ -285,13 +260,12 @@ fn describe_step(core: &Core, step: &ReconcileStep) -> String {
                 format!("remove learner {}", name(node))
             }
         }
-    });
-    description.value
+    })
 }
 
 fn is_core(core: &Core, node: NodeId) -> bool {
-    let member = core.read_stale(|state| state.view().member(node).map(|member| member.roles));
-    member.value.is_some_and(|roles| roles.is_core())
+    let member = core.read_local(|state| state.view().member(node).map(|member| member.roles));
+    member.is_some_and(|roles| roles.is_core())
 }
 
 async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
@@ -311,16 +285,10 @@ async fn remove_member(core: &Core, node: NodeId) -> RoundOutcome {
     }
 }
 
-/// The nodes whose replicated index is within `MAX_PROMOTION_LAG` of the leader's last entry.
 fn caught_up_nodes(metrics: &CoreMetrics) -> BTreeSet<NodeId> {
     let last_index = metrics.last_log.map_or(0, |last| last.get());
-    let is_caught_up = |matched_index: &Option<quorate_model::ids::Revision>| {
-        matched_index
-            .is_some_and(|matched_index| matched_index.get() + MAX_PROMOTION_LAG >= last_index)
-    };
-    let matched = metrics
-        .matched
-        .iter()
-        .filter(|(_, matched_index)| is_caught_up(matched_index));
-    matched.map(|(node, _)| *node).collect()
+    let is_caught_up = |index: Revision| index.get() + MAX_PROMOTION_LAG >= last_index;
+    let matched = metrics.matched.iter();
+    let caught_up = matched.filter(|(_, index)| index.is_some_and(is_caught_up));
+    caught_up.map(|(node, _)| *node).collect()
 }

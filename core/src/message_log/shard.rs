@@ -1,22 +1,16 @@
 //! One shard of the message log on this core: its Raft replica, and the reads and scans over its
 //! entries.
 //!
-//! The message log stores messages for persistent sessions, and each *shard* of it is a Raft group.
-//! One Raft entry holds many messages, which are numbered by *offset*. Old messages are *trimmed*
-//! once no session needs them or they exceed a limit.
-//!
-//! Subscriptions live in the cluster state, a separate Raft group whose log index is called a
-//! *revision*. A message is *routed* at the revision that its publisher's node had applied, and
-//! records that revision as `view_revision`. A scan is given topic filters and the `revision` at
-//! which they were read. It stops at the first message routed at a later revision, because that
-//! message may match a subscription that is missing from the filters.
+//! A message records as `view_revision` the revision that its publisher's node had applied when it
+//! routed the message. A scan is given topic filters and the `revision` at which they were read. It
+//! stops at the first message routed later, which may match a subscription that the filters lack.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 #[cfg(test)]
 use quorate_model::ids::Digest;
 use quorate_model::ids::{NodeId, Offset, Revision, SessionId, Timestamp};
@@ -49,10 +43,9 @@ const MAX_SCAN_RESULT_BYTES: usize = 1 << 20;
 #[derive(Clone)]
 pub(crate) struct Shard {
     pub(crate) number: u8,
-    pub(crate) replica: Replica,
+    pub(crate) replica: Arc<Replica>,
     /// Assigns messages to shared subscriptions while this core leads the shard.
     pub(crate) dispatcher: Arc<SharedDispatcher>,
-    /// The shard's Raft state machine, which indexes the messages by offset and by topic.
     machine: Arc<RwLock<ShardMachine>>,
     /// Reads the shard's Raft log, which holds the messages themselves. `None` after shutdown.
     log: Arc<Mutex<Option<LogReader>>>,
@@ -61,7 +54,6 @@ pub(crate) struct Shard {
 /// The inputs for deciding how far to trim a shard.
 #[derive(Debug)]
 pub(crate) struct ShardStats {
-    /// Messages before this offset have been trimmed.
     pub(crate) trim_offset: Offset,
     /// The offset that the next message will get.
     pub(crate) end: Offset,
@@ -99,8 +91,6 @@ pub(crate) struct EntryRange {
 
 impl Shard {
     /// Starts the shard's Raft replica, with a configuration derived from the core's `config`.
-    /// `engine` stores its Raft log, `io` says where the disk writes run, and `link` carries RPCs
-    /// to the other cores.
     pub(crate) async fn start(
         number: u8,
         mut config: CoreConfig,
@@ -110,7 +100,6 @@ impl Shard {
         clock: Arc<dyn WallClock>,
     ) -> Result<Self, StartError> {
         config.store.cache_bytes = CACHE_BYTES;
-        // Lets the leader apply the entries that it proposed without decoding them again.
         let batch_cache = Arc::new(BatchCache::new(config.limits.entries_in_flight));
         let machine = ShardMachine::new(Arc::clone(&batch_cache));
         let applied = machine.watch_applied();
@@ -120,34 +109,28 @@ impl Shard {
             machine: Arc::clone(&machine),
             batch_cache,
             applied: applied.clone(),
-            // The latest timestamp of any applied entry.
             state_time: Box::new(move || machine::read(&clock_machine).state().time()),
-            // Checks each snapshot that this replica receives.
             new_validator: || Box::<ShardChunkValidator>::default(),
         };
         let link = Arc::new(ShardLink { number, link });
         let mut builder =
             ReplicaBuilder::open(config, replica_state, engine, io, link, clock).await?;
-        // Deletes the entries of trimmed messages from the Raft log.
-        let purge_task = purge::run(Arc::clone(builder.group()), Arc::clone(&machine), applied);
-        builder.spawn("shard log purge", purge_task);
+        let group = Arc::clone(builder.replica.group());
+        let purge_task = purge::run(group, Arc::clone(&machine), applied);
+        builder.supervisor.spawn("shard log purge", purge_task);
         Ok(Self {
             number,
             dispatcher: Arc::default(),
             machine,
-            log: Arc::new(Mutex::new(Some(builder.log()))),
+            log: Arc::new(Mutex::new(Some(builder.log.clone()))),
             replica: builder.run(),
         })
     }
 
     /// Returns once the shard's tasks have stopped and its files are closed.
     pub(crate) async fn shutdown(&self) {
-        self.lock_log().take();
+        self.log.lock().take();
         self.replica.shutdown().await;
-    }
-
-    fn lock_log(&self) -> MutexGuard<'_, Option<LogReader>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Hashes of all applied entries and of the state, equal on all cores at the same log index.
@@ -222,14 +205,10 @@ impl Shard {
             // revisions here are indices into the shard's own Raft log, not the cluster state's.
             let end = offsets.first_entry_from(range.end);
             let end = end.unwrap_or_else(|| state.revision().next());
-            (
-                from,
-                first_entry,
-                end,
-                offsets.discarded_from(first_entry.first_offset),
-            )
+            let discarded = offsets.discarded_from(first_entry.first_offset);
+            (from, first_entry, end, discarded)
         };
-        let log = self.lock_log().clone().ok_or(StoreError::Stopped)?;
+        let log = self.log.lock().clone().ok_or(StoreError::Stopped)?;
         let entries = log.payloads(first_entry.revision.get(), end.get(), max_bytes)?;
         let first_offset = first_entry.first_offset;
         Ok((!entries.is_empty()).then_some(EntryRange {
@@ -336,11 +315,6 @@ impl Shard {
         let range = machine.topics().find(from, revision, &filters.terms);
         range.unwrap_or_else(|| machine.state().next_offset().max(from)..Offset::MAX)
     }
-
-    /// Handles a Raft RPC from this shard's replica on another core.
-    pub(crate) async fn handle(&self, from: NodeId, request: Bytes) -> Bytes {
-        self.replica.handle(from, request).await
-    }
 }
 
 impl EntryRange {
@@ -405,14 +379,5 @@ impl EntryRange {
             }
         }
         Ok(offset)
-    }
-}
-
-impl fmt::Debug for Shard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shard")
-            .field("number", &self.number)
-            .field("replica", &self.replica)
-            .finish()
     }
 }

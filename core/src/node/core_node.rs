@@ -93,13 +93,13 @@ impl CoreNode {
             operation.clone(),
             Arc::clone(&lifecycle),
         ));
-        let leaver = Arc::new(Leaver::new(
-            Arc::clone(&context),
-            Arc::clone(&identity),
-            operation.clone(),
-            Arc::clone(&lifecycle),
-            Arc::clone(&joiner),
-        ));
+        let leaver = Arc::new(Leaver {
+            context: Arc::clone(&context),
+            identity: Arc::clone(&identity),
+            operation: operation.clone(),
+            lifecycle: Arc::clone(&lifecycle),
+            joiner: Arc::clone(&joiner),
+        });
         let node = Self {
             context,
             identity,
@@ -199,13 +199,10 @@ impl CoreNode {
     /// Whether the cluster has committed to removing this node.
     fn is_retiring(&self) -> bool {
         self.core().is_some_and(|core| {
-            let retiring =
-                core.read_stale(|state| Some(state.view().member(core.node())?.retiring));
-            retiring.value == Some(true)
+            core.read_local(|state| Some(state.view().member(core.node())?.retiring)) == Some(true)
         })
     }
 
-    /// Whether the cluster has registered the current incarnation as up.
     pub fn is_up(&self) -> bool {
         self.active()
             .is_some_and(|active| active.status() == IncarnationStatus::Up)
@@ -229,7 +226,6 @@ impl CoreNode {
         }
     }
 
-    /// Number of connections and requests from other nodes that were refused.
     pub fn refusal_count(&self) -> u64 {
         self.context.refusals.count()
     }
@@ -268,18 +264,14 @@ impl CoreNode {
         leave::force_leave(&active, name).await
     }
 
-    /// Watches the running or most recent join or leave.
     pub fn watch_operation(&self) -> watch::Receiver<Option<MembershipOperation>> {
         self.operation.subscribe()
     }
 
-    /// Returns the latest probe results and what bootstrap is waiting for.
     pub fn bootstrap_status(&self) -> BootstrapStatus {
         self.bootstrap_status.borrow().clone()
     }
 
-    /// Makes a node that has left its cluster look for a cluster to join again. Does nothing in any
-    /// other state, or if discovery is not configured.
     pub async fn restart_bootstrap(&self) -> Result<(), DiskError> {
         bootstrapper::restart(&self.context, &self.identity).await
     }
@@ -309,10 +301,8 @@ impl CoreNode {
         role: TokenRole,
         lifetime: Duration,
     ) -> Result<(JoinToken, Timestamp), QueryError> {
-        self.in_cluster()?
-            .queries
-            .create_token(role, lifetime)
-            .await
+        let active = self.in_cluster()?;
+        active.queries.create_token(role, lifetime).await
     }
 
     /// Returns the current time, against which to compare expiry times, and all join tokens.
@@ -349,11 +339,9 @@ impl CoreNode {
         active.queries.call_member(node, request).await
     }
 
-    /// Returns the name of `node`, or `None` if it is not a member.
     pub fn member_name(&self, node: NodeId) -> Option<String> {
         self.core()?
-            .read_stale(|state| members::member_name(state, node))
-            .value
+            .read_local(|state| members::member_name(state, node))
     }
 }
 
@@ -365,9 +353,9 @@ impl CoreNode {
         self.active().is_some_and(|active| {
             let layout = active
                 .core()
-                .read_stale(|state| LogLayout::from_view(state.view()));
+                .read_local(|state| LogLayout::from_view(state.view()));
             // Without a layout, there is no log to open.
-            layout.value.is_none() || active.shards.are_open()
+            layout.is_none() || active.shards.are_open()
         })
     }
 

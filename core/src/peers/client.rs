@@ -88,7 +88,6 @@ impl Peers {
         &self.transport
     }
 
-    /// Sends one control request to `node` and decodes the response.
     pub(crate) async fn call(
         &self,
         node: NodeId,
@@ -110,11 +109,8 @@ impl Peers {
         request: &ControlRequest,
         timeout: Duration,
     ) -> Result<ControlResponse, ControlRefusal> {
-        match self
-            .call(node, request, timeout)
-            .await
-            .map_err(unavailable)?
-        {
+        let response = self.call(node, request, timeout).await;
+        match response.map_err(unavailable)? {
             ControlResponse::Refused(refusal) => Err(refusal),
             response => Ok(response),
         }

@@ -1,6 +1,5 @@
 //! openraft's network layer: sends Raft's RPCs to the other members of the group.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +36,6 @@ const PIPELINE_BYTES: u32 = 256 * 1024;
 const LARGE_APPEND_BYTES: usize = 64 * 1024;
 const LARGE_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Creates a [`PeerNetwork`] for each node that openraft contacts.
 pub(crate) struct PeerNetworkFactory {
     pub(crate) link: Arc<dyn Link>,
     /// Size limit for a whole encoded message.
@@ -45,7 +43,6 @@ pub(crate) struct PeerNetworkFactory {
     pub(crate) heartbeat_interval: Duration,
 }
 
-/// openraft's RPC client for one peer.
 pub(crate) struct PeerNetwork {
     peer: Peer,
     heartbeat_interval: Duration,
@@ -102,11 +99,8 @@ impl PeerNetwork {
         } else {
             self.heartbeat_interval * 3
         };
-        match self
-            .peer
-            .call_encoded(append.request.clone(), timeout)
-            .await?
-        {
+        let request = append.request.clone();
+        match self.peer.call_encoded(request, timeout).await? {
             PeerResponse::Appended => Ok(AppendEntriesResponse::Success),
             // An append to the start of the log cannot conflict; openraft would panic.
             PeerResponse::Conflict if append.prev_log_id.is_some() => {
@@ -235,14 +229,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(self.heartbeat_interval)))
-    }
-}
-
-impl fmt::Debug for PeerNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerNetwork")
-            .field("peer", &self.peer)
-            .finish_non_exhaustive()
     }
 }
 

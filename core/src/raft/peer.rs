@@ -1,6 +1,5 @@
 //! Typed RPC client for one Raft peer: encodes requests, and decodes and validates responses.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +20,6 @@ pub(crate) struct Peer {
     max_message_bytes: usize,
 }
 
-/// Why a call to a peer returned no usable response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error(transparent)]
@@ -63,18 +61,15 @@ impl Peer {
             }));
         }
         let encoded_response = self.link.call(self.node, request, timeout).await?;
-        match PeerResponse::decode(&encoded_response, self.max_message_bytes) {
-            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(self.refusal_error(refusal)),
-            Ok(response) => match check::check_response(&response) {
-                Ok(()) => Ok(response),
-                Err(refusal) => Err(self.refusal_error(refusal)),
-            },
-        }
-    }
-
-    pub(crate) fn refusal_error(&self, refusal: Refusal) -> PeerError {
         let node = self.node;
-        PeerError::Refused { node, refusal }
+        let refused = |refusal| PeerError::Refused { node, refusal };
+        match PeerResponse::decode(&encoded_response, self.max_message_bytes) {
+            Ok(PeerResponse::Refused(refusal)) | Err(refusal) => Err(refused(refusal)),
+            Ok(response) => {
+                check::check_response(&response).map_err(refused)?;
+                Ok(response)
+            }
+        }
     }
 
     pub(crate) fn unexpected_response(&self) -> PeerError {
@@ -82,14 +77,8 @@ impl Peer {
     }
 }
 
-impl fmt::Debug for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Peer({})", self.node)
-    }
-}
-
-/// openraft retries a `Network` error at once and an `Unreachable` error after a backoff. A call
-/// that timed out has already waited; all other errors need the backoff to avoid a busy loop.
+/// openraft backs off after one `Unreachable` error, but only after repeated `Network` errors. A
+/// call that timed out has already waited; all other errors need the backoff to avoid a busy loop.
 impl From<PeerError> for RPCError<TypeConfig> {
     fn from(error: PeerError) -> Self {
         match error {

@@ -1,17 +1,11 @@
-//! The Raft state machine for the cluster state (members, routes, sessions and so on): applies
-//! committed entries, and captures and restores snapshots.
-//!
-//! Each normal entry is a *batch* of requests from the cluster's nodes. A *route* maps a topic
-//! filter to a node that has subscribers for it, or to the message log, which stores messages for
-//! persistent sessions.
+//! The Raft state machine for the cluster state: applies committed entries, and captures and
+//! restores snapshots.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
-use quorate_model::protocol::wire;
 use quorate_model::state::reply::Applied;
 use quorate_model::state::{ClusterState, StateSnapshot};
 use quorate_raft_store::{Capture, Machine, MachineError, SnapshotEncoder};
@@ -22,18 +16,15 @@ use crate::raft::propose::batch_cache::BatchCache;
 use crate::raft::types::Outcomes;
 use crate::state::observer::ApplyObserver;
 
-/// Adapts [`ClusterState`] to the Raft store's `Machine` trait, and notifies the observer and
-/// waiting readers after each entry. A *revision* is the index of a log entry.
+/// Adapts [`ClusterState`] to the Raft store, and notifies the observer and readers of each entry.
 pub(crate) struct ClusterMachine {
     state: ClusterState,
-    /// The callback through which other components follow changes to the state.
     observer: Arc<dyn ApplyObserver>,
     batch_cache: Arc<BatchCache>,
     /// The number of applied entries: the last applied index plus one.
     applied: watch::Sender<u64>,
 }
 
-/// The state machine, shared between the store and readers.
 pub(crate) type SharedMachine = Arc<RwLock<ClusterMachine>>;
 
 struct ClusterSnapshotEncoder(StateSnapshot);
@@ -41,8 +32,7 @@ struct ClusterSnapshotEncoder(StateSnapshot);
 impl ClusterMachine {
     pub(crate) fn new(config: &CoreConfig, observer: Arc<dyn ApplyObserver>) -> Self {
         let mut state = ClusterState::new(config.hash_seed);
-        // Topic lookups are used to find the other nodes to forward a message to. Tell the state
-        // which node this is, so that they omit its own routes.
+        // Route lookups find the other nodes to forward to, so they omit this node's own routes.
         state.set_local_node(config.node);
         // Only a node that serves clients looks up routes to the message log. Other nodes leave
         // those routes out of the lookup index to save memory.
@@ -61,7 +51,6 @@ impl ClusterMachine {
         &self.state
     }
 
-    /// The cache of batches written by this node, which `apply` checks before decoding an entry.
     pub(crate) fn batch_cache(&self) -> Arc<BatchCache> {
         Arc::clone(&self.batch_cache)
     }
@@ -70,8 +59,6 @@ impl ClusterMachine {
         self.applied.subscribe()
     }
 
-    /// `applied` holds the results of the entry's commands, or is `None` for a blank or membership
-    /// entry.
     fn notify_applied(&self, index: u64, applied: Option<&Applied>) {
         self.observer.applied(&self.state, applied);
         self.applied.send_replace(index + 1);
@@ -83,11 +70,7 @@ impl Machine for ClusterMachine {
     type State = ClusterState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Outcomes, MachineError> {
-        let batch = match self.batch_cache.take(payload) {
-            Some(batch) => batch,
-            None => wire::decode_batch(payload)
-                .map_err(|error| MachineError::new(format!("entry {index}: {error}")))?,
-        };
+        let batch = self.batch_cache.take_or_decode(index, payload)?;
         let applied = self.state.apply(Revision::new(index), &batch, payload);
         assert_eq!(
             applied.outcomes.len(),
@@ -98,7 +81,6 @@ impl Machine for ClusterMachine {
         Ok(Outcomes(applied.outcomes))
     }
 
-    /// Advances past a blank entry or a joint membership entry.
     fn skip(&mut self, index: u64) -> Outcomes {
         // The initial state is already at revision 0.
         if index > 0 {
@@ -125,7 +107,6 @@ impl Machine for ClusterMachine {
         }
     }
 
-    /// Decodes a snapshot without installing it, and checks that it ends at entry `last_index`.
     fn restore(
         &self,
         last_index: Option<u64>,
@@ -165,14 +146,6 @@ impl SnapshotEncoder for ClusterSnapshotEncoder {
     }
 }
 
-impl fmt::Debug for ClusterMachine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ClusterMachine")
-            .field("revision", &self.state.revision())
-            .finish_non_exhaustive()
-    }
-}
-
 /// Read-locks the machine. Panics if the lock is poisoned, because a panic during `apply` may have
 /// left an entry half applied.
 pub(crate) fn read(machine: &RwLock<ClusterMachine>) -> RwLockReadGuard<'_, ClusterMachine> {
@@ -184,7 +157,6 @@ pub(crate) fn read(machine: &RwLock<ClusterMachine>) -> RwLockReadGuard<'_, Clus
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::ids::Incarnation;
 
     use super::*;

@@ -1,16 +1,14 @@
 //! Lookups in the member table.
 
-use quorate_model::ids::NodeId;
+use quorate_model::ids::{NodeId, Origin};
 use quorate_model::state::ClusterState;
 use quorate_transport::admission::PeerHint;
 
-/// Returns the name of `node`, or `None` if it is not a member.
 pub(crate) fn member_name(state: &ClusterState, node: NodeId) -> Option<String> {
     let member = state.view().member(node);
     member.map(|member| member.name.to_string())
 }
 
-/// Returns the name of `node`, falling back to its ID if it is not a member.
 pub(crate) fn name_or_id(state: &ClusterState, node: NodeId) -> String {
     member_name(state, node).unwrap_or_else(|| node.to_string())
 }
@@ -20,4 +18,10 @@ pub(crate) fn core_peers(state: &ClusterState, except: NodeId) -> Vec<PeerHint> 
     let members = state.view().members();
     let cores = members.filter(|member| member.roles.is_core() && member.id != except);
     cores.map(PeerHint::from).collect()
+}
+
+/// Whether `origin` is the current incarnation of a member that is up.
+pub(crate) fn is_live(state: &ClusterState, origin: Origin) -> bool {
+    let member = state.view().member(origin.node);
+    member.is_some_and(|member| member.is_up() && member.incarnation == origin.incarnation)
 }

@@ -1,27 +1,14 @@
 //! Implements the broker's callback-based `ControlPlane` trait on top of the async cluster API.
 //!
-//! Through this trait, the MQTT broker:
-//!
-//! - Reads this node's copy of the cluster state (the *view*).
-//! - Proposes changes to that state to the *cores*, the Raft members. Proposals are batched and
-//!   committed in the order they were submitted. The Raft log index of a change is its *revision*.
-//! - Waits until a revision is *visible*, that is, applied by every node that serves clients. For
-//!   example, the broker delays a SUBACK until the other nodes know of the subscription, so that
-//!   the subscriber does not miss messages published on them.
-//! - Writes and reads the *message log*, which stores messages for persistent sessions on the cores
-//!   and is split into *shards*.
-//! - Fetches messages from that log for a *group*, the subscribers of one shared subscription. A
-//!   group can span nodes, so a shard's leader assigns each message to one of those nodes. The
-//!   response to a fetch is an *assignment*: the messages that this node is to deliver.
-//!
-//! Fetches, and reads at the end of the log, are long polls: if there are no new messages, the core
-//! holds the request until some arrive or a short timeout passes.
+//! Proposals are batched and committed in the order they were submitted. Group fetches, and reads
+//! at the end of the message log, are long polls.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_broker::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, VisibilityWait,
 };
@@ -34,7 +21,7 @@ use quorate_transport::Backoff;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::handle::{ClusterHandle, unavailable};
+use crate::handle::{ClusterHandle, committed, unavailable};
 
 /// Proposals that may queue behind the one in flight. Each broker thread submits only a few at a
 /// time and batches the rest itself.
@@ -49,18 +36,12 @@ const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
 /// further fetches would time out and retry while waiting for the channel.
 const MAX_GROUP_FETCHES: usize = 768;
 
-/// The control plane that a broker uses when it runs in a cluster node.
 pub struct ClusterControlPlane {
     cluster: ClusterHandle,
-    /// The queue that `run_proposer` drains.
     proposals: mpsc::Sender<(Vec<Command>, ProposalCallback)>,
-    /// Entered to spawn tasks, because the broker calls from its own threads, outside the runtime.
     runtime: Handle,
-    /// Backoff for failed `read_log` calls.
     read_backoff: ShardBackoff,
-    /// Backoff for failed `fetch_for_group` calls.
     fetch_backoff: ShardBackoff,
-    /// Holds one permit for each group fetch that may be in flight.
     fetch_permits: Arc<Semaphore>,
     /// The configured time to wait for a revision to become visible.
     visibility_wait: Duration,
@@ -75,7 +56,7 @@ impl ShardBackoff {
     /// Resets the shard's backoff after a success, and sleeps for its next delay after a failure.
     async fn pace(&self, shard: u8, succeeded: bool) {
         let delay = {
-            let mut shards = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut shards = self.0.lock();
             if succeeded {
                 shards.remove(&shard);
                 return;
@@ -108,6 +89,12 @@ impl ClusterControlPlane {
         };
         (Arc::new(plane), task)
     }
+
+    /// Spawns a detached task. The broker calls from its own threads, outside the runtime.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.runtime.enter();
+        drop(quorate_core::spawn(task));
+    }
 }
 
 impl ControlPlane for ClusterControlPlane {
@@ -127,12 +114,8 @@ impl ControlPlane for ClusterControlPlane {
         self.cluster.view(read);
     }
 
-    /// Calls `callback` with `true` once `revision` is visible, or with `false` on timeout.
-    ///
-    /// `Brief` waits for the configured time. `UntilLeaseExpiry` outlasts an unresponsive node: a
-    /// node may serve clients only while it holds a *lease*, a time-limited permission from the
-    /// Raft leader. Within `failover_timeout`, an unresponsive node's lease has expired and the
-    /// leader has marked the node down, after which visibility no longer depends on it.
+    /// `UntilLeaseExpiry` outlasts an unresponsive node: within `failover_timeout`, the leader has
+    /// marked that node down, after which visibility no longer depends on it.
     fn when_visible(
         &self,
         revision: Revision,
@@ -146,55 +129,46 @@ impl ControlPlane for ClusterControlPlane {
                 .visibility_wait
                 .max(self.cluster.timing().failover_timeout),
         };
-        let _entered = self.runtime.enter();
         // Detached: the timeout bounds the task.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let visible = cluster.wait_until_visible(revision);
             callback(tokio::time::timeout(wait, visible).await.is_ok());
-        }));
+        });
     }
 
     fn write_log(&self, shard: u8, commands: Vec<Command>, callback: ProposalCallback) {
         let cluster = self.cluster.clone();
-        let _entered = self.runtime.enter();
         // Detached: the write is retried until it commits, or fails when the node stops.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let result = cluster.write_log(shard, commands).await;
-            callback(result.map(|committed| Committed {
-                revision: committed.revision,
-                replies: committed.replies,
-            }));
-        }));
+            callback(result.map(committed));
+        });
     }
 
     fn read_log(&self, read: LogRead, callback: ReadCallback) {
         let (backoff, shard) = (self.read_backoff.clone(), read.shard);
         let cluster = self.cluster.clone();
-        let _entered = self.runtime.enter();
         // Detached: the core's long-poll timeout bounds the task.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             let result = cluster.read_log(read).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);
-        }));
+        });
     }
 
-    /// Asks a shard's leader for more messages to deliver to this node's subscribers in a group.
-    /// `callback` receives the assignment, or `None` if the log stores nothing for that group.
     fn fetch_for_group(&self, fetch: GroupFetch, callback: AssignmentCallback) {
         let (backoff, shard) = (self.fetch_backoff.clone(), fetch.shard);
         let (cluster, permits) = (self.cluster.clone(), Arc::clone(&self.fetch_permits));
-        let _entered = self.runtime.enter();
         // Detached: the broker has at most one fetch outstanding per group and shard, which bounds
         // the number of these tasks.
-        drop(quorate_core::spawn(async move {
+        self.spawn(async move {
             // The permit is held during the backoff too, which bounds the retry rate. `acquire`
             // cannot fail, because the semaphore is never closed.
             let _permit = permits.acquire().await;
             let result = cluster.fetch_group(fetch).await;
             backoff.pace(shard, result.is_ok()).await;
             callback(result);
-        }));
+        });
     }
 }
 

@@ -1,12 +1,5 @@
 //! `ClusterHandle`: one interface to this node's cluster role, so that callers need not distinguish
-//! cores (Raft members) from replicants (nodes that replicate the cluster state from a core, their
-//! *upstream*).
-//!
-//! Besides the cluster state, the handle gives access to the *message log*, which stores messages
-//! for persistent sessions in *shards* that are each a Raft group.
-//!
-//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
-//! leader. The node's *incarnation* (current run) ends when the node stops or loses that lease.
+//! cores from replicants.
 
 use futures::future::join_all;
 use quorate_broker::{Committed, Unavailable};
@@ -25,6 +18,7 @@ use quorate_replicant::Replicant;
 /// isolated node from a cluster-wide outage.
 const MAX_PROBED_PEERS: usize = 9;
 
+#[derive(Clone)]
 pub enum ClusterHandle {
     Core(CoreNode),
     Replicant(Replicant),
@@ -42,28 +36,17 @@ impl ClusterHandle {
     /// time limit. Fails if the node has not joined the cluster yet, or if its incarnation ends
     /// because it stops or loses its lease.
     pub async fn propose(&self, commands: Vec<Command>) -> Result<Committed, Unavailable> {
-        match self {
+        let replies = match self {
             Self::Core(node) => {
-                // The handle to the node's Raft state machine, which exists only in a cluster.
                 let core = node.core();
                 let core = core.ok_or_else(|| unavailable("this node is not in a cluster"))?;
-                let committed = core.propose_many(commands).await.map_err(unavailable)?;
-                Ok(Committed {
-                    revision: committed.revision,
-                    replies: committed.replies,
-                })
+                core.propose_many(commands).await.map_err(unavailable)
             }
-            Self::Replicant(node) => {
-                let committed = node.propose(commands).await.map_err(unavailable)?;
-                Ok(Committed {
-                    revision: committed.revision,
-                    replies: committed.replies,
-                })
-            }
-        }
+            Self::Replicant(node) => node.propose(commands).await.map_err(unavailable),
+        };
+        replies.map(committed)
     }
 
-    /// Commits the commands to a message log shard exactly once, retrying without a time limit.
     pub async fn write_log(
         &self,
         shard: u8,
@@ -75,8 +58,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Reads the messages of a shard that may match this node's persistent sessions. If there are
-    /// no new ones, the core may hold the request for a short time (a long poll).
     pub async fn read_log(&self, read: LogRead) -> Result<MessageBatch, Unavailable> {
         match self {
             Self::Core(node) => node.read_log(read).await.map_err(unavailable),
@@ -84,9 +65,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Fetches messages from the log for this node's subscribers in a shared subscription (a
-    /// *group*). The shard's leader assigns each message to one node, and the `Assignment` holds
-    /// this node's share. Returns `None` if the log stores nothing for that group.
+    /// Returns `None` if the log stores nothing for the group.
     pub async fn fetch_group(&self, fetch: GroupFetch) -> Result<Option<Assignment>, Unavailable> {
         let assignment = match self {
             Self::Core(node) => node.fetch_group(fetch).await,
@@ -100,13 +79,11 @@ impl ClusterHandle {
         }
     }
 
-    /// Calls `read` with the cluster view (the part of the cluster state that every node holds),
-    /// unless the node has none yet.
+    /// Calls `read` with the local view, unless the node has none yet.
     pub fn view(&self, read: impl FnOnce(&ClusterView)) {
         match self {
             Self::Core(node) => {
                 if let Some(core) = node.core() {
-                    // Reads the local state, which may miss recent writes.
                     core.read_stale(|state| read(state.view()));
                 }
             }
@@ -114,8 +91,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Sends one control request, such as a status query, to a cluster member, which may be this
-    /// node.
     pub async fn call(
         &self,
         node: NodeId,
@@ -132,26 +107,20 @@ impl ClusterHandle {
     pub fn cores(&self) -> Vec<NodeId> {
         let node = match self {
             Self::Core(node) => {
-                // The membership holds this node's ID, and is `None` outside a cluster.
-                let identity = node.identity();
-                let membership = identity.membership();
-                return membership
-                    .map(|membership| membership.node)
-                    .into_iter()
-                    .collect();
+                let own_id = node
+                    .identity()
+                    .membership()
+                    .map(|membership| membership.node);
+                return own_id.into_iter().collect();
             }
             Self::Replicant(node) => node,
         };
         let upstream = node.upstream().map(|(core, _)| core);
         let mut cores: Vec<NodeId> = upstream.into_iter().collect();
         node.view(|view| {
-            // Skip cores that are leaving the cluster.
             let members = view.members().filter(|member| member.is_staying_core());
-            cores.extend(
-                members
-                    .map(|core| core.id)
-                    .filter(|core| Some(*core) != upstream),
-            );
+            let members = members.map(|core| core.id);
+            cores.extend(members.filter(|core| Some(*core) != upstream));
         });
         cores
     }
@@ -175,7 +144,6 @@ impl ClusterHandle {
             let ring = ring.filter(|id| Some(**id) != view.local_node());
             others = ring.take(MAX_PROBED_PEERS).copied().collect();
         });
-        // Ask each node for a report of its status.
         let calls = others
             .iter()
             .map(|node| self.call(*node, ControlRequest::Report));
@@ -194,8 +162,6 @@ impl ClusterHandle {
         (reached + 1) * 2 <= others.len() + 1
     }
 
-    /// Waits until every node that serves clients has applied `revision` (a Raft log index) and
-    /// acted on it.
     pub async fn wait_until_visible(&self, revision: Revision) {
         match self {
             Self::Core(node) => node.wait_applied_by_all(revision).await,
@@ -203,8 +169,6 @@ impl ClusterHandle {
         }
     }
 
-    /// Waits for an error that is fatal to the node and returns its description. Stays pending if
-    /// there is none.
     pub async fn failed(&self) -> String {
         match self {
             Self::Core(node) => node.failed().await,
@@ -216,20 +180,9 @@ impl ClusterHandle {
         match self {
             Self::Core(node) => node.shutdown().await,
             Self::Replicant(node) => {
-                // Have the node marked down, so that the cluster need not wait for its lease to
-                // expire.
                 node.deregister().await;
                 node.shutdown().await;
             }
-        }
-    }
-}
-
-impl Clone for ClusterHandle {
-    fn clone(&self) -> Self {
-        match self {
-            Self::Core(node) => Self::Core(node.clone()),
-            Self::Replicant(node) => Self::Replicant(node.clone()),
         }
     }
 }
@@ -238,4 +191,8 @@ pub(crate) fn unavailable(reason: impl ToString) -> Unavailable {
     Unavailable {
         reason: reason.to_string(),
     }
+}
+
+pub(crate) fn committed(Replies { revision, replies }: Replies) -> Committed {
+    Committed { revision, replies }
 }

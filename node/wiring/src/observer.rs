@@ -1,22 +1,14 @@
-//! Passes cluster events to this node's MQTT broker, through the broker's `Peers` handle. The
-//! events are changes to the cluster's members, client bans, and *notices*. A notice is an
-//! instruction for one node, for example to disconnect a client that has connected elsewhere.
+//! Passes member changes, bans and notices to this node's broker, and fences it while the node has
+//! no lease. Cores report through `ApplyObserver`, and replicants through `ViewObserver`.
 //!
-//! `BrokerObserver` receives the events through one of two traits. Cores (Raft members) call
-//! `ApplyObserver`. Replicants, which only hold a copy of part of the cluster state (the *view*),
-//! call `ViewObserver`. When events may have been missed, the broker *resyncs*: it registers its
-//! clients and topic filters with the cluster again.
-//!
-//! A node may serve clients only while it holds a *lease*, a time-limited permission from the Raft
-//! leader. Without one, this module *fences* the broker, so that it acknowledges nothing. A fenced
-//! node is *isolated* if another node is ready to serve, or if it cannot reach a majority of the
-//! other nodes that it probes.
+//! A fenced node is *isolated* if another node is ready to serve, or if it cannot reach a majority
+//! of the other nodes that it probes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use quorate_broker::{Peers, ServingLease};
 use quorate_core::ApplyObserver;
 use quorate_core::CoreNode;
@@ -32,13 +24,11 @@ use tokio::time::Instant;
 
 use crate::handle::ClusterHandle;
 
-/// How often the lease deadline is passed to the broker.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a core waits for its broker to resync after a snapshot.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a fenced node checks whether it is isolated.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Forwards cluster changes to the broker, on both cores and replicants.
@@ -49,8 +39,7 @@ pub struct BrokerObserver {
     pending: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
-/// The cluster and revision (Raft log index) of the newest state that a core has passed to its
-/// broker.
+/// The cluster and revision of the newest state that a core has passed to its broker.
 #[derive(Default)]
 struct LastObserved(Option<(ClusterId, Revision)>);
 
@@ -82,17 +71,16 @@ impl BrokerObserver {
 
     /// Whether the broker should see this state. Always `false` before a cluster is formed.
     fn observe(&self, state: &ClusterState) -> bool {
-        state
-            .view()
-            .cluster()
-            .is_some_and(|cluster| lock(&self.last_observed).observe(cluster.id, state.revision()))
+        state.view().cluster().is_some_and(|cluster| {
+            self.last_observed
+                .lock()
+                .observe(cluster.id, state.revision())
+        })
     }
 }
 
 impl ApplyObserver for BrokerObserver {
     fn applied(&self, state: &ClusterState, applied: Option<&Applied>) {
-        // `applied` is `None` for Raft's blank and membership entries, which do not concern the
-        // broker.
         let Some(applied) = applied.filter(|_| self.observe(state)) else {
             return;
         };
@@ -112,18 +100,17 @@ impl ApplyObserver for BrokerObserver {
         let notices: Vec<Notice> = notices.map(|(_, notice)| notice.clone()).collect();
         if !notices.is_empty() {
             // The broker is notified now; the future only tracks completion and is awaited later.
-            lock(&self.pending).push(self.peers.apply_notices(notices));
+            self.pending.lock().push(self.peers.apply_notices(notices));
         }
     }
 
     /// Resolves once the broker has finished the work for the entries applied so far. The core
     /// awaits this before it reports its progress to the Raft leader.
     fn wait_until_processed(&self) -> BoxFuture<'static, ()> {
-        let pending = std::mem::take(&mut *lock(&self.pending));
+        let pending = std::mem::take(&mut *self.pending.lock());
         join_all(pending).map(drop).boxed()
     }
 
-    /// Called after a snapshot has replaced the core's state.
     fn restored(&self, state: &ClusterState) {
         if !self.observe(state) {
             return;
@@ -145,7 +132,7 @@ impl ApplyObserver for BrokerObserver {
                 // because without a leader nothing waits for this node's progress reports.
                 let _ = tokio::time::timeout(RESYNC_TIMEOUT, resync).await;
             };
-            lock(&self.pending).push(resync.boxed());
+            self.pending.lock().push(resync.boxed());
         }
     }
 }
@@ -168,11 +155,6 @@ impl ViewObserver for BrokerObserver {
     fn resync(&self) -> BoxFuture<'static, ()> {
         self.peers.resync()
     }
-}
-
-/// Ignores poisoning: no code panics while holding these locks.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Keeps the broker fenced whenever the node lacks a valid lease or has yet to resync, since other

@@ -1,8 +1,6 @@
-//! Monitors free disk space on a core, a node that stores the Raft logs and the messages for
-//! persistent sessions. When free space falls below the `sessions.min_free_disk` setting, the core
-//! raises its `FullDisk` flag in the replicated cluster state. While any core's flag is raised, all
-//! brokers refuse messages for persistent sessions, because a core cannot run without space for its
-//! logs.
+//! Raises a core's `FullDisk` flag in the cluster state when its free space falls below
+//! `sessions.min_free_disk`. While any flag is raised, all brokers refuse messages for persistent
+//! sessions, because a core cannot run without space for its logs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +22,6 @@ const MAX_FAILED_PROBES: u32 = 5;
 
 /// On the leader, clears the full-disk flags of unreachable cores, which would otherwise block
 /// publishers indefinitely. A core that returns raises its flag again if its disk is still full.
-/// Runs until the task is cancelled.
 pub(crate) async fn clear_stale_flags(peers: Peers) {
     let step = |failed_probes| probe_flagged_cores(&peers, failed_probes);
     leader_task(peers.core().replica(), CHECK_INTERVAL, step).await;
@@ -35,8 +32,7 @@ async fn probe_flagged_cores(
     mut failed_probes: BTreeMap<NodeId, u32>,
 ) -> BTreeMap<NodeId, u32> {
     let core = peers.core();
-    let flagged = core.read_stale(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
-    let flagged = flagged.value;
+    let flagged = core.read_local(|state| FullDisk::raised_by(state.view()).collect::<Vec<_>>());
     failed_probes.retain(|node, _| flagged.contains(node));
     for node in flagged {
         let is_reachable = peers.is_reachable(node).await;
@@ -53,7 +49,7 @@ async fn probe_flagged_cores(
     failed_probes
 }
 
-/// Raises and clears this core's full-disk flag. Runs until the task is cancelled.
+/// Raises and clears this core's full-disk flag.
 pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
     let Some(min_free_bytes) = core.config().min_free_disk else {
         return;
@@ -64,16 +60,13 @@ pub(crate) async fn monitor(core: Core, platform: Arc<dyn Platform>) {
         let Some(free_bytes) = platform.free_disk_bytes() else {
             continue;
         };
-        let is_raised = core
-            .read_stale(|state| full_disk.is_raised(state.view()))
-            .value;
+        let is_raised = core.read_local(|state| full_disk.is_raised(state.view()));
         // Hysteresis, so that the flag does not flap around the limit.
         let threshold = if is_raised {
             min_free_bytes + min_free_bytes / 4
         } else {
             min_free_bytes
         };
-        // Nothing to do if the flag already matches the state of the disk.
         if (free_bytes < threshold) == is_raised {
             continue;
         }

@@ -1,8 +1,4 @@
-//! Tracks which node holds which message of one shared subscription (a *group*).
-//!
-//! Messages for persistent sessions are stored in the message log, which is split into *shards*,
-//! each replicated by its own Raft group. Nodes with subscribers in the group *fetch* messages from
-//! a shard's leader, which keeps this state in memory and *scans* the shard for messages to assign.
+//! Tracks which node holds which message of one group, in memory on the shard's leader.
 //!
 //! ```text
 //! undispatched ── assign ──> in flight ── node acks ──> done
@@ -13,8 +9,8 @@
 //! ```
 //!
 //! Each fetch lists all messages that the node holds, so a new leader rebuilds this state from the
-//! fetches. Only the offset of the oldest unacknowledged message, the group's *cursor*, is
-//! *checkpointed*: committed to the replicated cluster state.
+//! fetches. Only the group's cursor, the offset of its oldest unacknowledged message, is
+//! checkpointed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,10 +38,9 @@ const MAX_DISPATCH_WINDOW: u64 = 500_000;
 /// Tracks the dispatch and acknowledgement of one group's messages in one shard.
 pub(crate) struct GroupDeliveryState {
     filters: FilterSet,
-    /// The revision (Raft index of the cluster state) at which the group was created. Messages
-    /// routed earlier are skipped.
+    /// The revision at which the group was created. Messages routed earlier are skipped.
     created_revision: Revision,
-    /// The incarnation (run counter) and sequence number of each node's latest fetch.
+    /// The incarnation and sequence number of each node's latest fetch.
     latest_fetch: BTreeMap<NodeId, (Incarnation, u64)>,
     /// A new leader starts in *recovery*: dispatch waits until all nodes with subscribers in the
     /// group have reported what they hold, or until this deadline. `None` once dispatch has
@@ -57,9 +52,7 @@ pub(crate) struct GroupDeliveryState {
     inherited_end: Offset,
     /// Every message before this offset has been dispatched.
     next: Offset,
-    /// The nodes among which messages are partitioned, if the group uses *affinity*: messages with
-    /// the same key, such as the publisher, go to the same node. Each of these nodes scans from its
-    /// own position.
+    /// The nodes among which messages are partitioned, if the group uses affinity.
     consumers: Consumers,
     /// Unacknowledged messages, each with the node and incarnation that holds it.
     in_flight: BTreeMap<Offset, Origin>,
@@ -67,7 +60,6 @@ pub(crate) struct GroupDeliveryState {
     redelivery: BTreeSet<Offset>,
     /// Acknowledged messages at or after `next`, which must not be dispatched again.
     acked: BTreeSet<Offset>,
-    /// The total number of assignments.
     dispatch_count: u64,
     oldest: OldestUnacked,
     /// Messages before this offset were recalled as overdue; a node's claim to hold one is ignored.
@@ -156,12 +148,8 @@ impl GroupDeliveryState {
     /// Applies the acked and in-flight offsets that a fetch reports, ignoring those beyond
     /// `log_end`. Returns whether the node released messages without acknowledging them.
     pub(crate) fn apply_report(&mut self, request: &GroupFetchRequest, log_end: Offset) -> bool {
-        for offset in request
-            .fetch
-            .acked
-            .iter()
-            .filter(|offset| **offset < log_end)
-        {
+        let fetch = &request.fetch;
+        for offset in fetch.acked.iter().filter(|offset| **offset < log_end) {
             self.in_flight.remove(offset);
             self.redelivery.remove(offset);
             if *offset >= self.next {
@@ -169,11 +157,7 @@ impl GroupDeliveryState {
             }
         }
         let holder = request.origin;
-        let held = request
-            .fetch
-            .in_flight
-            .iter()
-            .filter(|offset| **offset < log_end);
+        let held = fetch.in_flight.iter().filter(|offset| **offset < log_end);
         let held: BTreeSet<Offset> = held.copied().collect();
         let has_released = self.requeue(|offset, current_holder| {
             current_holder.node == holder.node && !held.contains(&offset)
@@ -190,14 +174,9 @@ impl GroupDeliveryState {
         }
         // A node keeps its share of the affinity keys only while it asks for affinity and can take
         // or still holds messages.
-        if request.fetch.affinity.is_none() {
+        if fetch.affinity.is_none() {
             self.consumers.remove(holder.node);
-        } else if request.fetch.capacity > 0
-            || self
-                .in_flight
-                .values()
-                .any(|current_holder| *current_holder == holder)
-        {
+        } else if fetch.capacity > 0 || self.in_flight.values().any(|other| *other == holder) {
             self.consumers.refresh(holder.node, Instant::now());
         }
         has_released
@@ -251,11 +230,7 @@ impl GroupDeliveryState {
     /// redeliveries. Returns `None` while the group is too far ahead of its oldest unacknowledged
     /// message.
     pub(crate) fn scan_start(&mut self, request: &GroupFetchRequest) -> Option<(Offset, bool)> {
-        let is_busy = |node| {
-            self.in_flight
-                .values()
-                .any(|current_holder| current_holder.node == node)
-        };
+        let is_busy = |node| self.in_flight.values().any(|holder| holder.node == node);
         self.consumers.expire(Instant::now(), is_busy);
         Some(match self.group_scan_start(&request.fetch.in_flight)? {
             (from, false) => (from.max(self.consumers.cursor(request.origin.node)), false),
@@ -323,8 +298,6 @@ impl GroupDeliveryState {
                 }
                 false => !self.acked.contains(&offset) && !self.in_flight.contains_key(&offset),
             };
-            // `view_revision` is the revision that the publisher's node had applied when it routed
-            // the message.
             if message.view_revision < self.created_revision {
                 continue;
             }
@@ -334,9 +307,7 @@ impl GroupDeliveryState {
                 self.needs_checkpoint |= !is_redelivery;
                 continue;
             }
-            // `consumers.is_assigned` tells whether the message's affinity key belongs to this
-            // node. Any node may take a redelivery, because the key's node has already failed to
-            // deliver it.
+            // Any node may take a redelivery: the key's own node has already failed to deliver it.
             if !is_redelivery && !self.consumers.is_assigned(request, &message) {
                 continue;
             }
@@ -358,7 +329,6 @@ impl GroupDeliveryState {
             self.redelivery
                 .retain(|offset| *offset >= scanned_to || held.binary_search(offset).is_ok());
         } else {
-            // `advance` records this node's scan position and returns that of the slowest node.
             self.next = self
                 .next
                 .max(self.consumers.advance(request.origin.node, scanned_to));
@@ -382,7 +352,6 @@ impl GroupDeliveryState {
         is_due.then_some(cursor)
     }
 
-    /// Called when committing a checkpoint failed.
     pub(crate) const fn retry_checkpoint(&mut self) {
         self.needs_checkpoint = true;
     }

@@ -1,11 +1,8 @@
-//! Serves fetches for shared subscriptions (*groups*) from the message log, which stores MQTT
-//! messages for persistent sessions. Each *shard* of the log is replicated by its own Raft instance
-//! on the cores.
+//! Serves fetches for shared subscriptions.
 //!
 //! A node with subscribers in a group long-polls with *fetches*, which report its acks and ask for
-//! more messages. The shard's leader assigns messages to these nodes, and other cores forward
-//! fetches to it. The leader also checkpoints each group's *cursor*, the offset before which all
-//! messages are acknowledged, to the cluster state.
+//! more messages. The shard's leader assigns messages and checkpoints each group's cursor; other
+//! cores forward fetches to it.
 //!
 //! Assignments are kept only in memory, in the shard's `dispatcher`. A new leader therefore starts
 //! with a *recovery period*, in which it assigns nothing until the nodes have reported what they
@@ -64,7 +61,6 @@ pub(crate) async fn serve(
             .map(LogResponse::Assigned);
     }
     let no_leader = || FeedRefusal::unavailable("the shard has no known leader");
-    // `replica.group()` is the shard's Raft group, not a shared subscription.
     let leader = shard.replica.group().leader().filter(|_| !is_forwarded);
     let leader = leader.ok_or_else(no_leader)?;
     let encoded = LogRequest::FetchGroup(request).encode();
@@ -102,11 +98,9 @@ async fn serve_as_leader(
     let deadline = Instant::now() + LONG_POLL_TIMEOUT;
     let (mut shard_applied, mut state_applied) =
         (shard.replica.watch_applied(), core.watch_applied());
-    // A revision is an index in the cluster state's Raft log. `applied` counts entries, so `>`
-    // means that the entry at index `min_revision` is applied.
-    let caught_up = state_applied.wait_for(|applied| *applied > request.fetch.min_revision.get());
-    let caught_up = tokio::time::timeout_at(deadline, caught_up);
-    if !matches!(caught_up.await, Ok(Ok(_))) {
+    let entry_count = request.fetch.min_revision.get().saturating_add(1);
+    let caught_up = core.replica().wait_applied(entry_count);
+    if tokio::time::timeout_at(deadline, caught_up).await != Ok(true) {
         return Err(FeedRefusal::unavailable(
             "this core has not yet applied the revision that the fetch requires",
         ));
@@ -117,8 +111,7 @@ async fn serve_as_leader(
         if !state.record_if_latest(request) {
             return Err(superseded());
         }
-        // `apply_report` returns `true` if the node gave up messages without acknowledging them.
-        // Wake the waiting fetches, which can take those messages.
+        // Wake the waiting fetches if the node released messages without acknowledging them.
         if state.apply_report(request, shard.end_offset()) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
@@ -136,14 +129,9 @@ async fn serve_as_leader(
         if !state.record_if_latest(request) {
             return Err(superseded());
         }
-        // `capacity` is how many more messages the node can accept. If nothing may be assigned, the
-        // response is sent at once, so that the node learns the current term and cursor.
         let may_assign = request.fetch.leader_term == term && request.fetch.capacity > 0;
         let expected_nodes = || member_nodes(core, &request.fetch.group);
-        // `start` holds the offset to scan from and whether the scan is for redeliveries. It is
-        // `None` if nothing may be assigned to this node, or while dispatch is paused: in the
-        // recovery period, or while the group is too far ahead of its oldest unacknowledged
-        // message.
+        // `None` if nothing may be assigned to this node, or while dispatch is paused.
         let start = match may_assign && state.poll_recovered(shard.end_offset(), expected_nodes) {
             true => state.scan_start(request),
             false => None,
@@ -194,8 +182,8 @@ async fn delivery_state(
     group: &TopicFilter,
 ) -> Result<DeliveryStateHandle, FeedRefusal> {
     ensure_term_started(core, shard, term).await?;
-    let cursor = core.read_stale(|state| state.group_cursor(group, shard.number));
-    let cursor = cursor.value.ok_or_else(|| FeedRefusal::NotAllowed {
+    let cursor = core.read_local(|state| state.group_cursor(group, shard.number));
+    let cursor = cursor.ok_or_else(|| FeedRefusal::NotAllowed {
         detail: String::from("the message log has no cursor for this shared subscription"),
     })?;
     let state = shard.dispatcher.get_or_create(term, group, &cursor);
@@ -215,19 +203,15 @@ async fn ensure_term_started(core: &Core, shard: &Shard, term: u64) -> Result<()
     Ok(())
 }
 
-/// The nodes that have subscribers in the group.
 fn member_nodes(core: &Core, group: &TopicFilter) -> Vec<NodeId> {
-    let members = core.read_stale(|state| {
+    core.read_local(|state| {
         let view = state.view();
         let nodes = view.members().filter(|member| member.is_up());
         let nodes = nodes.map(|member| member.id);
         nodes.filter(|node| view.has_route(*node, group)).collect()
-    });
-    members.value
+    })
 }
 
-/// Searches the shard for the group's messages, starting at `from`, and assigns them to the
-/// fetching node.
 async fn scan_and_assign(
     core: &Core,
     shard: &Shard,
@@ -235,21 +219,15 @@ async fn scan_and_assign(
     (from, is_redelivery): (Offset, bool),
     request: &GroupFetchRequest,
 ) -> Result<MessageBatch, FeedRefusal> {
-    // The search stops at the first message published under a later revision of the cluster state
-    // than this core has applied.
-    let revision = core.read_stale(|_| ()).revision;
-    let candidates = shard.search(
-        from,
-        revision,
-        state.filters(),
-        Instant::now() + SCAN_TIME_LIMIT,
-    );
+    let revision = core.read_local(|state| state.revision());
+    let deadline = Instant::now() + SCAN_TIME_LIMIT;
+    let candidates = shard.search(from, revision, state.filters(), deadline);
     let candidates = candidates.await.map_err(FeedRefusal::unavailable)?;
     Ok(state.assign(&candidates, is_redelivery, request))
 }
 
 /// On the shard's leader, periodically requeues the messages of nodes that are down and checkpoints
-/// the group cursors. Runs until the task is cancelled.
+/// the group cursors.
 pub(crate) async fn run(core: Core, shard: Shard) {
     leader_task(&shard.replica, CHECKPOINT_INTERVAL, |()| {
         checkpoint(&core, &shard)
@@ -268,9 +246,8 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     if groups.is_empty() {
         return;
     }
-    // The nodes that are up. An incarnation is one run of a node, so the messages held by an
-    // earlier run are requeued too.
-    let live = core.read_stale(|state| {
+    // Compared by incarnation, so that the messages held by an earlier run are requeued too.
+    let live = core.read_local(|state| {
         let members = state.view().members().filter(|member| member.is_up());
         let origins = members.map(|member| Origin {
             node: member.id,
@@ -282,13 +259,13 @@ async fn checkpoint(core: &Core, shard: &Shard) {
     let mut cursors: Vec<(ClientId, Offset)> = Vec::new();
     let (mut checkpointed, mut bytes) = (Vec::new(), 0);
     for (group, handle) in groups {
-        let exists = core.read_stale(|state| state.group_cursor(&group, shard.number).is_some());
-        if !exists.value {
+        let exists = core.read_local(|state| state.group_cursor(&group, shard.number).is_some());
+        if !exists {
             shard.dispatcher.remove(&group);
             continue;
         }
         let mut state = handle.lock().await;
-        if state.requeue_from_nodes(|origin| !live.value.contains(&origin)) {
+        if state.requeue_from_nodes(|origin| !live.contains(&origin)) {
             shard.dispatcher.redelivery_ready.notify_waiters();
         }
         if bytes < MAX_CHECKPOINT_BYTES

@@ -1,25 +1,16 @@
 //! Tests of a node whose request to join a cluster is still pending: the operator corrects the
 //! address, the caller goes away, or the wrong cluster responds.
-//!
-//! A `TestMachine` is a disk and an address on which a core (Raft member) can be started. `node`
-//! runs on `joiner` and joins the cluster of `member`, which runs on `seed`. `join` only starts the
-//! operation; `wait_for_outcome` returns its result.
 
-use std::future::poll_fn;
-use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use super::support::{
-    Node, TestMachine, admit_then_fail_disk, create_core_token, free_address, join_options,
-    member_names, start_single_node, wait_for_outcome,
-};
+use futures::FutureExt;
+
+use super::support::*;
 use crate::JoinOptions;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn second_join_request_corrects_an_unreachable_address() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_single_node(&joiner).await;
     let reachable = join_options(&seed, create_core_token(&member).await);
     let unreachable = JoinOptions {
@@ -30,48 +21,32 @@ async fn second_join_request_corrects_an_unreachable_address() {
     node.join(reachable).await.unwrap();
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&member).len(), 2);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
 /// Uses a single-threaded runtime, so that the join task cannot run before its caller is dropped.
 #[tokio::test]
 async fn join_completes_after_its_caller_is_dropped() {
-    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
-    let member = start_single_node(&seed).await;
+    let (seed, joiner, member) = start_seed().await;
     let node = start_single_node(&joiner).await;
     let options = join_options(&seed, create_core_token(&member).await);
-    {
-        // Poll the call once to start the join, then drop it.
-        let mut join_future = pin!(node.join(options));
-        poll_fn(|context| {
-            assert!(join_future.as_mut().poll(context).is_pending());
-            Poll::Ready(())
-        })
-        .await;
-    }
+    // Poll the call once to start the join, then drop it.
+    assert_eq!(node.join(options).now_or_never(), None);
     wait_for_outcome(&node).await.unwrap();
     assert_eq!(member_names(&member).len(), 2);
-    node.shutdown().await;
-    member.shutdown().await;
+    stop_all([node, member]).await;
 }
 
-/// Another cluster can accept the joiner's cookie (shared join secret) if a deployment template
-/// gives every node the same one, and a core that lost its disk forms a new cluster at its old
-/// address.
+/// Another cluster can accept the joiner's cookie if a deployment template gives every node the
+/// same one, and a core that lost its disk forms a new cluster at its old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
-    let (seed, joiner, impostor_machine) = (
-        TestMachine::new("seed"),
-        TestMachine::new("joiner"),
-        TestMachine::new("impostor"),
-    );
+    let [seed, joiner, impostor_machine] = ["seed", "joiner", "impostor"].map(TestMachine::new);
     for machine in [&seed, &joiner, &impostor_machine] {
         machine.set_cluster_name("template");
         machine.use_shared_cookie();
     }
     let member = start_single_node(&seed).await;
-    // Leave the joiner stopped, admitted by the cluster but with its join still pending on disk.
     admit_then_fail_disk(&joiner, &seed, &member).await;
     member.shutdown().await;
     impostor_machine.take_address_of(&seed);
@@ -83,8 +58,6 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     assert_eq!(member_names(&impostor).len(), 1);
     assert!(node.identity().pending_join.is_some());
     let member = seed.start().await;
-    // Retry at the seed's new address. Without a token, the cookie authenticates the node.
-    // `may_wipe` would allow the node's existing data to be discarded.
     let options = JoinOptions {
         core: seed.address(),
         token: None,
@@ -94,7 +67,5 @@ async fn pending_join_ignores_another_cluster_with_the_same_cookie() {
     wait_for_outcome(&node).await.unwrap();
     let cluster_id = |node: &Node| node.identity().membership().unwrap().cluster;
     assert_eq!(cluster_id(&node), cluster_id(&member));
-    for node in [node, member, impostor] {
-        node.shutdown().await;
-    }
+    stop_all([node, member, impostor]).await;
 }

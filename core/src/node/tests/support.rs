@@ -1,27 +1,31 @@
 //! Fixtures for the node lifecycle tests: `TestMachine`, whose disk, address and clock survive node
 //! restarts, and helpers that form and join clusters.
 //!
-//! The nodes are cores unless a test chooses other roles. A node's identity is its persisted name,
-//! cluster membership and credentials. A node joins a cluster by contacting a seed, an existing
-//! member, which admits it.
+//! By convention, `member` runs on the machine `seed`, and `node` joins it from the machine
+//! `joiner`. A machine's configured cluster name defaults to its own name.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{AsyncUdpSocket, Runtime};
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::ClusterName;
+use quorate_model::cluster::candidate::Candidate;
 use quorate_model::cluster::member::Roles;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::cluster::token::TokenRole;
-use quorate_model::ids::{NodeId, Timestamp};
+use quorate_model::ids::{ClusterId, Incarnation, NodeId, Timestamp};
 use quorate_model::timing::Timing;
 use quorate_raft_store::{Engine, MemoryEngine, StoreError};
-use quorate_transport::{CookieKey, Environment, JoinToken, NoForwarding, TransportConfig};
+use quorate_transport::{
+    CookieKey, Credentials, Environment, Hello, JoinToken, NoForwarding, NodeKey, PROTOCOLS,
+    PeerDirectory, Serve, Transport, TransportConfig, TransportParts,
+};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
@@ -32,8 +36,8 @@ use crate::raft::io_mode::IoMode;
 use crate::state::observer::NoObserver;
 use crate::{
     BootstrapDiscovery, BootstrapMode, CoreNode, DiskError, FaultPoint, JoinOptions, MemberStage,
-    MembershipOperation, MembershipState, NodeError, NodeIdentity, NodeSettings, OperationError,
-    Phase, Platform,
+    Membership, MembershipOperation, NodeError, NodeIdentity, NodeSettings, OperationError, Phase,
+    Platform,
 };
 
 pub(super) type Node = CoreNode;
@@ -45,15 +49,12 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub(super) struct TestMachine {
     name: NodeName,
     roles: Roles,
-    /// The configured `cluster.name`.
     cluster_name: Mutex<ClusterName>,
-    /// The key derived from the shared secret that admits nodes without a token.
     cookie: Mutex<Option<CookieKey>>,
     address: Mutex<SocketAddr>,
     disk: Mutex<Disk>,
     fault_hook: Mutex<Option<FaultHook>>,
     clock: Arc<OffsetClock>,
-    /// How the node finds the cores with which to bootstrap, that is, form or join a cluster.
     discovery: Mutex<Option<Arc<dyn BootstrapDiscovery>>>,
 }
 
@@ -88,11 +89,8 @@ struct Disk {
     fails_join_write: bool,
     /// The Raft store of the cluster state, for each node ID that the machine has had.
     stores: BTreeMap<NodeId, Arc<MemoryEngine>>,
-    /// The stores of the message log, which holds messages for persistent sessions, by node ID and
-    /// shard (partition of that log).
     shards: BTreeMap<(NodeId, u8), Arc<MemoryEngine>>,
     blocks_shard_open: bool,
-    /// `None` if the free space is unknown.
     free_bytes: Option<u64>,
 }
 
@@ -121,11 +119,11 @@ impl TestMachine {
 
     /// Makes the node bootstrap through `discovery`. Call this before its first start.
     pub(super) fn set_discovery(&self, discovery: Arc<dyn BootstrapDiscovery>) {
-        *self.discovery.lock().unwrap() = Some(discovery);
+        *self.discovery.lock() = Some(discovery);
     }
 
     fn bootstrap_mode(&self) -> BootstrapMode {
-        match self.discovery.lock().unwrap().clone() {
+        match self.discovery.lock().clone() {
             Some(discovery) => BootstrapMode::Discovery(discovery),
             None if self.roles.is_core() => BootstrapMode::SingleNode,
             None => BootstrapMode::Manual,
@@ -133,7 +131,7 @@ impl TestMachine {
     }
 
     pub(super) fn address(&self) -> String {
-        self.address.lock().unwrap().to_string()
+        self.address.lock().to_string()
     }
 
     pub(super) fn advance_days(&self, days: i64) {
@@ -146,56 +144,51 @@ impl TestMachine {
 
     /// Uses a new address from the next start on.
     pub(super) fn change_address(&self) {
-        *self.address.lock().unwrap() = free_address();
+        *self.address.lock() = free_address();
     }
 
     /// Uses the address of `other` from the next start on.
     pub(super) fn take_address_of(&self, other: &Self) {
-        *self.address.lock().unwrap() = *other.address.lock().unwrap();
+        *self.address.lock() = *other.address.lock();
     }
 
-    /// Configures a cookie (shared join secret) that is the same on all machines with the same
-    /// cluster name.
+    /// Configures a cookie that is the same on all machines with the same cluster name.
     pub(super) fn use_shared_cookie(&self) {
-        let cookie = CookieKey::derive(
-            "a cookie for many nodes",
-            self.cluster_name.lock().unwrap().as_str(),
-        );
-        *self.cookie.lock().unwrap() = Some(cookie);
-    }
-
-    /// Makes the disk fail to write the new identity of a node that was just admitted.
-    pub(super) fn set_fail_join_write(&self, fails: bool) {
-        self.disk().fails_join_write = fails;
+        let cookie =
+            CookieKey::derive("a cookie for many nodes", self.cluster_name.lock().as_str());
+        *self.cookie.lock() = Some(cookie);
     }
 
     /// Lets the failed identity write take effect after all, as if the write had succeeded and the
     /// node had then crashed.
     pub(super) fn apply_failed_write(&self) {
-        let mut disk = self.disk();
-        disk.identity = Some(
-            disk.failed_write
-                .take()
-                .expect("an identity write should have failed"),
-        );
+        let mut disk = self.disk.lock();
+        disk.identity = Some(disk.failed_write.take().expect("no write has failed"));
     }
 
     /// Overwrites the identity, as restoring a backup would.
     pub(super) fn restore_identity(&self, identity: NodeIdentity) {
-        self.disk().identity = Some(identity);
+        self.disk.lock().identity = Some(identity);
     }
 
     pub(super) fn lose_stores(&self) {
-        self.disk().stores.clear();
+        self.disk.lock().stores.clear();
+    }
+
+    pub(super) fn stored_membership(&self) -> Membership {
+        self.stored_identity().membership().unwrap().clone()
     }
 
     pub(super) fn stored_identity(&self) -> NodeIdentity {
-        self.disk().identity.clone().expect("no identity stored")
+        self.disk
+            .lock()
+            .identity
+            .clone()
+            .expect("no identity stored")
     }
 
-    /// Pauses the node at a fault point, a named step of an operation such as a join. The returned
-    /// future completes when the node gets there, and panics after `WAIT_TIMEOUT`. Send on the
-    /// returned channel to resume the node.
+    /// Pauses the node at a fault point. The returned future completes when the node gets there,
+    /// and a send on the channel resumes it.
     pub(super) fn pause_at(
         &self,
         pause_point: FaultPoint,
@@ -203,11 +196,11 @@ impl TestMachine {
         let (reached_tx, reached_rx) = mpsc::sync_channel(1);
         let (resume_tx, resume_rx) = mpsc::sync_channel(1);
         let resume_rx = Mutex::new(resume_rx);
-        self.set_fault_hook(move |point| {
+        *self.fault_hook.lock() = Some(Arc::new(move |point| {
             if point == pause_point && reached_tx.try_send(()).is_ok() {
-                resume_rx.lock().unwrap().recv().unwrap();
+                resume_rx.lock().recv().unwrap();
             }
-        });
+        }));
         let was_reached = async move {
             let wait = tokio::task::spawn_blocking(move || reached_rx.recv_timeout(WAIT_TIMEOUT));
             assert!(
@@ -218,25 +211,17 @@ impl TestMachine {
         (was_reached, resume_tx)
     }
 
-    fn set_fault_hook(&self, hook: impl Fn(FaultPoint) + Send + Sync + 'static) {
-        *self.fault_hook.lock().unwrap() = Some(Arc::new(hook));
-    }
-
     /// While this is set, the node blocks when it opens the message log's shards.
     pub(super) fn set_block_shard_open(&self, blocks: bool) {
-        self.disk().blocks_shard_open = blocks;
+        self.disk.lock().blocks_shard_open = blocks;
     }
 
     pub(super) fn set_free_bytes(&self, bytes: u64) {
-        self.disk().free_bytes = Some(bytes);
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap()
+        self.disk.lock().free_bytes = Some(bytes);
     }
 
     pub(super) fn set_cluster_name(&self, name: &str) {
-        *self.cluster_name.lock().unwrap() = ClusterName::new(name).unwrap();
+        *self.cluster_name.lock() = ClusterName::new(name).unwrap();
     }
 
     pub(super) async fn start(self: &Arc<Self>) -> Node {
@@ -260,29 +245,24 @@ impl TestMachine {
         let settings = NodeSettings {
             name: self.name.clone(),
             roles: self.roles,
-            cluster_name: self.cluster_name.lock().unwrap().clone(),
+            cluster_name: self.cluster_name.lock().clone(),
             advertise: vec![self.address()],
             version: String::from("test"),
-            cookie: self.cookie.lock().unwrap().clone(),
-            // No external certificates: the cluster's own CA issues them.
+            cookie: self.cookie.lock().clone(),
             pki: None,
             bootstrap_mode: self.bootstrap_mode(),
-            // Partitions of the message log.
             shards: 2,
             timing: Timing::FAST,
             transport: TransportConfig::default(),
             environment: Environment {
                 time: self.clock.clone(),
-                // The 7 seeds the retry jitter.
                 ..Environment::system(7)
             },
-            // There is no MQTT broker, so no messages are forwarded and no clients are counted.
             forward_handler: Arc::new(NoForwarding),
             client_count: Arc::new(|| None),
             // No session reads the message log in these tests, so it has no size limit.
             adjust_config: Box::new(|config| CoreConfig {
                 max_log_bytes: None,
-                // With fewer free bytes on the disk, messages for persistent sessions are refused.
                 min_free_disk: Some(100),
                 hash_seed: 7,
                 ..config
@@ -299,11 +279,11 @@ struct TestPlatform(Arc<TestMachine>);
 
 impl Platform for TestPlatform {
     fn load_identity(&self) -> Result<Option<NodeIdentity>, DiskError> {
-        Ok(self.0.disk().identity.clone())
+        Ok(self.0.disk.lock().identity.clone())
     }
 
     fn save_identity(&self, identity: &NodeIdentity) -> Result<(), DiskError> {
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         let stage = identity.membership().map(|membership| &membership.stage);
         if disk.fails_join_write && stage == Some(&MemberStage::Joining) {
             disk.failed_write = Some(identity.clone());
@@ -318,7 +298,7 @@ impl Platform for TestPlatform {
     }
 
     fn open_store(&self, node: NodeId) -> Result<Arc<dyn Engine>, StoreError> {
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         Ok(disk.stores.entry(node).or_default().clone())
     }
 
@@ -328,10 +308,10 @@ impl Platform for TestPlatform {
         shard_count: u8,
     ) -> Result<Vec<Arc<dyn Engine>>, StoreError> {
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.0.disk().blocks_shard_open && Instant::now() < deadline {
+        while self.0.disk.lock().blocks_shard_open && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(10));
         }
-        let mut disk = self.0.disk();
+        let mut disk = self.0.disk.lock();
         let engines = (0..shard_count).map(|shard| {
             let engine = disk.shards.entry((node, shard)).or_default().clone();
             engine as Arc<dyn Engine>
@@ -340,16 +320,16 @@ impl Platform for TestPlatform {
     }
 
     fn has_store(&self, node: NodeId) -> bool {
-        self.0.disk().stores.contains_key(&node)
+        self.0.disk.lock().stores.contains_key(&node)
     }
 
     fn discard_stores_except(&self, node: Option<NodeId>) -> Result<(), DiskError> {
-        self.0.disk().stores.retain(|id, _| Some(*id) == node);
+        self.0.disk.lock().stores.retain(|id, _| Some(*id) == node);
         Ok(())
     }
 
     fn bind(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        socket(*self.0.address.lock().unwrap())
+        socket(*self.0.address.lock())
     }
 
     fn bind_for_join(&self) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -357,12 +337,11 @@ impl Platform for TestPlatform {
     }
 
     fn io_mode(&self) -> IoMode {
-        // Run storage I/O on a dedicated thread, as in production.
         IoMode::Thread
     }
 
     fn free_disk_bytes(&self) -> Option<u64> {
-        self.0.disk().free_bytes
+        self.0.disk.lock().free_bytes
     }
 
     fn random(&self) -> u128 {
@@ -375,7 +354,7 @@ impl Platform for TestPlatform {
     }
 
     fn fault_point(&self, point: FaultPoint) {
-        let fault_hook = self.0.fault_hook.lock().unwrap().clone();
+        let fault_hook = self.0.fault_hook.lock().clone();
         if let Some(fault_hook) = fault_hook {
             fault_hook(point);
         }
@@ -386,7 +365,6 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>>
     quinn::TokioRuntime.wrap_udp_socket(UdpSocket::bind(address)?)
 }
 
-/// Polls `condition` until it holds, and panics with `description` on timeout.
 pub(super) async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition() {
@@ -416,7 +394,6 @@ pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions 
     JoinOptions {
         core: seed.address(),
         token: Some(token),
-        // Do not allow the joining node's existing data to be discarded.
         may_wipe: false,
     }
 }
@@ -424,17 +401,10 @@ pub(super) fn join_options(seed: &TestMachine, token: JoinToken) -> JoinOptions 
 /// Waits for the running join or leave to finish and returns its outcome.
 pub(super) async fn wait_for_outcome(node: &Node) -> Result<String, OperationError> {
     let mut operation = node.watch_operation();
-    let is_finished = |operation: &Option<MembershipOperation>| {
-        operation
-            .as_ref()
-            .is_some_and(|operation| operation.outcome.is_some())
-    };
-    let finished = tokio::time::timeout(WAIT_TIMEOUT, operation.wait_for(is_finished)).await;
-    let finished = finished
-        .expect("the operation should finish")
-        .unwrap()
-        .clone();
-    finished.unwrap().outcome.unwrap()
+    let outcome = |operation: &Option<MembershipOperation>| operation.as_ref()?.outcome.clone();
+    let finished = operation.wait_for(|operation| outcome(operation).is_some());
+    let finished = tokio::time::timeout(WAIT_TIMEOUT, finished).await;
+    outcome(&finished.expect("the operation should finish").unwrap()).unwrap()
 }
 
 /// Starts a node on `machine` and joins it to the cluster of `member`, which runs on `seed`.
@@ -457,31 +427,25 @@ pub(super) async fn admit_then_fail_disk(
     seed: &TestMachine,
     member: &Node,
 ) -> JoinToken {
-    machine.set_fail_join_write(true);
+    machine.disk.lock().fails_join_write = true;
     let node = start_single_node(machine).await;
     let token = create_core_token(member).await;
     let mut options = join_options(seed, token.clone());
     // A machine with a cookie joins with that instead of the token.
-    if machine.cookie.lock().unwrap().is_some() {
+    if machine.cookie.lock().is_some() {
         options.token = None;
     }
     node.join(options).await.unwrap();
     let failure = node.failed().await;
     assert!(failure.contains("the disk is full"), "{failure}");
     node.shutdown().await;
-    machine.set_fail_join_write(false);
+    machine.disk.lock().fails_join_write = false;
     // On disk, the node is still in its own single-node cluster, and its pending join records that
     // it may already have been admitted.
     let stored_identity = machine.stored_identity();
-    assert!(matches!(
-        stored_identity.state,
-        MembershipState::InCluster(_)
-    ));
-    assert!(
-        stored_identity
-            .pending_join
-            .is_some_and(|pending| pending.may_have_been_admitted())
-    );
+    assert!(stored_identity.membership().is_some());
+    let pending = stored_identity.pending_join.unwrap();
+    assert!(pending.may_have_been_admitted());
     let names = member_names(member);
     assert!(names.contains(&machine.name()), "{names:?}");
     token
@@ -489,9 +453,82 @@ pub(super) async fn admit_then_fail_disk(
 
 pub(super) fn member_names(node: &Node) -> Vec<NodeName> {
     let core = node.core().expect("the node should be in a cluster");
-    let names = core.read_stale(|state| {
+    core.read_local(|state| {
         let members = state.view().members();
         members.map(|member| member.name.clone()).collect()
+    })
+}
+
+/// Starts a single-node cluster on `seed`. Returns that machine, an unused one, and the node.
+pub(super) async fn start_seed() -> (Arc<TestMachine>, Arc<TestMachine>, Node) {
+    let (seed, joiner) = (TestMachine::new("seed"), TestMachine::new("joiner"));
+    let member = start_single_node(&seed).await;
+    (seed, joiner, member)
+}
+
+/// Starts a cluster of three cores, founded by the first.
+pub(super) async fn start_three_nodes() -> ([Arc<TestMachine>; 3], [Node; 3]) {
+    let machines = ["one", "two", "three"].map(TestMachine::new);
+    let first = start_single_node(&machines[0]).await;
+    let second = start_and_join(&machines[1], &machines[0], &first).await;
+    let third = start_and_join(&machines[2], &machines[0], &first).await;
+    (machines, [first, second, third])
+}
+
+pub(super) async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().await;
+    }
+}
+
+pub(super) async fn wait_for_phase(node: &Node, phase: Phase) {
+    wait_until(&format!("the phase is {phase:?}"), || node.phase() == phase).await;
+}
+
+#[track_caller]
+pub(super) fn assert_contains(message: impl ToString, expected: &str) {
+    let message = message.to_string();
+    assert!(message.contains(expected), "{message}");
+}
+
+/// Starts a bare transport that presents itself as `member` of `cluster`.
+pub(super) fn start_fake_transport(
+    cluster: ClusterId,
+    member: Candidate,
+    credentials: Credentials,
+    directory: Arc<PeerDirectory>,
+    handler: Arc<dyn Serve>,
+) -> Transport {
+    let transport = Transport::start(TransportParts {
+        config: TransportConfig::default(),
+        environment: Environment::system(1),
+        socket: socket(member.addresses[0].parse().unwrap()).unwrap(),
+        credentials,
+        hello: Hello {
+            protocols: PROTOCOLS,
+            cluster,
+            node: member.id,
+            incarnation: Incarnation::new(1),
+            name: member.name,
+            roles: member.roles,
+            addresses: member.addresses,
+            version: member.version,
+        },
+        directory,
+        handler,
+        refusals: Arc::default(),
     });
-    names.value
+    transport.unwrap()
+}
+
+/// Describes a node that a test plays itself, at a free address.
+pub(super) fn fake_candidate(id: NodeId, roles: Roles, key: &NodeKey) -> Candidate {
+    Candidate {
+        id,
+        name: NodeName::new("fake@127.0.0.1").unwrap(),
+        roles,
+        key: *key.public().bytes(),
+        addresses: vec![free_address().to_string()],
+        version: String::from("test"),
+    }
 }

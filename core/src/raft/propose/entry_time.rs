@@ -6,9 +6,9 @@
 //! would stop sessions, tokens and retained messages from expiring, so the timestamps advance at
 //! half speed instead.
 
-use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_model::ids::Timestamp;
 use tokio::time::Instant;
 
@@ -45,16 +45,9 @@ impl EntryTime {
     /// The timestamp that the state would have if an entry were applied now.
     pub(crate) fn now(&self) -> Timestamp {
         let state_time = (self.state_time)();
-        let mut behind_since = self
-            .behind_since
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        next_timestamp(
-            state_time,
-            self.clock.now(),
-            Instant::now(),
-            &mut behind_since,
-        )
+        let mut behind_since = self.behind_since.lock();
+        let (wall_time, now) = (self.clock.now(), Instant::now());
+        next_timestamp(state_time, wall_time, now, &mut behind_since)
     }
 }
 
@@ -80,12 +73,6 @@ fn next_timestamp(
     time.max(state_time)
 }
 
-impl fmt::Debug for EntryTime {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("EntryTime")
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -102,12 +89,8 @@ mod tests {
             .enumerate()
         {
             let now = start + Duration::from_secs(second as u64);
-            state_time = next_timestamp(
-                state_time,
-                Timestamp::new(wall_time),
-                now,
-                &mut behind_since,
-            );
+            let wall_time = Timestamp::new(wall_time);
+            state_time = next_timestamp(state_time, wall_time, now, &mut behind_since);
             times.push(state_time.get());
         }
         assert_eq!(times, [0, 10_000, 10_000, 10_500, 11_000, 14_000, 15_000]);
@@ -119,13 +102,8 @@ mod tests {
         let wall_time = Timestamp::new(5);
         let mut timestamp_at = |state_time, seconds| {
             let now = start + Duration::from_secs(seconds);
-            next_timestamp(
-                Timestamp::new(state_time),
-                wall_time,
-                now,
-                &mut behind_since,
-            )
-            .get()
+            let state_time = Timestamp::new(state_time);
+            next_timestamp(state_time, wall_time, now, &mut behind_since).get()
         };
         assert_eq!(timestamp_at(10_000, 0), 10_000);
         assert_eq!(timestamp_at(100_000, 60), 100_000);

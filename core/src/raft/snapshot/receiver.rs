@@ -1,9 +1,7 @@
 //! Receives a Raft snapshot from the leader in chunks and validates it before openraft installs it.
 //!
 //! A *transfer* starts with a `SnapshotBegin` message, which announces the snapshot's size and
-//! digest. Numbered chunks follow, and `finish` ends the transfer. There are two kinds of snapshot,
-//! each with its own validator: that of the cluster state, and that of a *shard*, one partition of
-//! the log of messages for persistent sessions.
+//! digest. Numbered chunks follow, and `finish` ends the transfer.
 
 use bytes::Bytes;
 use quorate_model::ids::{NodeId, Revision};
@@ -42,7 +40,6 @@ pub(crate) struct ReceivedSnapshot {
     pub(crate) file: SnapshotFile,
 }
 
-/// A transfer in progress.
 struct Transfer {
     from: NodeId,
     begin: SnapshotBegin,
@@ -55,11 +52,10 @@ struct Transfer {
 /// Validates the chunks of one snapshot as they arrive.
 pub(crate) trait ValidateChunks: Send {
     fn validate_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError>;
-    /// Checks that the snapshot is complete and returns its revision (last applied log index).
+    /// Checks that the snapshot is complete and returns its revision.
     fn finish(&self) -> Result<Revision, RestoreError>;
 }
 
-/// Creates a fresh validator for each snapshot.
 pub(crate) type ValidatorFactory = fn() -> Box<dyn ValidateChunks>;
 
 pub(crate) fn cluster_state_validator() -> Box<dyn ValidateChunks> {
@@ -114,8 +110,6 @@ impl SnapshotReceiver {
 
     /// Starts or resumes a transfer and returns the index of the next chunk to send.
     pub(crate) fn begin(&mut self, from: NodeId, begin: SnapshotBegin) -> Result<u64, Refusal> {
-        // Rejects an announcement that is malformed, too large, or whose vote does not name the
-        // sender as leader.
         check::check_snapshot(from, &begin, self.max_bytes)?;
         match &mut self.current {
             Some(current) if current.begin.vote.term > begin.vote.term => {
@@ -218,17 +212,11 @@ impl SnapshotReceiver {
 impl Transfer {
     fn is_same_content(&self, begin: &SnapshotBegin) -> bool {
         let current = &self.begin;
-        (
-            current.transfer_id,
-            current.digest,
-            current.total_bytes,
-            current.chunk_count,
-        ) == (
-            begin.transfer_id,
-            begin.digest,
-            begin.total_bytes,
-            begin.chunk_count,
-        ) && current.meta == begin.meta
+        current.transfer_id == begin.transfer_id
+            && current.digest == begin.digest
+            && current.total_bytes == begin.total_bytes
+            && current.chunk_count == begin.chunk_count
+            && current.meta == begin.meta
     }
 }
 
@@ -240,7 +228,6 @@ fn transfer_error<T>(detail: &str) -> Result<T, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::protocol::frame::{self, Format};
     use quorate_model::state::ClusterState;
 
@@ -252,7 +239,6 @@ mod tests {
 
     /// Encodes an empty state at `revision` as two chunks: a header and an end marker.
     fn snapshot_chunks(revision: u64) -> Vec<Bytes> {
-        // The argument is a hash seed. `skip` advances the revision without applying a command.
         let mut state = ClusterState::new(0);
         state.skip(Revision::new(revision));
         let mut encoder = state.snapshot();
@@ -331,25 +317,16 @@ mod tests {
         );
         let mut receiver = SnapshotReceiver::new(MAX_SNAPSHOT_BYTES, cluster_state_validator);
         let other_node = NodeId::new(8);
-        assert!(
-            receiver
-                .begin(other_node, begin_message(&chunks, 3))
-                .is_err()
-        );
+        let from_other_node = receiver.begin(other_node, begin_message(&chunks, 3));
+        assert!(from_other_node.is_err());
         assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
-        assert!(
-            receiver
-                .receive_chunk(other_node, chunk(0, &chunks[0]))
-                .is_err()
-        );
+        let from_other_node = receiver.receive_chunk(other_node, chunk(0, &chunks[0]));
+        assert!(from_other_node.is_err());
         let announces_one_chunk = begin_message(&chunks[..1], 3);
         assert_eq!(receiver.begin(LEADER, announces_one_chunk), Ok(0));
         assert_eq!(receiver.receive_chunk(LEADER, chunk(0, &chunks[0])), Ok(1));
-        assert!(
-            receiver
-                .receive_chunk(LEADER, chunk(1, &chunks[1]))
-                .is_err()
-        );
+        let unannounced = receiver.receive_chunk(LEADER, chunk(1, &chunks[1]));
+        assert!(unannounced.is_err());
         assert_eq!(receiver.begin(LEADER, begin_message(&chunks, 3)), Ok(0));
         assert!(receiver.begin(LEADER, begin_message(&chunks, 2)).is_err());
     }

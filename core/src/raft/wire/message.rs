@@ -17,7 +17,6 @@ use crate::raft::types::TypeConfig;
 const REQUEST_FORMAT: Format = Format::new(*b"QPRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QPRS", 1);
 
-/// A request from one Raft member to another.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerRequest {
     Append(Append),
@@ -82,7 +81,6 @@ pub struct SnapshotChunk {
     pub bytes: Vec<u8>,
 }
 
-/// The response to a `PeerRequest`.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum PeerResponse {
     Appended,
@@ -117,7 +115,6 @@ pub enum PeerResponse {
     TransferNoted,
 }
 
-/// Why a Raft member refused a request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     #[error("malformed message: {detail}")]
@@ -163,12 +160,7 @@ impl PeerRequest {
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
-        if bytes.len() > limit {
-            return Err(Refusal::TooLarge {
-                bytes: bytes.len() as u64,
-                limit: limit as u64,
-            });
-        }
+        Refusal::check_size(bytes.len(), limit)?;
         Ok(frame::decode(REQUEST_FORMAT, bytes)?)
     }
 }
@@ -179,13 +171,19 @@ impl PeerResponse {
     }
 
     pub fn decode(bytes: &[u8], limit: usize) -> Result<Self, Refusal> {
-        if bytes.len() > limit {
-            return Err(Refusal::TooLarge {
-                bytes: bytes.len() as u64,
-                limit: limit as u64,
-            });
-        }
+        Refusal::check_size(bytes.len(), limit)?;
         Ok(frame::decode(RESPONSE_FORMAT, bytes)?)
+    }
+}
+
+impl Refusal {
+    /// Fails with `TooLarge` if `bytes` exceeds `limit`.
+    pub(crate) fn check_size(bytes: usize, limit: usize) -> Result<(), Self> {
+        let (bytes, limit) = (bytes as u64, limit as u64);
+        if bytes > limit {
+            return Err(Self::TooLarge { bytes, limit });
+        }
+        Ok(())
     }
 }
 
