@@ -36,20 +36,11 @@ impl Digest {
 
 /// Hashes the fields of one row. Variable-length fields are length-prefixed, so different rows
 /// never produce the same input bytes.
-#[derive(Debug)]
 pub(crate) struct RowHasher {
     buffer: [u8; 128],
     buffered: usize,
     /// Created only when a row outgrows `buffer`, because the streaming state is costly to set up.
-    streaming: Option<Box<StreamingHasher>>,
-}
-
-struct StreamingHasher(Xxh3Default);
-
-impl std::fmt::Debug for StreamingHasher {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("StreamingHasher")
-    }
+    streaming: Option<Box<Xxh3Default>>,
 }
 
 impl RowHasher {
@@ -86,13 +77,13 @@ impl RowHasher {
     pub(crate) fn finish(self) -> Digest {
         Digest::new(match self.streaming {
             None => xxh3_128_with_seed(&self.buffer[..self.buffered], 0),
-            Some(streaming) => streaming.0.digest128(),
+            Some(streaming) => streaming.digest128(),
         })
     }
 
     fn write_raw(&mut self, bytes: &[u8]) {
         if let Some(streaming) = &mut self.streaming {
-            streaming.0.update(bytes);
+            streaming.update(bytes);
             return;
         }
         let end = self.buffered + bytes.len();
@@ -104,7 +95,7 @@ impl RowHasher {
         let mut streaming = Xxh3Default::new();
         streaming.update(&self.buffer[..self.buffered]);
         streaming.update(bytes);
-        self.streaming = Some(Box::new(StreamingHasher(streaming)));
+        self.streaming = Some(Box::new(streaming));
     }
 }
 

@@ -184,11 +184,8 @@ pub fn decode_raw(format: Format, bytes: &[u8]) -> Result<&[u8], FrameError> {
     // Verify the checksum with the version found in the header, before comparing versions: a
     // corrupt version field must not be reported as "written by a newer build".
     let found_format = Format::new(found_kind, version);
-    let checksum = u64::from_le_bytes([
-        header[8], header[9], header[10], header[11], header[12], header[13], header[14],
-        header[15],
-    ]);
-    if checksum != found_format.checksum(body) || header[6..8] != [0, 0] {
+    let checksum = found_format.checksum(body).to_le_bytes();
+    if header[8..] != checksum || header[6..8] != [0, 0] {
         return Err(FrameError::Checksum { kind: kind() });
     }
     let supported = format.version;

@@ -133,6 +133,14 @@ fn row_digest<S: Schema>(key: &S::Key, value: &S::Value) -> Digest {
     hasher.finish()
 }
 
+impl<S: Schema> Extend<(S::Key, S::Value)> for Table<S> {
+    fn extend<I: IntoIterator<Item = (S::Key, S::Value)>>(&mut self, rows: I) {
+        for (key, value) in rows {
+            self.insert(key, value);
+        }
+    }
+}
+
 impl<S: Schema> Default for Table<S> {
     fn default() -> Self {
         Self {

@@ -83,18 +83,11 @@ pub(crate) fn exceeded_attribute_limit(
     version: &str,
 ) -> Option<(CommandLimit, usize)> {
     let longest = addresses.iter().map(String::len).max().unwrap_or(0);
+    let (count, version) = (addresses.len(), version.len());
     let checks = [
-        (
-            addresses.len(),
-            CommandLimit::MemberAddresses,
-            MAX_ADDRESSES,
-        ),
+        (count, CommandLimit::MemberAddresses, MAX_ADDRESSES),
         (longest, CommandLimit::MemberAddress, MAX_ADDRESS_BYTES),
-        (
-            version.len(),
-            CommandLimit::MemberVersion,
-            MAX_VERSION_BYTES,
-        ),
+        (version, CommandLimit::MemberVersion, MAX_VERSION_BYTES),
     ];
     let mut exceeded = checks.into_iter().filter(|(size, _, limit)| size > limit);
     exceeded.next().map(|(_, kind, limit)| (kind, limit))

@@ -45,23 +45,18 @@ pub struct ClusterName(#[rkyv(with = Text)] Arc<str>);
 #[error("a cluster name must be 1 to {MAX_CLUSTER_NAME_BYTES} letters, digits, `_`, `-` or `.`")]
 pub struct ClusterNameError;
 
-impl ClusterName {
-    pub fn new(name: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, ClusterNameError> {
-        check(name.as_ref())?;
-        Ok(Self(name.into()))
-    }
-}
-
 fn check(name: &str) -> Result<(), ClusterNameError> {
-    let valid = (1..=MAX_CLUSTER_NAME_BYTES).contains(&name.len())
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.'));
+    let valid = is_plain_name(name, MAX_CLUSTER_NAME_BYTES);
     if valid { Ok(()) } else { Err(ClusterNameError) }
 }
 
-// Implements `as_str` and formatting, and runs `check` again when rkyv decodes a name.
-validated_text!(ClusterName, ArchivedClusterName, check);
+/// Whether `name` consists of 1 to `max_bytes` letters, digits, `_`, `-` or `.`.
+fn is_plain_name(name: &str, max_bytes: usize) -> bool {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.');
+    (1..=max_bytes).contains(&name.len()) && name.bytes().all(is_allowed)
+}
+
+validated_text!(ClusterName, ArchivedClusterName, check, ClusterNameError);
 
 #[cfg(test)]
 mod tests {

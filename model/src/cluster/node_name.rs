@@ -7,6 +7,7 @@ use std::sync::Arc;
 use rkyv::{Archive, Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::cluster::is_plain_name;
 use crate::text::Text;
 use crate::validated_text::validated_text;
 
@@ -33,11 +34,6 @@ pub enum NodeNameError {
 }
 
 impl NodeName {
-    pub fn new(name: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, NodeNameError> {
-        check(name.as_ref())?;
-        Ok(Self(name.into()))
-    }
-
     /// The part before the `@`.
     pub fn name(&self) -> &str {
         self.0.split_once('@').map_or(&*self.0, |(name, _)| name)
@@ -51,11 +47,7 @@ impl NodeName {
 
 fn check(text: &str) -> Result<(), NodeNameError> {
     let (name, host) = text.split_once('@').ok_or(NodeNameError::NoHost)?;
-    let name_is_valid = (1..=MAX_NAME_BYTES).contains(&name.len())
-        && name
-            .bytes()
-            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-' | b'.'));
-    if !name_is_valid {
+    if !is_plain_name(name, MAX_NAME_BYTES) {
         return Err(NodeNameError::BadName);
     }
     if !host_is_valid(host) {
@@ -69,20 +61,14 @@ fn host_is_valid(host: &str) -> bool {
         return true;
     }
     let label_is_valid = |label: &str| {
-        (1..=MAX_LABEL_BYTES).contains(&label.len())
-            && label
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
-            && !label.starts_with('-')
-            && !label.ends_with('-')
+        is_plain_name(label, MAX_LABEL_BYTES) && !label.starts_with('-') && !label.ends_with('-')
     };
     // A host of only digits and dots that failed to parse is a mistyped IP address, not a domain.
     let is_numeric = host.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     host.len() <= MAX_HOST_BYTES && !is_numeric && host.split('.').all(label_is_valid)
 }
 
-// Implements `as_str` and formatting, and runs `check` again when rkyv decodes a name.
-validated_text!(NodeName, ArchivedNodeName, check);
+validated_text!(NodeName, ArchivedNodeName, check, NodeNameError);
 
 #[cfg(test)]
 mod tests {

@@ -50,15 +50,10 @@ impl MessageWriter {
     /// # Panics
     /// If the length of the topic exceeds `u16::MAX` or that of the body exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
-        let lengths = (
-            u16::try_from(message.topic.len()),
-            u32::try_from(message.body.len()),
-        );
-        let (Ok(topic_len), Ok(body_len)) = lengths else {
-            panic!(
-                "message is too large to encode (topic: {} bytes)",
-                message.topic.len()
-            );
+        let (topic_len, body_len) = (message.topic.len(), message.body.len());
+        let (Ok(topic_len), Ok(body_len)) = (u16::try_from(topic_len), u32::try_from(body_len))
+        else {
+            panic!("message is too large to encode (topic: {topic_len} bytes)");
         };
         self.bytes
             .push(if message.id.is_some() { HAS_ID } else { 0 });

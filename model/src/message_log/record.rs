@@ -34,18 +34,11 @@ impl<'a> Record<'a> {
         // The fields before the properties take at most 21 bytes.
         let capacity = 24 + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(capacity);
-        let mut flags = self.qos as u8;
-        flags |= if self.retain { RETAIN } else { 0 };
-        flags |= if self.publisher.is_some() {
-            HAS_PUBLISHER
-        } else {
-            0
-        };
-        flags |= if self.expires.is_some() {
-            HAS_EXPIRY
-        } else {
-            0
-        };
+        let flag = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
+        let flags = self.qos as u8
+            | flag(RETAIN, self.retain)
+            | flag(HAS_PUBLISHER, self.publisher.is_some())
+            | flag(HAS_EXPIRY, self.expires.is_some());
         bytes.push(flags);
         let optional_fields = [
             self.publisher.map(|hash| hash.0),

@@ -8,14 +8,16 @@
 //! Header Requests* Publishers* Unreleased* End(digest)
 //! ```
 
+use std::iter;
+
 use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
-use crate::message_log::state::Progress;
+
 use crate::message_log::{ShardState, UnreleasedId};
 use crate::state::schema::AppliedRequest;
-use crate::state::{CHUNK_BYTES, ChunkKind, ChunkOrder, RestoreError};
+use crate::state::{ChunkKind, ChunkOrder, PendingChunks, Progress, RestoreError, pages};
 
 const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 
@@ -48,21 +50,7 @@ enum Chunk {
 
 /// A point-in-time copy of a shard's state that is encoded one chunk at a time.
 #[derive(Debug)]
-pub struct ShardSnapshot {
-    state: ShardState,
-    next_stage: Option<Stage>,
-}
-
-/// The next chunk to write. A table may need several chunks, so its stage holds the last key
-/// written so far, if any.
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Header,
-    Requests(Option<NodeId>),
-    Publishers(Option<SessionId>),
-    Unreleased(Option<UnreleasedId>),
-    End,
-}
+pub struct ShardSnapshot(PendingChunks<Chunk>);
 
 /// Checks the encoding and order of chunks as they arrive, without storing them.
 #[derive(Debug, Default)]
@@ -72,79 +60,29 @@ pub struct ShardChunkValidator {
 }
 
 impl ShardSnapshot {
-    pub(super) const fn new(state: ShardState) -> Self {
-        Self {
-            state,
-            next_stage: Some(Stage::Header),
-        }
+    pub(super) fn new(state: &ShardState) -> Self {
+        let header = Chunk::Header {
+            revision: state.revision(),
+            chain_hash: state.chain_hash(),
+            time: state.time(),
+            next_offset: state.next_offset,
+            trim_offset: state.trim_offset,
+        };
+        let unreleased = pages(&state.unreleased)
+            .map(|rows| Chunk::Unreleased(rows.into_iter().map(|(id, ())| id).collect()));
+        let digest = state.digest();
+        let chunks = iter::once(header)
+            .chain(pages(&state.requests).map(Chunk::Requests))
+            .chain(pages(&state.publishers).map(Chunk::Publishers))
+            .chain(unreleased)
+            .chain([Chunk::End { digest }]);
+        Self(PendingChunks(Box::new(chunks)))
     }
 
     /// Encodes the next chunk. Returns `None` after the last one.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        loop {
-            let (chunk, next_stage) = self.chunk_at(self.next_stage?);
-            self.next_stage = next_stage;
-            if let Some(chunk) = chunk {
-                return Some(frame::encode(CHUNK_FORMAT, &chunk));
-            }
-        }
-    }
-
-    /// Returns the chunk for `stage`, or `None` if its table is exhausted, and the next stage.
-    fn chunk_at(&self, stage: Stage) -> (Option<Chunk>, Option<Stage>) {
-        let state = &self.state;
-        match stage {
-            Stage::Header => (Some(self.header()), Some(Stage::Requests(None))),
-            Stage::Requests(last_key) => {
-                let rows = state.requests.rows_after(last_key.as_ref(), CHUNK_BYTES);
-                match rows.last().map(|(node, _)| *node) {
-                    None => (None, Some(Stage::Publishers(None))),
-                    last_key => (Some(Chunk::Requests(rows)), Some(Stage::Requests(last_key))),
-                }
-            }
-            Stage::Publishers(last_key) => {
-                let rows = state.publishers.rows_after(last_key.as_ref(), CHUNK_BYTES);
-                match rows.last().map(|(session, _)| *session) {
-                    None => (None, Some(Stage::Unreleased(None))),
-                    last_key => (
-                        Some(Chunk::Publishers(rows)),
-                        Some(Stage::Publishers(last_key)),
-                    ),
-                }
-            }
-            Stage::Unreleased(last_key) => {
-                let rows = state.unreleased.rows_after(last_key.as_ref(), CHUNK_BYTES);
-                let ids: Vec<_> = rows.into_iter().map(|(id, ())| id).collect();
-                match ids.last().copied() {
-                    None => (None, Some(Stage::End)),
-                    last_key => (
-                        Some(Chunk::Unreleased(ids)),
-                        Some(Stage::Unreleased(last_key)),
-                    ),
-                }
-            }
-            Stage::End => {
-                let digest = state.digest();
-                (Some(Chunk::End { digest }), None)
-            }
-        }
-    }
-
-    fn header(&self) -> Chunk {
-        let Progress {
-            revision,
-            chain_hash,
-            time,
-            next_offset,
-            trim_offset,
-        } = self.state.progress;
-        Chunk::Header {
-            revision,
-            chain_hash,
-            time,
-            next_offset,
-            trim_offset,
-        }
+        let Self(PendingChunks(chunks)) = self;
+        Some(frame::encode(CHUNK_FORMAT, &chunks.next()?))
     }
 }
 
@@ -169,25 +107,12 @@ pub(super) fn restore(
                     revision,
                     chain_hash,
                     time,
-                    next_offset,
-                    trim_offset,
                 };
+                (state.next_offset, state.trim_offset) = (next_offset, trim_offset);
             }
-            Chunk::Requests(rows) => {
-                for (node, applied) in rows {
-                    state.requests.insert(node, applied);
-                }
-            }
-            Chunk::Publishers(rows) => {
-                for (session, epoch) in rows {
-                    state.publishers.insert(session, epoch);
-                }
-            }
-            Chunk::Unreleased(ids) => {
-                for id in ids {
-                    state.unreleased.insert(id, ());
-                }
-            }
+            Chunk::Requests(rows) => state.requests.extend(rows),
+            Chunk::Publishers(rows) => state.publishers.extend(rows),
+            Chunk::Unreleased(ids) => state.unreleased.extend(ids.into_iter().map(|id| (id, ()))),
             Chunk::End { digest } => recorded = digest,
         }
     }
@@ -196,7 +121,7 @@ pub(super) fn restore(
     if recorded != computed {
         return Err(RestoreError::DigestMismatch { recorded, computed });
     }
-    if state.progress.trim_offset > state.progress.next_offset {
+    if state.trim_offset > state.next_offset {
         let detail = String::from("the trim offset is beyond the end of the shard");
         return Err(RestoreError::Inconsistent { detail });
     }

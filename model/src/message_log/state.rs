@@ -7,19 +7,22 @@
 //! message in an entry consumes an offset, even if it is discarded.
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
-use crate::limits::MAX_COMMANDS;
+
 use crate::message_log::snapshot;
 use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
-use crate::state::RestoreError;
+use crate::state::apply::admission::check_command_count;
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
 use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
+use crate::state::{Progress, RestoreError};
 use crate::table::Table;
 
 /// The metadata of a shard. Cloning takes constant time and yields an independent copy.
 #[derive(Clone, Debug, Default)]
 pub struct ShardState {
     pub(super) progress: Progress,
+    pub(super) next_offset: Offset,
+    pub(super) trim_offset: Offset,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
@@ -28,21 +31,6 @@ pub struct ShardState {
     /// increases whenever a node becomes its *owner* (the node that serves it), so a lower epoch
     /// marks a late command from a former owner.
     pub(super) publishers: Table<Publishers>,
-}
-
-/// How far the shard's Raft log has been applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
-    /// The index of the last applied entry.
-    pub(super) revision: Revision,
-    /// Hash chained over all applied entries.
-    pub(super) chain_hash: Digest,
-    /// The latest leader timestamp of any applied entry.
-    pub(super) time: Timestamp,
-    /// The offset that the next message will get.
-    pub(super) next_offset: Offset,
-    /// Messages below this offset are no longer needed.
-    pub(super) trim_offset: Offset,
 }
 
 /// The result of applying one entry.
@@ -68,11 +56,11 @@ impl ShardState {
 
     /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
-        self.advance(revision, entry);
+        self.progress.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
         let mut applied = ShardApplied {
             outcomes: Vec::with_capacity(batch.requests.len()),
-            first_offset: self.progress.next_offset,
+            first_offset: self.next_offset,
             discarded: Vec::new(),
         };
         for request in &batch.requests {
@@ -84,17 +72,7 @@ impl ShardState {
 
     /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
-        self.advance(revision, &[]);
-    }
-
-    fn advance(&mut self, revision: Revision, entry: &[u8]) {
-        let previous = self.progress.revision;
-        assert!(
-            revision > previous,
-            "entry {revision} cannot follow entry {previous}"
-        );
-        self.progress.revision = revision;
-        self.progress.chain_hash = self.progress.chain_hash.chained(revision, entry);
+        self.progress.advance(revision, &[]);
     }
 
     fn apply_request(
@@ -114,11 +92,10 @@ impl ShardState {
             return outcome;
         }
         let commands = request.commands.iter();
+        let replies = commands.map(|command| self.execute(command, discarded));
         let replies = Replies {
             revision,
-            replies: commands
-                .map(|command| self.execute(command, discarded))
-                .collect(),
+            replies: replies.collect(),
         };
         let applied = AppliedRequest {
             incarnation: request.origin.incarnation,
@@ -132,12 +109,7 @@ impl ShardState {
     /// Returns the cached replies if the request is a retry, `None` if it is new, and an error if
     /// it is stale or too large.
     fn check_request(&self, request: &Request) -> Result<Option<Replies>, RequestRejection> {
-        if request.commands.len() > MAX_COMMANDS {
-            return Err(RequestRejection::TooManyCommands {
-                commands: request.commands.len() as u64,
-                limit: MAX_COMMANDS as u64,
-            });
-        }
+        check_command_count(request)?;
         let (node, incarnation) = (request.origin.node, request.origin.incarnation);
         let Some(last) = self.requests.get(&node) else {
             return Ok(None);
@@ -184,8 +156,8 @@ impl ShardState {
             } => {
                 // Mark the messages below `before` as no longer needed, and drop the deduplication
                 // state of the given nodes and sessions.
-                let before = (*before).min(self.progress.next_offset);
-                self.progress.trim_offset = self.progress.trim_offset.max(before);
+                let before = (*before).min(self.next_offset);
+                self.trim_offset = self.trim_offset.max(before);
                 for node in removed_nodes {
                     self.requests.remove(node);
                 }
@@ -209,11 +181,11 @@ impl ShardState {
         for message in read_messages(messages).flatten() {
             // Only QoS 2 messages have an ID.
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
-            discarded.extend(is_discarded.then_some(self.progress.next_offset));
-            self.progress.next_offset = self.progress.next_offset.next();
+            discarded.extend(is_discarded.then_some(self.next_offset));
+            self.next_offset = self.next_offset.next();
         }
         Reply::Appended {
-            end: self.progress.next_offset,
+            end: self.next_offset,
         }
     }
 
@@ -252,8 +224,8 @@ impl ShardState {
     /// Discards `messages`. They are part of the entry, so each still consumes an offset.
     fn discard_all(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) {
         for _ in read_messages(messages).flatten() {
-            discarded.push(self.progress.next_offset);
-            self.progress.next_offset = self.progress.next_offset.next();
+            discarded.push(self.next_offset);
+            self.next_offset = self.next_offset.next();
         }
     }
 
@@ -271,12 +243,12 @@ impl ShardState {
 
     /// The offset that the next message will get.
     pub fn next_offset(&self) -> Offset {
-        self.progress.next_offset
+        self.next_offset
     }
 
     /// Messages below this offset are no longer needed.
     pub fn trim_offset(&self) -> Offset {
-        self.progress.trim_offset
+        self.trim_offset
     }
 
     /// The nodes whose last request is recorded.
@@ -302,7 +274,7 @@ impl ShardState {
     }
 
     pub fn snapshot(&self) -> ShardSnapshot {
-        ShardSnapshot::new(self.clone())
+        ShardSnapshot::new(self)
     }
 
     /// Asserts all invariants of the state.
@@ -310,6 +282,6 @@ impl ShardState {
         self.requests.validate();
         self.unreleased.validate();
         self.publishers.validate();
-        assert!(self.progress.trim_offset <= self.progress.next_offset);
+        assert!(self.trim_offset <= self.next_offset);
     }
 }

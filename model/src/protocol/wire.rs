@@ -44,10 +44,8 @@ pub fn check_batch(bytes: &[u8]) -> Result<(), FrameError> {
 
 fn check_request_count(request_count: usize) -> Result<(), FrameError> {
     if request_count > MAX_REQUESTS {
-        return Err(FrameError::Malformed {
-            kind: "QBAT".to_owned(),
-            detail: format!("more than {MAX_REQUESTS} requests in one entry"),
-        });
+        let detail = format!("more than {MAX_REQUESTS} requests in one entry");
+        return Err(BATCH.malformed(&detail));
     }
     Ok(())
 }

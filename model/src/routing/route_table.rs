@@ -70,11 +70,8 @@ impl RouteTable {
             .flat_map(|partition| partition.rows.iter())
     }
 
-    pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        let partition = self.partitions.get(&node);
-        partition
-            .into_iter()
-            .flat_map(|partition| partition.rows.iter())
+    pub(crate) fn has_holder(&self, node: NodeId) -> bool {
+        self.partitions.contains_key(&node)
     }
 
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
@@ -84,10 +81,8 @@ impl RouteTable {
             partition.bytes += size;
             self.bytes += size;
         }
-        self.digest = self
-            .digest
-            .without(old_digest)
-            .with(partition.rows.digest());
+        let new_digest = partition.rows.digest();
+        self.digest = self.digest.without(old_digest).with(new_digest);
     }
 
     pub(crate) fn remove(&mut self, key: &RouteKey) {
@@ -99,10 +94,8 @@ impl RouteTable {
             partition.bytes -= size;
             self.bytes -= size;
         }
-        self.digest = self
-            .digest
-            .without(old_digest)
-            .with(partition.rows.digest());
+        let new_digest = partition.rows.digest();
+        self.digest = self.digest.without(old_digest).with(new_digest);
         // Every route has a non-zero size, so the partition is empty.
         if partition.bytes == 0 {
             self.partitions.remove(&key.node);

@@ -25,11 +25,6 @@ pub enum ClientIdError {
 }
 
 impl ClientId {
-    pub fn new(id: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, ClientIdError> {
-        check(id.as_ref())?;
-        Ok(Self(id.into()))
-    }
-
     /// The reserved ID under which the cluster stores the state of a shared subscription group: its
     /// whole `$share/` filter. Real clients cannot use such an ID.
     pub fn for_group(filter: &TopicFilter) -> Self {
@@ -57,8 +52,7 @@ fn check(id: &str) -> Result<(), ClientIdError> {
     Ok(text::check(id)?)
 }
 
-// Implements `as_str` and the common string traits, and runs `check` when an ID is decoded.
-validated_text!(ClientId, ArchivedClientId, check);
+validated_text!(ClientId, ArchivedClientId, check, ClientIdError);
 
 #[cfg(test)]
 mod tests {

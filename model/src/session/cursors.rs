@@ -44,6 +44,10 @@ impl CompactCursors {
         std::iter::from_fn(move || read_cursor(&mut input))
     }
 
+    pub(crate) fn get(&self, shard: u8) -> Option<Cursor> {
+        self.iter().find(|cursor| cursor.shard == shard)
+    }
+
     pub(crate) fn update(&mut self, update: impl FnOnce(&mut Vec<Cursor>)) {
         let mut cursors: Vec<Cursor> = self.iter().collect();
         update(&mut cursors);

@@ -300,11 +300,9 @@ impl PersistentSession {
         hasher.write_str(self.user.as_deref().unwrap_or_default());
         hasher.write_u64(u64::from(self.expiry_s));
         hasher.write_option(self.expires.map(Timestamp::get));
-        let pending_handover = self.pending_handover.as_deref();
-        hasher.write_option(
-            pending_handover.map(|pending_handover| pending_handover.requester.get()),
-        );
-        hasher.write_option(pending_handover.map(|pending_handover| pending_handover.since.get()));
+        let handover = self.pending_handover.as_deref();
+        hasher.write_option(handover.map(|handover| handover.requester.get()));
+        hasher.write_option(handover.map(|handover| handover.since.get()));
         self.cursors.iter().for_each(|cursor| cursor.hash(hasher));
         hasher.write_u64(self.sent_until.get());
         hash_packet_ids(&self.awaiting_rel, hasher);

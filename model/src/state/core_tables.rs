@@ -322,8 +322,7 @@ impl CoreTables {
         let group = ClientId::for_group(filter);
         let session = self.rows.sessions.get(&group)?;
         let subscription = self.subscription(&group, &filter.unshared())?;
-        let mut cursors = session.cursors.iter();
-        let cursor = cursors.find(|cursor| cursor.shard == shard);
+        let cursor = session.cursors.get(shard);
         Some(GroupCursor {
             since: subscription.since,
             next: cursor.map_or_else(Default::default, |cursor| cursor.next),
@@ -353,10 +352,7 @@ impl CoreTables {
         assert_eq!(self.will_bytes, derived.will_bytes);
         assert_eq!(self.due_wills, derived.due_wills);
         assert_eq!(self.sessions, derived.sessions);
-        assert_eq!(self.rows.owners.len(), self.clients_by_node.len());
-        for (client, owner) in self.rows.owners.iter() {
-            assert!(self.clients_by_node.contains(&(owner.node, client.clone())));
-        }
+        assert_eq!(self.clients_by_node, derived.clients_by_node);
     }
 }
 

@@ -45,10 +45,10 @@ use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
-use crate::limits::MAX_COMMANDS;
+
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
-use crate::state::apply::admission::admit;
+use crate::state::apply::admission::{admit, check_command_count};
 use crate::state::apply::execute::execute;
 use crate::state::apply::sessions::EXPIRY_GRACE_MS;
 use crate::state::apply::transaction::Transaction;
@@ -65,8 +65,8 @@ pub use session_scan::{LaggingSession, OfflineSession, RetentionNeed, SessionsSn
 pub use snapshot::chunk::ChunkValidator;
 pub(crate) use snapshot::chunk::{ChunkKind, ChunkOrder};
 pub use snapshot::restore::{RestoreError, RestoredView, RestoringView};
-pub(crate) use snapshot::writer::CHUNK_BYTES;
 pub use snapshot::writer::StateSnapshot;
+pub(crate) use snapshot::writer::{PendingChunks, pages};
 
 /// How long an expired retained message stays in the state before it is removed.
 pub const RETAINED_EXPIRY_GRACE_MS: u64 = 60_000;
@@ -89,25 +89,33 @@ pub struct ClusterState {
 
 /// How far the Raft log has been applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Progress {
-    /// The Raft log index of the last applied entry.
-    revision: Revision,
+pub(crate) struct Progress {
+    pub(crate) revision: Revision,
     /// Hash chained over all entries up to `revision`.
-    chain_hash: Digest,
+    pub(crate) chain_hash: Digest,
     /// The latest time carried by any entry. It never goes back, even though leaders' clocks
     /// differ.
-    time: Timestamp,
+    pub(crate) time: Timestamp,
+}
+
+impl Progress {
+    pub(crate) fn advance(&mut self, revision: Revision, entry: &[u8]) {
+        let previous = self.revision;
+        assert!(
+            revision > previous,
+            "entry {revision} cannot follow entry {previous}"
+        );
+        self.revision = revision;
+        self.chain_hash = self.chain_hash.chained(revision, entry);
+    }
 }
 
 impl ClusterState {
     /// Creates an empty state. `hash_seed` seeds the topic index and does not affect results.
     pub fn new(hash_seed: u64) -> Self {
-        Self::from_parts(
-            Progress::default(),
-            ClusterView::new(hash_seed),
-            CoreTables::from_rows(CoreRows::default()),
-            hash_seed,
-        )
+        let view = ClusterView::new(hash_seed);
+        let core = CoreTables::from_rows(CoreRows::default());
+        Self::from_parts(Progress::default(), view, core, hash_seed)
     }
 
     /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
@@ -218,33 +226,30 @@ impl ClusterState {
     }
 
     fn advance(&mut self, revision: Revision, entry: &[u8]) {
-        let previous = self.progress.revision;
-        assert!(
-            revision > previous,
-            "entry {revision} cannot follow entry {previous}"
-        );
-        self.progress.revision = revision;
+        self.progress.advance(revision, entry);
         self.view.advance(revision);
-        self.progress.chain_hash = self.progress.chain_hash.chained(revision, entry);
     }
 
     fn apply_request(&mut self, request: &Request, applied: &mut Applied) -> RequestOutcome {
         let revision = applied.revision;
         let origin = request.origin;
-        if request.commands.len() > MAX_COMMANDS {
-            return Err(RequestRejection::TooManyCommands {
-                commands: request.commands.len() as u64,
-                limit: MAX_COMMANDS as u64,
-            });
-        }
+        check_command_count(request)?;
         // A retry gets its original replies, even if the sender has since restarted or been marked
         // down.
-        if let Some(replies) = self.cached_replies(request) {
-            return Ok(replies.clone());
+        let last = self.core.rows.requests.get(&origin.node);
+        let last = last.filter(|last| last.incarnation == origin.incarnation);
+        if let Some(last) = last
+            && last.sequence == request.sequence
+        {
+            return Ok(last.replies.clone());
         }
-        // Rejects senders that are unknown, removed or down, or that have restarted since.
         admit(&self.view, &self.core, request)?;
-        self.check_sequence(request)?;
+        if let Some(last) = last
+            && last.sequence > request.sequence
+        {
+            let (found, last) = (request.sequence, last.sequence);
+            return Err(RequestRejection::StaleSequence { found, last });
+        }
         let mut tx = Transaction {
             view: &mut self.view,
             core: &mut self.core,
@@ -256,43 +261,11 @@ impl ClusterState {
             claimed_bytes: 0,
             sessions_created: &mut self.sessions_created,
         };
-        let replies = Replies {
-            revision,
-            replies: request
-                .commands
-                .iter()
-                .map(|command| execute(&mut tx, command))
-                .collect(),
-        };
+        let commands = request.commands.iter();
+        let replies = commands.map(|command| execute(&mut tx, command)).collect();
+        let replies = Replies { revision, replies };
         self.cache_replies(request, &replies);
         Ok(replies)
-    }
-
-    /// The replies from the first time the request was applied, if it is a retry.
-    fn cached_replies(&self, request: &Request) -> Option<&Replies> {
-        let last = self.last_request(request)?;
-        (last.sequence == request.sequence).then_some(&last.replies)
-    }
-
-    /// Rejects a request that is not newer than the last one applied for its sender.
-    fn check_sequence(&self, request: &Request) -> Result<(), RequestRejection> {
-        let sequence = request.sequence;
-        match self.last_request(request) {
-            Some(applied) if sequence <= applied.sequence => {
-                let last = applied.sequence;
-                Err(RequestRejection::StaleSequence {
-                    found: sequence,
-                    last,
-                })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The last applied request from the same node and incarnation (one run of that node).
-    fn last_request(&self, request: &Request) -> Option<&AppliedRequest> {
-        let last = self.core.rows.requests.get(&request.origin.node)?;
-        (last.incarnation == request.origin.incarnation).then_some(last)
     }
 
     /// Caches the replies for a retry, with two exceptions. A node that was just removed needs
@@ -382,12 +355,6 @@ impl ClusterState {
         Some(self.core.logged_filters(client).collect())
     }
 
-    /// The revision at which the session subscribed to `filter`.
-    pub fn subscribed_since(&self, client: &ClientId, filter: &TopicFilter) -> Option<Revision> {
-        let subscription = self.core.subscription(client, filter);
-        subscription.map(|subscription| subscription.since)
-    }
-
     /// The group's position in `shard`, or `None` if the group is not served from the log.
     pub fn group_cursor(&self, filter: &TopicFilter, shard: u8) -> Option<GroupCursor> {
         self.core.group_cursor(filter, shard)
@@ -425,16 +392,15 @@ impl ClusterState {
 
     /// Takes a point-in-time copy of the state in constant time.
     pub fn snapshot(&self) -> StateSnapshot {
-        StateSnapshot::new(
-            self.progress,
-            self.view.tables.clone(),
-            self.core.rows.clone(),
-        )
+        let (view, core) = (&self.view.tables, &self.core.rows);
+        StateSnapshot::new(self.progress, view, core, self.digest())
     }
 
-    /// Takes a point-in-time copy of the view alone, to initialise a replicant.
+    /// Takes a point-in-time copy of the view alone, to initialise a replicant. It omits the
+    /// core-only tables, which include the CA key.
     pub fn view_snapshot(&self) -> StateSnapshot {
-        StateSnapshot::view_only(self.progress, self.view.tables.clone())
+        let (view, core) = (&self.view.tables, &CoreRows::default());
+        StateSnapshot::new(self.progress, view, core, view.digest())
     }
 
     /// Asserts all invariants of the state. Visits every row.

@@ -114,18 +114,8 @@ impl SessionIndex {
         (*expires <= time).then_some(client)
     }
 
-    /// Adds a reference to a route. `route_exists` says whether the route table has it. Returns
-    /// `true` if this is the first reference, so the route must be created.
-    pub(super) fn add_route_ref(
-        &mut self,
-        holder: NodeId,
-        filter: &TopicFilter,
-        route_exists: bool,
-    ) -> bool {
-        if route_exists {
-            *self.extra_refs.entry((holder, filter.clone())).or_default() += 1;
-        }
-        !route_exists
+    pub(super) fn add_extra_ref(&mut self, holder: NodeId, filter: &TopicFilter) {
+        *self.extra_refs.entry((holder, filter.clone())).or_default() += 1;
     }
 
     /// Whether the route has more than one reference.
@@ -133,23 +123,17 @@ impl SessionIndex {
         self.extra_refs.contains_key(&(holder, filter.clone()))
     }
 
-    /// Removes a reference to a route. `route_exists` says whether the route table has it. Returns
-    /// `true` if this was the last reference, so the route must be removed.
-    pub(super) fn remove_route_ref(
-        &mut self,
-        holder: NodeId,
-        filter: &TopicFilter,
-        route_exists: bool,
-    ) -> bool {
+    /// Removes a reference beyond the first. Returns `false` if there is none.
+    pub(super) fn remove_extra_ref(&mut self, holder: NodeId, filter: &TopicFilter) -> bool {
         let key = (holder, filter.clone());
         let Some(extra_refs) = self.extra_refs.get_mut(&key) else {
-            return route_exists;
+            return false;
         };
         *extra_refs -= 1;
         if *extra_refs == 0 {
             self.extra_refs.remove(&key);
         }
-        false
+        true
     }
 
     /// Forgets all references to the routes of `holder`, which the caller is about to remove.

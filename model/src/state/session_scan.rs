@@ -91,31 +91,12 @@ impl SessionsSnapshot {
     /// Returns up to `limit` sessions, highest lag first. `shard_ranges` holds the offsets that
     /// each shard stores.
     pub fn most_lagging(&self, shard_ranges: &[Range<Offset>], limit: usize) -> Vec<ClientId> {
-        let clients = self
-            .clients_reading_log()
-            .collect::<BTreeSet<_>>()
-            .into_iter();
-        let mut by_lag: Vec<(u64, &ClientId)> = clients
-            .map(|client| (self.lag(client, shard_ranges), client))
-            .collect();
+        let readers = self.sessions.iter().filter(|(id, _)| self.reads_log(id));
+        let by_lag = readers.map(|(client, session)| (lag(session, shard_ranges), client));
+        let mut by_lag: Vec<(u64, &ClientId)> = by_lag.collect();
         by_lag.sort_unstable_by(|left, right| right.0.cmp(&left.0).then(left.1.cmp(right.1)));
         let by_lag = by_lag.into_iter().take(limit);
         by_lag.map(|(_, client)| client.clone()).collect()
-    }
-
-    fn lag(&self, client: &ClientId, shard_ranges: &[Range<Offset>]) -> u64 {
-        let session = self.sessions.get(client);
-        let cursors = session
-            .into_iter()
-            .flat_map(|session| session.cursors.iter());
-        let shard_lags = cursors.map(|cursor| {
-            let range = shard_ranges.get(usize::from(cursor.shard));
-            range.map_or(0, |range| {
-                let next = cursor.next.max(range.start);
-                range.end.get().saturating_sub(next.get())
-            })
-        });
-        shard_lags.sum()
     }
 
     /// Describes a session, listing at most `max_filters` of its filters. The caller fills in the
@@ -141,7 +122,7 @@ impl SessionsSnapshot {
             node: None,
             expires: session.expires,
             lag: if reads_log {
-                self.lag(client, shard_ranges)
+                lag(session, shard_ranges)
             } else {
                 0
             },
@@ -186,7 +167,7 @@ impl SessionsSnapshot {
             let has_qos2_in_progress = cursors.any(|cursor| !cursor.received.is_empty());
             // A shared subscription group is stored as a session under a reserved client ID.
             let is_lagging =
-                client.to_group().is_none() && self.lag(client, shard_ranges) > lag_threshold;
+                client.to_group().is_none() && lag(session, shard_ranges) > lag_threshold;
             if has_qos2_in_progress || !is_lagging {
                 return None;
             }
@@ -224,8 +205,7 @@ impl SessionsSnapshot {
     pub fn slowest(&self, shard: u8) -> Option<(Offset, &ClientId)> {
         let mut slowest: Option<(Offset, &ClientId)> = None;
         for (client, session) in self.sessions.iter() {
-            let mut cursors = session.cursors.iter();
-            let shard_cursor = cursors.find(|cursor| cursor.shard == shard);
+            let shard_cursor = session.cursors.get(shard);
             let next = shard_cursor.map_or_else(Offset::default, |cursor| cursor.next);
             // Compare offsets first: that cheap test rules out most sessions before `reads_log`
             // scans their subscriptions.
@@ -275,8 +255,7 @@ impl SessionsSnapshot {
         predicate: impl Fn(&ClientId, &PersistentSession, &Cursor) -> bool,
     ) -> Vec<LaggingSession> {
         let candidates = self.sessions.iter().filter_map(|(client, session)| {
-            let mut cursors = session.cursors.iter();
-            let cursor = cursors.find(|cursor| cursor.shard == shard)?;
+            let cursor = session.cursors.get(shard)?;
             predicate(client, session, &cursor).then_some((cursor.next, client, session.epoch))
         });
         let mut sorted: Vec<(Offset, &ClientId, Epoch)> = candidates.collect();
@@ -292,13 +271,15 @@ impl SessionsSnapshot {
             });
         lagging.collect()
     }
+}
 
-    /// The client ID of each subscription that is served from the log, in order and with
-    /// duplicates.
-    fn clients_reading_log(&self) -> impl Iterator<Item = &ClientId> {
-        let subscriptions = self.subscriptions.iter();
-        let logged = subscriptions
-            .filter(|((_, filter), subscription)| is_logged(filter, subscription.params));
-        logged.map(|((client, _), _)| client)
-    }
+/// The number of stored messages after the session's cursors, whether or not they match its
+/// subscriptions.
+fn lag(session: &PersistentSession, shard_ranges: &[Range<Offset>]) -> u64 {
+    let shard_lags = session.cursors.iter().filter_map(|cursor| {
+        let range = shard_ranges.get(usize::from(cursor.shard))?;
+        let next = cursor.next.max(range.start);
+        Some(range.end.get().saturating_sub(next.get()))
+    });
+    shard_lags.sum()
 }

@@ -141,7 +141,7 @@ impl ClusterView {
 
     /// Whether any route directs messages to the message log.
     pub fn is_log_used(&self) -> bool {
-        self.tables.routes_of(NodeId::LOG).next().is_some()
+        self.tables.routes.has_holder(NodeId::LOG)
     }
 
     /// Whether routes of `holder` belong in the index. The local node's do not, nor do the message
@@ -442,13 +442,6 @@ impl ClusterView {
 }
 
 impl ViewTables {
-    pub(crate) fn routes_of(
-        &self,
-        node: NodeId,
-    ) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        self.routes.held_by(node)
-    }
-
     fn count_replicants(&self) -> usize {
         let members = self.members.iter();
         members

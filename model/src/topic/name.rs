@@ -26,12 +26,6 @@ pub enum TopicNameError {
 }
 
 impl TopicName {
-    /// Validates `topic`. Allocates only if it is valid.
-    pub fn new(topic: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, TopicNameError> {
-        check(topic.as_ref())?;
-        Ok(Self(topic.into()))
-    }
-
     /// Wraps `text` without validation. Only for the bounds of a range scan over retained
     /// messages, which need not be valid topics.
     pub(crate) fn unchecked(text: &str) -> Self {
@@ -51,8 +45,7 @@ fn check(topic: &str) -> Result<(), TopicNameError> {
     }
 }
 
-// Implements `as_str` and the common traits, and runs `check` again when a name is decoded.
-validated_text!(TopicName, ArchivedTopicName, check);
+validated_text!(TopicName, ArchivedTopicName, check, TopicNameError);
 
 #[cfg(test)]
 mod tests {

@@ -55,13 +55,9 @@ fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
     if !health.voters.contains(&node) {
         return true;
     }
-    let is_other_live_voter = |id: &&NodeId| **id != node && health.alive.contains(*id);
-    let remaining = health.voters.len() - 1;
-    let remaining_alive = health.voters.iter().filter(is_other_live_voter).count();
-    // The minimum also applies to live voters: a voter that is down adds no fault tolerance.
-    remaining >= MIN_REMAINING_CORES
-        && remaining_alive >= majority(remaining)
-        && remaining_alive >= MIN_REMAINING_CORES
+    // Only live voters count: one that is down adds no fault tolerance.
+    let (alive, voters) = health.count(Some(node));
+    alive >= majority(voters).max(MIN_REMAINING_CORES)
 }
 
 #[cfg(test)]

@@ -108,18 +108,6 @@ set cluster.bootstrap_expect to the same value on both"
     DuplicateName { name: NodeName },
 }
 
-impl WaitReason {
-    /// Whether an operator must intervene.
-    pub const fn needs_operator(&self) -> bool {
-        matches!(
-            self,
-            Self::TwoClusters { .. }
-                | Self::ExpectedCoresMismatch { .. }
-                | Self::DuplicateName { .. }
-        )
-    }
-}
-
 impl BootstrapState {
     pub const fn new(
         node: NodeId,

@@ -8,12 +8,6 @@
 use crate::ids::{Epoch, Origin, Revision};
 use crate::session::owner::Owner;
 
-/// The expected epoch does not match the client's current owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClaimRefusal {
-    pub current: Option<Epoch>,
-}
-
 /// Compare-and-set: succeeds if `expected` is the current owner's epoch, or is `None` and the
 /// client has no owner.
 ///
@@ -21,32 +15,14 @@ pub struct ClaimRefusal {
 /// claim cannot replace one from the same entry, because both owners would get the same epoch. Two
 /// owners can still share an epoch if the first one's incarnation ends within that entry, but its
 /// commands are then rejected for their outdated incarnation.
-pub fn check_claim(
-    current_owner: Option<&Owner>,
-    expected: Option<Epoch>,
-    revision: Revision,
-) -> Result<(), ClaimRefusal> {
-    let current = current_owner.map(|owner| owner.epoch);
-    let claimed_in_this_entry = current == Some(Epoch::new(revision));
-    if current == expected && !claimed_in_this_entry {
-        Ok(())
-    } else {
-        Err(ClaimRefusal { current })
-    }
+pub fn may_claim(owner: Option<&Owner>, expected: Option<Epoch>, revision: Revision) -> bool {
+    let current = owner.map(|owner| owner.epoch);
+    current == expected && current != Some(Epoch::new(revision))
 }
 
 /// Only the owning node may release a client, and only under the current epoch.
-pub fn check_release(
-    current_owner: Option<&Owner>,
-    origin: Origin,
-    epoch: Epoch,
-) -> Result<(), ClaimRefusal> {
-    match current_owner {
-        Some(owner) if owner.node == origin.node && owner.epoch == epoch => Ok(()),
-        _ => Err(ClaimRefusal {
-            current: current_owner.map(|owner| owner.epoch),
-        }),
-    }
+pub fn may_release(owner: Option<&Owner>, origin: Origin, epoch: Epoch) -> bool {
+    owner.is_some_and(|owner| owner.node == origin.node && owner.epoch == epoch)
 }
 
 /// Whether a command from `origin` under `epoch` is stale: the client has since been released, or

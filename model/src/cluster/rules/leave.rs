@@ -42,31 +42,38 @@ bring a core back or add one first"
 }
 
 impl VoterHealth {
-    fn alive_voters(&self) -> usize {
-        self.voters.intersection(&self.alive).count()
-    }
-
-    fn without(&self, node: NodeId) -> Self {
-        let filtered = |nodes: &BTreeSet<NodeId>| {
-            nodes
-                .iter()
-                .copied()
-                .filter(|other| *other != node)
-                .collect()
-        };
-        Self {
-            voters: filtered(&self.voters),
-            alive: filtered(&self.alive),
-        }
+    /// The numbers of live voters and of all voters, other than `excluded`.
+    pub(super) fn count(&self, excluded: Option<NodeId>) -> (usize, usize) {
+        let voters = self.voters.iter().filter(|node| Some(**node) != excluded);
+        let alive = voters.clone().filter(|node| self.alive.contains(*node));
+        (alive.count(), voters.count())
     }
 }
 
 /// Checks whether a live node may leave voluntarily. A non-voter (replicant or learner) may leave
 /// whenever there is a quorum to commit its removal.
 pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusal> {
-    check_quorum(health)?;
-    if health.voters.contains(&node) {
-        check_remaining(&health.without(node))?;
+    let (alive, voters) = health.count(None);
+    let needed = majority(voters);
+    if alive < needed {
+        return Err(LeaveRefusal::NoQuorum {
+            alive,
+            voters,
+            needed,
+        });
+    }
+    // For a non-voter the counts stay the same, so the remaining checks pass.
+    let (alive, voters) = health.count(Some(node));
+    let needed = majority(voters);
+    if voters == 0 {
+        return Err(LeaveRefusal::LastCore);
+    }
+    if alive < needed {
+        return Err(LeaveRefusal::WouldLoseQuorum {
+            alive,
+            voters,
+            needed,
+        });
     }
     Ok(())
 }
@@ -81,40 +88,7 @@ pub fn check_force_leave(
     if is_responding {
         return Err(LeaveRefusal::StillAlive);
     }
-    check_quorum(health)?;
-    if health.voters.contains(&node) {
-        check_remaining(&health.without(node))?;
-    }
-    Ok(())
-}
-
-fn check_quorum(health: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (health.alive_voters(), health.voters.len());
-    let needed = majority(voters);
-    if alive < needed {
-        return Err(LeaveRefusal::NoQuorum {
-            alive,
-            voters,
-            needed,
-        });
-    }
-    Ok(())
-}
-
-fn check_remaining(remaining: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (remaining.alive_voters(), remaining.voters.len());
-    let needed = majority(voters);
-    if voters == 0 {
-        return Err(LeaveRefusal::LastCore);
-    }
-    if alive < needed {
-        return Err(LeaveRefusal::WouldLoseQuorum {
-            alive,
-            voters,
-            needed,
-        });
-    }
-    Ok(())
+    check_leave(health, node)
 }
 
 pub(super) const fn majority(voters: usize) -> usize {

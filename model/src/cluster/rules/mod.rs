@@ -19,7 +19,7 @@ mod token;
 
 pub use autoclean::{AutocleanPolicy, members_to_autoclean};
 pub use bootstrap::{BootstrapAction, BootstrapState, ProbeRound, WaitReason, may_promise};
-pub use claim::{ClaimRefusal, check_claim, check_release, is_fenced};
+pub use claim::{is_fenced, may_claim, may_release};
 pub use join::{JoinRefusal, check_join};
 pub use leave::{LeaveRefusal, VoterHealth, check_force_leave, check_leave};
 pub use reconcile::{RaftMembership, ReconcileStep, next_step};

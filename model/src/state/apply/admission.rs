@@ -5,7 +5,10 @@
 //! current incarnation of a member, or a newer incarnation whose first command is `MemberUp`, which
 //! registers that incarnation.
 
-use crate::ids::NodeId;
+use std::cmp::Ordering;
+
+use crate::ids::Origin;
+use crate::limits::MAX_COMMANDS;
 use crate::state::command::{Command, Request};
 use crate::state::core_tables::CoreTables;
 use crate::state::reply::RequestRejection;
@@ -17,56 +20,41 @@ pub(in crate::state) fn admit(
     core: &CoreTables,
     request: &Request,
 ) -> Result<(), RequestRejection> {
-    let node = request.origin.node;
-    // The cluster's identity is unset until a `Form` command creates the cluster.
+    let Origin { node, incarnation } = request.origin;
+    let first_command = request.commands.first();
+    // Before the cluster exists there are no members, so only `Form` is admitted.
     if view.cluster().is_none() {
-        return admit_before_forming(request);
+        return match first_command {
+            Some(Command::Form { .. }) => Ok(()),
+            _ => Err(RequestRejection::NotFormed),
+        };
     }
-    // Tombstones are the IDs of nodes that were removed from the cluster.
     if core.rows.tombstones.contains(&node) {
         return Err(RequestRejection::Removed { node });
     }
-    check_incarnation(view, node, request)
-}
-
-fn check_incarnation(
-    view: &ClusterView,
-    node: NodeId,
-    request: &Request,
-) -> Result<(), RequestRejection> {
     let Some(member) = view.member(node) else {
         return Err(RequestRejection::UnknownNode { node });
     };
-    let sender_incarnation = request.origin.incarnation;
-    let current = member.incarnation;
-    match sender_incarnation.cmp(&current) {
-        std::cmp::Ordering::Less => Err(RequestRejection::OldIncarnation {
+    let (found, current) = (incarnation, member.incarnation);
+    match found.cmp(&current) {
+        Ordering::Less => Err(RequestRejection::OldIncarnation {
             node,
-            found: sender_incarnation,
+            found,
             current,
         }),
-        std::cmp::Ordering::Equal if member.is_up() => Ok(()),
-        std::cmp::Ordering::Equal => Err(RequestRejection::Down {
-            node,
-            incarnation: sender_incarnation,
-        }),
-        std::cmp::Ordering::Greater => match request.commands.first() {
-            Some(Command::MemberUp { incarnation, .. }) if *incarnation == sender_incarnation => {
-                Ok(())
-            }
-            _ => Err(RequestRejection::NotRegistered {
-                node,
-                found: sender_incarnation,
-            }),
+        Ordering::Equal if member.is_up() => Ok(()),
+        Ordering::Equal => Err(RequestRejection::Down { node, incarnation }),
+        Ordering::Greater => match first_command {
+            Some(Command::MemberUp { incarnation, .. }) if *incarnation == found => Ok(()),
+            _ => Err(RequestRejection::NotRegistered { node, found }),
         },
     }
 }
 
-/// Before the cluster exists there are no members, so only a request that starts with `Form` is
-/// admitted.
-fn admit_before_forming(request: &Request) -> Result<(), RequestRejection> {
-    match request.commands.first() {
-        Some(Command::Form { .. }) => Ok(()),
-        _ => Err(RequestRejection::NotFormed),
+pub(crate) fn check_command_count(request: &Request) -> Result<(), RequestRejection> {
+    let (commands, limit) = (request.commands.len() as u64, MAX_COMMANDS as u64);
+    if commands > limit {
+        return Err(RequestRejection::TooManyCommands { commands, limit });
     }
+    Ok(())
 }

@@ -8,7 +8,7 @@ use crate::cluster::authority::{CertificateAuthority, SecretKey};
 use crate::cluster::event::EventKind;
 use crate::ids::NodeId;
 use crate::limits::{MAX_AUTHORITIES, MAX_AUTHORITY_CERTIFICATE_BYTES, MAX_AUTHORITY_KEY_BYTES};
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::state::apply::transaction::{CommandResult, Transaction, check_size};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 /// Adds the authority with the next serial. Repeating an identical command succeeds.
@@ -18,16 +18,10 @@ pub(super) fn add_authority(
     certificate: &[u8],
     key: &SecretKey,
 ) -> CommandResult {
-    if certificate.len() > MAX_AUTHORITY_CERTIFICATE_BYTES {
-        let limit = MAX_AUTHORITY_CERTIFICATE_BYTES;
-        return Err(too_large(CommandLimit::AuthorityCertificate, limit));
-    }
-    if key.as_bytes().len() > MAX_AUTHORITY_KEY_BYTES {
-        return Err(too_large(
-            CommandLimit::AuthorityKey,
-            MAX_AUTHORITY_KEY_BYTES,
-        ));
-    }
+    let (size, limit) = (certificate.len(), MAX_AUTHORITY_CERTIFICATE_BYTES);
+    check_size(size, CommandLimit::AuthorityCertificate, limit)?;
+    let size = key.as_bytes().len();
+    check_size(size, CommandLimit::AuthorityKey, MAX_AUTHORITY_KEY_BYTES)?;
     let authority = CertificateAuthority {
         certificate: certificate.to_vec(),
         key: key.clone(),
@@ -58,22 +52,15 @@ pub(super) fn remove_authority(
     renewed: &[NodeId],
 ) -> CommandResult {
     let authorities = &tx.core.rows.authorities;
-    if authorities
-        .last()
-        .is_some_and(|(newest, _)| *newest == serial)
-    {
+    if authorities.last().map(|(newest, _)| *newest) == Some(serial) {
         return Err(Rejection::NewestAuthority);
     }
     if authorities.get(&serial).is_none() {
         return Ok(Reply::Done);
     }
     let renewed: BTreeSet<NodeId> = renewed.iter().copied().collect();
-    let members = tx.view.members();
-    let not_renewed = members
-        .map(|member| member.id)
-        .find(|id| !renewed.contains(id));
-    if let Some(node) = not_renewed {
-        return Err(Rejection::AuthorityInUse { node });
+    if let Some(member) = tx.view.members().find(|m| !renewed.contains(&m.id)) {
+        return Err(Rejection::AuthorityInUse { node: member.id });
     }
     tx.core.rows.authorities.remove(&serial);
     tx.record_event(EventKind::AuthorityRemoved { serial });

@@ -2,21 +2,23 @@
 //! Both are limited in size and number.
 
 use crate::cluster::ban::{Ban, BanSubject};
-use crate::limits;
-use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
+use crate::limits::{
+    MAX_BAN_TEXT_BYTES, MAX_BANS, MAX_SETTING_KEY_BYTES, MAX_SETTING_VALUE_BYTES, MAX_SETTINGS,
+};
+use crate::state::apply::transaction::{CommandResult, Transaction, check_size, too_large};
 use crate::state::change::Change;
 use crate::state::reply::{CommandLimit, Reply};
 
 /// Adds or replaces the ban on `subject`, which is a client ID, a user or an address.
 pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> CommandResult {
-    if !subject.is_within_limits() || ban.reason.len() > limits::MAX_BAN_TEXT_BYTES {
-        return Err(too_large(CommandLimit::BanText, limits::MAX_BAN_TEXT_BYTES));
+    if !subject.is_within_limits() || ban.reason.len() > MAX_BAN_TEXT_BYTES {
+        return Err(too_large(CommandLimit::BanText, MAX_BAN_TEXT_BYTES));
     }
     let is_new = tx.view.ban(subject).is_none();
-    if is_new && tx.view.ban_count() >= limits::MAX_BANS {
+    if is_new && tx.view.ban_count() >= MAX_BANS {
         remove_expired_bans(tx);
-        if tx.view.ban_count() >= limits::MAX_BANS {
-            return Err(too_large(CommandLimit::Bans, limits::MAX_BANS));
+        if tx.view.ban_count() >= MAX_BANS {
+            return Err(too_large(CommandLimit::Bans, MAX_BANS));
         }
     }
     let (subject, ban) = (subject.clone(), ban.clone());
@@ -42,19 +44,12 @@ pub(super) fn unban(tx: &mut Transaction<'_>, subject: &BanSubject) -> CommandRe
 }
 
 pub(super) fn set_setting(tx: &mut Transaction<'_>, key: &str, value: &str) -> CommandResult {
-    if key.len() > limits::MAX_SETTING_KEY_BYTES {
-        return Err(too_large(
-            CommandLimit::SettingKey,
-            limits::MAX_SETTING_KEY_BYTES,
-        ));
-    }
-    if value.len() > limits::MAX_SETTING_VALUE_BYTES {
-        let limit = limits::MAX_SETTING_VALUE_BYTES;
-        return Err(too_large(CommandLimit::SettingValue, limit));
-    }
+    check_size(key.len(), CommandLimit::SettingKey, MAX_SETTING_KEY_BYTES)?;
+    let size = value.len();
+    check_size(size, CommandLimit::SettingValue, MAX_SETTING_VALUE_BYTES)?;
     let is_new = tx.view.setting(key).is_none();
-    if is_new && tx.view.setting_count() >= limits::MAX_SETTINGS {
-        return Err(too_large(CommandLimit::Settings, limits::MAX_SETTINGS));
+    if is_new && tx.view.setting_count() >= MAX_SETTINGS {
+        return Err(too_large(CommandLimit::Settings, MAX_SETTINGS));
     }
     let (key, value) = (key.to_owned(), value.to_owned());
     tx.emit(Change::SettingSet { key, value });

@@ -6,7 +6,7 @@
 //! *due* time, when its delay ends. It is then *offered* to a live node, which must *take* it out
 //! of the state before publishing it, so that only one node does.
 
-use crate::cluster::rules::{self, ClaimRefusal};
+use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId};
 use crate::limits::{MAX_CLAIM_BYTES, MAX_WILL_BYTES};
 use crate::session::client_id::ClientId;
@@ -75,7 +75,9 @@ pub(super) fn check_claim(
     touches_subscriptions: bool,
 ) -> Result<(), Rejection> {
     let current_owner = tx.core.owner(client);
-    rules::check_claim(current_owner, expected_epoch, tx.revision).map_err(claim_lost)?;
+    if !rules::may_claim(current_owner, expected_epoch, tx.revision) {
+        return Err(claim_lost(current_owner));
+    }
     // The size of the previous connection's will, not of the new `will`.
     let will_bytes = tx.core.will(client).map_or(0, |stored| stored.will.bytes());
     let claim_bytes = match touches_subscriptions {
@@ -85,10 +87,7 @@ pub(super) fn check_claim(
     if claim_bytes > 0 && tx.claimed_bytes > 0 && tx.claimed_bytes + claim_bytes > MAX_CLAIM_BYTES {
         // Over budget: reject with the current epoch, so that the node retries in its next
         // request.
-        let current_epoch = current_owner.map(|owner| owner.epoch);
-        return Err(Rejection::ClaimLost {
-            current: current_epoch,
-        });
+        return Err(claim_lost(current_owner));
     }
     // The new will must fit within the limit on the total size of all stored wills.
     if let Some(will) = will
@@ -131,7 +130,9 @@ pub(super) fn transfer_ownership(
 /// the owner must take it (`take_will`) before releasing the claim.
 pub(super) fn release(tx: &mut Transaction<'_>, client: &ClientId, epoch: Epoch) -> CommandResult {
     let current_owner = tx.core.owner(client);
-    rules::check_release(current_owner, tx.origin, epoch).map_err(claim_lost)?;
+    if !rules::may_release(current_owner, tx.origin, epoch) {
+        return Err(claim_lost(current_owner));
+    }
     sessions::delete_session(tx, client);
     tx.core.release(client);
     tx.core.remove_will(client);
@@ -207,8 +208,7 @@ pub(super) fn kick(tx: &mut Transaction<'_>, client: &ClientId) -> CommandResult
     Ok(Reply::Done)
 }
 
-fn claim_lost(refusal: ClaimRefusal) -> Rejection {
-    Rejection::ClaimLost {
-        current: refusal.current,
-    }
+pub(super) fn claim_lost(owner: Option<&Owner>) -> Rejection {
+    let current = owner.map(|owner| owner.epoch);
+    Rejection::ClaimLost { current }
 }

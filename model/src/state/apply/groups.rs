@@ -8,14 +8,11 @@
 //! messages to the log. Routes are reference-counted: the group and each of its persistent members
 //! hold one reference to the route for the `$share` filter.
 
-use crate::ids::{Epoch, NodeId, SessionId, Timestamp};
+use crate::ids::{NodeId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::cursors::CompactCursors;
-use crate::session::{
-    Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SubscriptionParams,
-    is_logged_for_group,
-};
+
+use crate::session::{Cursor, PersistentSubscription, SubscriptionParams, is_logged_for_group};
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::Transaction;
 use crate::topic::filter::TopicFilter;
@@ -30,10 +27,8 @@ pub(super) fn update_group_membership(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     filter: &TopicFilter,
-    (old, new): (
-        Option<PersistentSubscription>,
-        Option<PersistentSubscription>,
-    ),
+    old: Option<PersistentSubscription>,
+    new: Option<PersistentSubscription>,
 ) {
     // Only shared subscriptions with QoS above 0 count.
     let is_member = |subscription: Option<PersistentSubscription>| {
@@ -78,21 +73,7 @@ fn create_group(
         ..cursor
     });
     let cursors: Vec<Cursor> = cursors.collect();
-    // The counter distinguishes the IDs of sessions created at the same revision.
-    *tx.sessions_created += 1;
-    // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
-    // session between nodes, so they only need initial values here.
-    let session = PersistentSession {
-        id: SessionId::from_revision(tx.revision, *tx.sessions_created),
-        epoch: Epoch::new(tx.revision),
-        user: None,
-        expiry_s: NEVER_EXPIRES_S,
-        expires: Some(Timestamp::NEVER),
-        cursors: CompactCursors::new(&cursors),
-        sent_until: tx.time,
-        awaiting_rel: Box::default(),
-        pending_handover: None,
-    };
+    let session = sessions::new_session(tx, &cursors);
     tx.core.set_session(group, session);
     // The filter without its `$share/NAME/` prefix.
     let topic_filter = filter.unshared();

@@ -114,16 +114,11 @@ pub(super) fn member_up(
     version: &str,
 ) -> CommandResult {
     let node = tx.origin.node;
-    let Some(member) = tx.view.member(node) else {
-        return Err(Rejection::NotAMember { node });
-    };
+    let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
     let current = member.incarnation;
-    if incarnation != tx.origin.incarnation {
-        return Err(Rejection::IncarnationMismatch { node, current });
-    }
     let is_new_incarnation = incarnation > current;
     let is_current_incarnation = incarnation == current && member.is_up();
-    if !is_new_incarnation && !is_current_incarnation {
+    if incarnation != tx.origin.incarnation || !(is_new_incarnation || is_current_incarnation) {
         return Err(Rejection::IncarnationMismatch { node, current });
     }
     if let Some((kind, limit)) = exceeded_attribute_limit(addresses, version) {
@@ -209,13 +204,7 @@ pub(super) fn retire_member(
     if member.retiring {
         return Ok(Reply::Done);
     }
-    let other_core_remains = tx
-        .view
-        .members()
-        .any(|other| other.id != node && other.is_staying_core());
-    if member.roles.is_core() && !other_core_remains {
-        return Err(Rejection::LastCore);
-    }
+    check_not_last_core(tx, member)?;
     let name = member.name.clone();
     let retiring = Member {
         retiring: true,
@@ -228,11 +217,7 @@ pub(super) fn retire_member(
 
 pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandResult {
     let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
-    // Cores that are leaving do not count as remaining.
-    let is_remaining_core = |other: &Member| other.id != node && other.is_staying_core();
-    if member.roles.is_core() && !tx.view.members().any(is_remaining_core) {
-        return Err(Rejection::LastCore);
-    }
+    check_not_last_core(tx, member)?;
     let name = member.name.clone();
     // Record the event first: if a node removes itself, its name must still be resolvable.
     tx.record_event(EventKind::Removed { node, name });
@@ -244,11 +229,20 @@ pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandRe
     Ok(Reply::Done)
 }
 
+/// Cores that are leaving do not count as remaining.
+fn check_not_last_core(tx: &Transaction<'_>, member: &Member) -> Result<(), Rejection> {
+    let remains = |other: &Member| other.id != member.id && other.is_staying_core();
+    if member.roles.is_core() && !tx.view.members().any(remains) {
+        return Err(Rejection::LastCore);
+    }
+    Ok(())
+}
+
 /// Drops the routes and releases the clients of the node's current incarnation.
 fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
     // The clients lose their owner, which starts their will delays and session expiry.
     tx.core.orphan_clients_of(node, tx.time);
-    if tx.view.tables.routes_of(node).next().is_some() {
+    if tx.view.tables.routes.has_holder(node) {
         tx.emit(Change::RoutesDropped { node });
     }
     // The node has a separate set of routes for its persistent sessions, which read from the
@@ -265,10 +259,7 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
         member.id.is_real_node() && member.is_up() && !member.retiring && member.is_within_limits()
     };
     let all_valid = founders.iter().all(is_valid);
-    let core_count = founders
-        .iter()
-        .filter(|member| member.roles.is_core())
-        .count();
+    let core_count = founders.iter().filter(|m| m.roles.is_core()).count();
     let within_limits = core_count <= MAX_CORES && founders.len() <= MAX_MEMBERS;
     if all_distinct && all_valid && core_count > 0 && within_limits {
         Ok(())

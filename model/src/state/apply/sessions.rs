@@ -26,14 +26,14 @@
 //! the tables: it tracks total size, expiry order and route reference counts.
 
 use crate::cluster::rules;
-use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId};
+use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
 use crate::limits::{MAX_ROUTE_BYTES, MAX_SESSION_BYTES};
 use crate::session::client_id::ClientId;
 use crate::session::cursors::CompactCursors;
 use crate::session::{
-    HANDOVER_TIMEOUT_MS, PendingHandover, PersistentSession, PersistentSubscription,
-    SessionCheckpoint, SessionGrant, SessionRequest, Subscription, SubscriptionRequest, is_logged,
-    is_logged_for_group,
+    Cursor, HANDOVER_TIMEOUT_MS, NEVER_EXPIRES_S, PendingHandover, PersistentSession,
+    PersistentSubscription, SessionCheckpoint, SessionGrant, SessionRequest, Subscription,
+    SubscriptionRequest, is_logged, is_logged_for_group,
 };
 use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::apply::{clients, groups, routes_and_retained};
@@ -57,10 +57,9 @@ pub(super) fn claim_session(
     client: &ClientId,
     request: &SessionRequest,
 ) -> CommandResult {
+    let will = request.will.as_ref();
     let existing = tx.core.rows.sessions.get(client);
-    let existing = existing
-        .filter(|existing| !existing.has_expired(tx.time))
-        .cloned();
+    let existing = existing.filter(|s| !s.has_expired(tx.time)).cloned();
     let is_other_user = existing
         .as_ref()
         .is_some_and(|existing| existing.user.as_deref() != request.user.as_deref());
@@ -86,13 +85,7 @@ pub(super) fn claim_session(
     // Fails unless `request.expected` is the current owner's epoch. The last argument says
     // whether this claim has to process the session's subscriptions; if so, their size is
     // charged to a budget that bounds the work done for one batch of commands from the sender.
-    clients::check_claim(
-        tx,
-        client,
-        request.expected,
-        request.will.as_ref(),
-        !resumes_in_place,
-    )?;
+    clients::check_claim(tx, client, request.expected, will, !resumes_in_place)?;
     // The subscriptions to return to the sender, which needs them unless it has a valid copy.
     let subscriptions = match resumed.is_some() && !origin_has_session {
         true => tx.core.subscriptions_of(client).collect(),
@@ -117,11 +110,7 @@ pub(super) fn claim_session(
         // There is no session to resume, and a new one would not outlive the connection, so the
         // sender only becomes the owner. A sender with local state is excluded: it is already
         // serving the session, which is therefore created again below.
-        return Ok(clients::grant_without_session(
-            tx,
-            client,
-            request.will.as_ref(),
-        ));
+        return Ok(clients::grant_without_session(tx, client, will));
     }
     for subscription in subscriptions
         .iter()
@@ -133,9 +122,7 @@ pub(super) fn claim_session(
         let _ = routes_and_retained::add_route(tx, &subscription.filter);
     }
     let previous_reader = tx.core.reader_node(client);
-    // Stores the new connection's will. The returned `will` is that of the previous connection,
-    // which the sender must publish.
-    let (epoch, will) = clients::transfer_ownership(tx, client, request.will.as_ref());
+    let (epoch, previous_will) = clients::transfer_ownership(tx, client, will);
     let was_connected = resumed
         .as_ref()
         .is_some_and(|resumed| resumed.expires.is_none());
@@ -143,21 +130,9 @@ pub(super) fn claim_session(
     // Unlike `request.force_takeover`, this is false if the handover has completed.
     let skipped_handover =
         was_connected && previous_reader.is_some_and(|reader| reader != tx.origin.node);
-    let mut session = resumed.unwrap_or_else(|| {
-        *tx.sessions_created += 1;
-        PersistentSession {
-            id: SessionId::from_revision(tx.revision, *tx.sessions_created),
-            epoch,
-            user: request.user.as_deref().map(Box::from),
-            expiry_s: 0,
-            expires: None,
-            cursors: CompactCursors::new(&request.cursors),
-            // No message published after this time has been sent to the client.
-            sent_until: tx.time,
-            // Packet IDs of the client's QoS 2 publishes that await its PUBREL.
-            awaiting_rel: Box::default(),
-            pending_handover: None,
-        }
+    let mut session = resumed.unwrap_or_else(|| PersistentSession {
+        user: request.user.as_deref().map(Box::from),
+        ..new_session(tx, &request.cursors)
     });
     // Without a final checkpoint, any message up to now may already have been sent.
     // `mark_owner_lost` records that in the cursors and in `sent_until`.
@@ -173,7 +148,7 @@ pub(super) fn claim_session(
         checkpoint: session.checkpoint(),
         sent_until: session.sent_until,
         subscriptions,
-        will,
+        will: previous_will,
     };
     tx.core.set_session(client, session);
     if previous_reader != Some(tx.origin.node) {
@@ -183,6 +158,22 @@ pub(super) fn claim_session(
         add_reader_routes(tx, client, tx.origin.node);
     }
     Ok(Reply::SessionClaimed(grant))
+}
+
+/// An offline session with a new ID, which has no user and never expires.
+pub(super) fn new_session(tx: &mut Transaction<'_>, cursors: &[Cursor]) -> PersistentSession {
+    *tx.sessions_created += 1;
+    PersistentSession {
+        id: SessionId::from_revision(tx.revision, *tx.sessions_created),
+        epoch: Epoch::new(tx.revision),
+        user: None,
+        expiry_s: NEVER_EXPIRES_S,
+        expires: Some(Timestamp::NEVER),
+        cursors: CompactCursors::new(cursors),
+        sent_until: tx.time,
+        awaiting_rel: Box::default(),
+        pending_handover: None,
+    }
 }
 
 /// Asks the current owner to hand over a connected session (one with no expiry time), and
@@ -198,18 +189,13 @@ fn request_handover(
     let Some(owner) = owner.filter(|_| session.expires.is_none()) else {
         return false;
     };
-    let (claimant, now) = (tx.origin.node, tx.time);
-    let since = session
-        .pending_handover
-        .as_ref()
-        .map_or(now, |handover| handover.since);
+    let (requester, now) = (tx.origin.node, tx.time);
+    let pending = session.pending_handover.as_ref();
+    let since = pending.map_or(now, |handover| handover.since);
     if since.plus_millis(HANDOVER_TIMEOUT_MS) <= now {
         return false;
     }
-    let handover = Some(Box::new(PendingHandover {
-        requester: claimant,
-        since,
-    }));
+    let handover = Some(Box::new(PendingHandover { requester, since }));
     tx.core
         .update_session(client, |session| session.pending_handover = handover);
     let (client, epoch) = (client.clone(), owner.epoch);
@@ -235,8 +221,9 @@ fn remove_reader_routes(tx: &mut Transaction<'_>, client: &ClientId, node: NodeI
 /// Adds a reference to a route of the pseudo node `holder`, creating the route if this is the
 /// first reference.
 pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
-    let route_exists = tx.view.has_route(holder, filter);
-    if tx.core.sessions.add_route_ref(holder, filter, route_exists) {
+    if tx.view.has_route(holder, filter) {
+        tx.core.sessions.add_extra_ref(holder, filter);
+    } else {
         let origin = Origin {
             node: holder,
             incarnation: Incarnation::default(),
@@ -248,12 +235,7 @@ pub(super) fn add_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &T
 
 /// Removes a reference to a route, deleting the route if it was the last.
 pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter: &TopicFilter) {
-    let route_exists = tx.view.has_route(holder, filter);
-    if tx
-        .core
-        .sessions
-        .remove_route_ref(holder, filter, route_exists)
-    {
+    if !tx.core.sessions.remove_extra_ref(holder, filter) && tx.view.has_route(holder, filter) {
         let (node, filter) = (holder, filter.clone());
         tx.emit(Change::RouteRemoved { node, filter });
     }
@@ -263,10 +245,7 @@ pub(super) fn remove_route_ref(tx: &mut Transaction<'_>, holder: NodeId, filter:
 fn check_owner(tx: &Transaction<'_>, client: &ClientId, epoch: Epoch) -> Result<(), Rejection> {
     let owner = tx.core.owner(client);
     if rules::is_fenced(owner, tx.origin, epoch) {
-        let current_epoch = owner.map(|owner| owner.epoch);
-        return Err(Rejection::ClaimLost {
-            current: current_epoch,
-        });
+        return Err(clients::claim_lost(owner));
     }
     match tx.core.rows.sessions.contains(client) {
         true => Ok(()),
@@ -308,7 +287,7 @@ pub(super) fn subscribe(
     };
     tx.core.set_subscription(client, filter, subscription);
     // Maintains the group's session and route if the subscription is or was logged for a group.
-    groups::update_group_membership(tx, client, filter, (previous, Some(subscription)));
+    groups::update_group_membership(tx, client, filter, previous, Some(subscription));
     let reader = tx.core.reader_node(client).map(NodeId::reader);
     for holder in [NodeId::LOG].into_iter().chain(reader) {
         match (was_logged, is_logged) {
@@ -335,7 +314,7 @@ pub(super) fn unsubscribe(
 
 fn drop_subscription(tx: &mut Transaction<'_>, client: &ClientId, filter: &TopicFilter) {
     let removed = tx.core.remove_subscription(client, filter);
-    groups::update_group_membership(tx, client, filter, (removed, None));
+    groups::update_group_membership(tx, client, filter, removed, None);
     if removed.is_some_and(|subscription| is_logged(filter, subscription.params)) {
         remove_route_ref(tx, NodeId::LOG, filter);
         if let Some(node) = tx.core.reader_node(client) {
@@ -369,20 +348,17 @@ pub(super) fn leave_session(
     expiry_s: Option<u32>,
 ) -> CommandResult {
     check_owner(tx, client, epoch)?;
-    let (time, mut handover) = (tx.time, None);
+    let time = tx.time;
+    let mut handover: Option<Box<PendingHandover>> = None;
     tx.core.update_session(client, |session| {
         session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
         session.start_expiry(time);
         handover = session.pending_handover.take();
     });
-    if let Some(PendingHandover {
-        requester: claimant,
-        ..
-    }) = handover.as_deref()
-    {
+    if let Some(handover) = handover {
         let client = client.clone();
-        tx.notices
-            .push((*claimant, Notice::HandoverComplete { client }));
+        let notice = Notice::HandoverComplete { client };
+        tx.notices.push((handover.requester, notice));
     }
     if expiry_s.is_none() {
         if let Some(reader) = tx.core.reader_node(client) {
@@ -447,28 +423,23 @@ pub(super) fn delete_session(tx: &mut Transaction<'_>, client: &ClientId) -> usi
     if !tx.core.rows.sessions.contains(client) {
         return 0;
     }
-    let filters = tx
-        .core
-        .subscriptions_of(client)
-        .map(|subscription| subscription.filter);
-    let filters: Vec<TopicFilter> = filters.collect();
-    let count = filters.len();
-    for filter in filters {
-        drop_subscription(tx, client, &filter);
+    let subscriptions: Vec<Subscription> = tx.core.subscriptions_of(client).collect();
+    for subscription in &subscriptions {
+        drop_subscription(tx, client, &subscription.filter);
     }
     tx.core.remove_session(client);
     // A group's session holds its own reference to the group's route.
     if let Some(group) = client.to_group() {
         remove_route_ref(tx, NodeId::LOG, &group);
     }
-    count
+    subscriptions.len()
 }
 
 /// Drops all reader routes of a node that has gone down or restarted.
 pub(super) fn drop_reader_routes(tx: &mut Transaction<'_>, node: NodeId) {
     let reader = node.reader();
     tx.core.sessions.clear_route_refs(reader);
-    if tx.view.tables.routes_of(reader).next().is_some() {
+    if tx.view.tables.routes.has_holder(reader) {
         tx.emit(Change::RoutesDropped { node: reader });
     }
 }

@@ -88,15 +88,10 @@ pub(super) fn consume_credential(
         return;
     };
     let tokens = &mut tx.core.rows.tokens;
-    if let Some(token) = tokens
-        .get(&id)
-        .filter(|token| token.role == TokenRole::Core)
+    if let Some(mut token) = tokens.get(&id).cloned()
+        && token.role == TokenRole::Core
     {
-        let used_by = Some(node);
-        let token = Token {
-            used_by,
-            ..token.clone()
-        };
+        token.used_by = Some(node);
         tokens.insert(id, token);
     }
 }

@@ -64,3 +64,10 @@ pub(super) fn too_large(kind: CommandLimit, limit: usize) -> Rejection {
     let limit = limit as u64;
     Rejection::TooLarge { kind, limit }
 }
+
+pub(super) fn check_size(size: usize, kind: CommandLimit, limit: usize) -> Result<(), Rejection> {
+    if size > limit {
+        return Err(too_large(kind, limit));
+    }
+    Ok(())
+}

@@ -13,7 +13,7 @@ use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
 use crate::state::view::{ClusterView, ViewTables};
-use crate::table::{Schema, Table};
+
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,9 +50,7 @@ pub struct RestoredView {
 
 impl RestoringView {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = frame::decode(CHUNK_FORMAT, bytes);
-        let chunk = chunk.map_err(|source| self.0.order.decode_error(source))?;
-        self.0.push(chunk)
+        self.0.push(bytes)
     }
 
     /// Checks that the snapshot is complete and matches its digest. `hash_seed` seeds the in-memory
@@ -89,7 +87,9 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn push(&mut self, chunk: Chunk) -> Result<(), RestoreError> {
+    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
+        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
         self.order.push(chunk.kind())?;
         match chunk {
             Chunk::Header {
@@ -107,28 +107,27 @@ impl Restorer {
                     time,
                 };
             }
-            Chunk::Members(rows) => insert_rows(&mut self.view.members, rows),
+            Chunk::Members(rows) => self.view.members.extend(rows),
             Chunk::Routes(rows) => {
                 for (key, incarnation) in rows {
                     self.view.routes.insert(key, incarnation);
                 }
             }
-            Chunk::Retained(rows) => insert_rows(&mut self.view.retained, rows),
-            Chunk::Bans(rows) => insert_rows(&mut self.view.bans, rows),
-            Chunk::Settings(rows) => insert_rows(&mut self.view.settings, rows),
-            Chunk::Owners(rows) => insert_rows(&mut self.core.owners, rows),
-            Chunk::Tombstones(rows) => insert_rows(&mut self.core.tombstones, rows),
-            Chunk::Requests(rows) => insert_rows(&mut self.core.requests, rows),
-            Chunk::Tokens(rows) => insert_rows(&mut self.core.tokens, rows),
-            Chunk::Authorities(rows) => insert_rows(&mut self.core.authorities, rows),
-            Chunk::Events(rows) => insert_rows(&mut self.core.events, rows),
-            Chunk::Wills(rows) => insert_rows(&mut self.core.wills, rows),
-            Chunk::Sessions(rows) => insert_rows(&mut self.core.sessions, rows),
+            Chunk::Retained(rows) => self.view.retained.extend(rows),
+            Chunk::Bans(rows) => self.view.bans.extend(rows),
+            Chunk::Settings(rows) => self.view.settings.extend(rows),
+            Chunk::Owners(rows) => self.core.owners.extend(rows),
+            Chunk::Tombstones(rows) => self.core.tombstones.extend(rows),
+            Chunk::Requests(rows) => self.core.requests.extend(rows),
+            Chunk::Tokens(rows) => self.core.tokens.extend(rows),
+            Chunk::Authorities(rows) => self.core.authorities.extend(rows),
+            Chunk::Events(rows) => self.core.events.extend(rows),
+            Chunk::Wills(rows) => self.core.wills.extend(rows),
+            Chunk::Sessions(rows) => self.core.sessions.extend(rows),
             Chunk::Subscriptions(rows) => {
                 for ((client, filter), subscription) in rows {
-                    self.core
-                        .subscriptions
-                        .insert(self.intern_key(client, filter), subscription);
+                    let key = self.intern_key(client, filter);
+                    self.core.subscriptions.insert(key, subscription);
                 }
             }
             Chunk::End { digest } => self.digest = digest,
@@ -166,21 +165,13 @@ impl Restorer {
     }
 }
 
-fn insert_rows<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
-    for (key, value) in rows {
-        table.insert(key, value);
-    }
-}
-
 pub(in crate::state) fn restore(
     hash_seed: u64,
     chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
     for bytes in chunks {
-        let chunk = frame::decode(CHUNK_FORMAT, bytes.as_ref());
-        let chunk = chunk.map_err(|source| restorer.order.decode_error(source))?;
-        restorer.push(chunk)?;
+        restorer.push(bytes.as_ref())?;
     }
     restorer.finish(hash_seed)
 }

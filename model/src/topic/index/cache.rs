@@ -89,10 +89,10 @@ impl<R> MatchCache<R> {
     /// unrelated.
     fn attach<V>(&mut self, index: &FilterIndex<V>) {
         let current = self.index_identity.as_ref();
-        if current.is_some_and(|current| Arc::ptr_eq(current, index.identity())) {
+        if current.is_some_and(|current| Arc::ptr_eq(current, &index.identity)) {
             return;
         }
-        self.index_identity = Some(Arc::clone(index.identity()));
+        self.index_identity = Some(Arc::clone(&index.identity));
         self.slots.iter_mut().for_each(|slot| *slot = Slot::empty());
     }
 }

@@ -7,8 +7,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry as TableEntry;
 
 use super::hashing::Hashing;
-use super::sharded::{SHARD_COUNT, shard_index};
-use super::shrink::shrink_if_sparse;
+use super::sharded::{SHARD_COUNT, shard_index, shrink_if_sparse};
 use crate::topic::filter::{check_pattern, pattern_is_wildcard};
 
 /// A hash table that is split into shards like [`ShardedTable`](super::sharded::ShardedTable), so

@@ -10,7 +10,7 @@
 //! as much and slow down every match.
 //!
 //! `cache`, `exact` and `trie` are the three parts above. The other submodules are their building
-//! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`, `shrink`) and node
+//! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`) and node
 //! storage (`slab`).
 
 mod cache;
@@ -18,7 +18,6 @@ mod exact;
 mod hashing;
 mod segments;
 mod sharded;
-mod shrink;
 mod slab;
 #[cfg(test)]
 mod tests;
@@ -185,10 +184,6 @@ impl<V> FilterIndex<V> {
     fn version(&self, hash: u64) -> u64 {
         // Neither counter ever decreases, so the sum is unchanged only if both are.
         self.wildcard_generation + self.exact.generation(hash)
-    }
-
-    fn identity(&self) -> &Arc<()> {
-        &self.identity
     }
 }
 

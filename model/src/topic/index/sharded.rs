@@ -3,7 +3,8 @@
 
 use hashbrown::HashTable;
 
-use super::shrink::shrink_if_sparse;
+/// Non-empty tables up to this capacity are not shrunk.
+const MIN_SHRINK_CAPACITY: usize = 64;
 
 /// Resizing one shard is quick, whereas resizing a single table of a million entries would block
 /// for tens of milliseconds. The count is a power of two so that the `%` in `shard_index` keeps
@@ -56,4 +57,14 @@ impl<T> ShardedTable<T> {
 /// and stores the highest seven to rule out most entries without comparing keys.
 pub(super) fn shard_index(hash: u64) -> usize {
     (hash >> 50) as usize % SHARD_COUNT
+}
+
+/// Shrinks a table that is less than an eighth full to twice its length, so that it will not soon
+/// need to grow or shrink again.
+pub(super) fn shrink_if_sparse<T>(table: &mut HashTable<T>, hasher: impl Fn(&T) -> u64) {
+    if table.is_empty() {
+        *table = HashTable::new();
+    } else if table.capacity() > MIN_SHRINK_CAPACITY && table.len() < table.capacity() / 8 {
+        table.shrink_to(table.len() * 2, hasher);
+    }
 }
