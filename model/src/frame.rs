@@ -231,7 +231,6 @@ fn kind_name(kind: &[u8; 4]) -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     const TEST: Format = Format::new(*b"TEST", 2);

@@ -72,8 +72,6 @@ impl<D: Fallible + ?Sized> DeserializeWith<ArchivedString, Arc<str>, D> for Text
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
     use rkyv::{Archive, Deserialize, Serialize};
 

@@ -123,7 +123,6 @@ impl fmt::Display for EventKind {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -60,7 +60,6 @@ validated_text!(ClusterName, ArchivedClusterName, check, ClusterNameError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]

@@ -72,8 +72,6 @@ validated_text!(NodeName, ArchivedNodeName, check, NodeNameError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
 
     use super::*;

@@ -138,25 +138,18 @@ fn skip_subtree(parent: &str) -> Step {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use proptest::prelude::*;
 
     use super::*;
     use crate::ids::Revision;
-    use crate::retained::{Message, QoS};
+    use crate::samples::message;
 
     fn table(topics: &[&str]) -> Table<RetainedMessages> {
         let mut table = Table::default();
         for topic in topics {
             let retained = Retained {
                 revision: Revision::new(1),
-                message: Message {
-                    qos: QoS::AtMostOnce,
-                    payload: vec![1],
-                    properties: Vec::new(),
-                    expires: None,
-                },
+                message: message("x"),
             };
             table.insert(TopicName::new(*topic).unwrap(), retained);
         }
@@ -164,17 +157,10 @@ mod tests {
     }
 
     fn matches(table: &Table<RetainedMessages>, filter: &str) -> Vec<String> {
-        let mut matched = Vec::new();
-        let filter = TopicFilter::new(filter).unwrap();
-        let result = scan(table, &filter, None, usize::MAX, |topic, _| {
-            matched.push(topic.as_str().to_owned());
-            true
-        });
-        assert_eq!(result.stopped_at, None);
-        matched
+        matches_paged(table, filter, usize::MAX)
     }
 
-    /// Like `matches`, but resumes the scan after every `limit` topics.
+    /// Resumes the scan after every `limit` topics.
     fn matches_paged(table: &Table<RetainedMessages>, filter: &str, limit: usize) -> Vec<String> {
         let mut matched = Vec::new();
         let filter = TopicFilter::new(filter).unwrap();
@@ -185,6 +171,7 @@ mod tests {
                 true
             });
             assert!(result.visited <= limit);
+            assert!(result.stopped_at.is_none() || result.visited == limit);
             after = result.stopped_at;
             if after.is_none() {
                 return matched;

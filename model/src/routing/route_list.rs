@@ -86,7 +86,7 @@ impl RouteList {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Incarnation, Origin};
+    use crate::samples::origin;
     use crate::state::change::Change;
     use crate::state::view::ClusterView;
 
@@ -100,15 +100,11 @@ mod tests {
 
     #[test]
     fn paginates_and_filters_by_topic() {
-        // A node's copy of the cluster state. The argument is an arbitrary hash seed.
         let mut view = ClusterView::new(1);
         for (node, filters) in [(1, ["a/b", "a/#", "c"]), (2, ["a/+", "a/b", "b"])] {
             for filter in filters {
                 let filter = TopicFilter::new(filter).unwrap();
-                // The node's restart counter, which does not matter here.
-                let incarnation = Incarnation::new(1);
-                let node = NodeId::new(node);
-                let origin = Origin { node, incarnation };
+                let origin = origin(node, 1);
                 view.apply_change(&Change::RouteAdded { origin, filter });
             }
         }

@@ -56,8 +56,6 @@ validated_text!(ClientId, ArchivedClientId, check, ClientIdError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
 
     use super::*;

@@ -114,123 +114,74 @@ fn subject_bytes(subject: &BanSubject) -> usize {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::cluster::ClusterName;
     use crate::cluster::authority::SecretKey;
     use crate::cluster::ban::Ban;
     use crate::cluster::candidate::JoinCredential;
-    use crate::cluster::member::{Liveness, Roles};
-    use crate::cluster::node_name::NodeName;
     use crate::cluster::token::TokenRole;
-    use crate::ids::{
-        ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, SessionId,
-        Timestamp, TokenId,
-    };
+    use crate::ids::{Incarnation, NodeId, Offset, Revision, SessionId, Timestamp, TokenId};
     use crate::message_log::{PublishId, UnreleasedId};
     use crate::protocol::wire;
     use crate::retained::{Message, QoS, RetainedQuota};
-    use crate::session::client_id::ClientId;
+    use crate::samples::*;
     use crate::session::will::Will;
-    use crate::session::{Cursor, Subscription, SubscriptionParams};
-    use crate::state::command::Request;
-    use crate::topic::filter::TopicFilter;
-    use crate::topic::name::TopicName;
 
     /// Copies of a command per encoded request, so that a small underestimate adds up.
     const COPIES: usize = 500;
 
     fn encoded_bytes(commands: Vec<Command>) -> usize {
-        let origin = Origin {
-            node: NodeId::new(1),
-            incarnation: Incarnation::new(1),
-        };
-        let sequence = Sequence::new(1);
-        wire::encode_request(&Request {
-            origin,
-            sequence,
-            commands,
-        })
-        .len()
+        wire::encode_request(&request(origin(1, 1), 1, commands)).len()
     }
 
     /// Sample commands whose variable-length fields scale with `text`. Only their size matters, so
     /// all other values are arbitrary.
     fn sample_commands(text: &str) -> Vec<Command> {
-        let filter = TopicFilter::new(text).unwrap();
-        let topic = TopicName::new(text).unwrap();
-        let client = ClientId::new(text).unwrap();
-        let subject = BanSubject::Client(client.clone());
-        let text = || text.to_owned();
-        let member = Member {
-            id: NodeId::new(1),
-            name: NodeName::new("a@b").unwrap(),
-            roles: Roles::Both,
-            key: [1; 32],
-            addresses: vec![text(), String::new(), text()],
-            version: text(),
-            incarnation: Incarnation::new(1),
-            liveness: Liveness::Up,
-            retiring: false,
-        };
+        let (len, epoch) = (text.len(), epoch(1));
+        let addresses = vec![text.into(), String::new(), text.into()];
         let candidate = Candidate {
-            id: member.id,
-            name: member.name.clone(),
-            roles: member.roles,
-            key: member.key,
-            addresses: member.addresses.clone(),
-            version: text(),
+            addresses: addresses.clone(),
+            version: text.into(),
+            ..core(1)
         };
-        let form = Command::Form {
-            id: ClusterId::new(1),
-            name: ClusterName::new("c").unwrap(),
-            founders: vec![member.clone(), member.clone()],
-        };
-        let member_up = Command::MemberUp {
-            incarnation: Incarnation::new(1),
-            addresses: member.addresses,
-            version: text(),
-        };
-        let id = PublishId {
-            unreleased: UnreleasedId {
-                session: SessionId::new(1),
-                packet_id: 1,
-            },
-            epoch: Epoch::new(Revision::new(1)),
-        };
-        let expected_epoch = Some(Epoch::new(Revision::new(1)));
-        let claim = Command::Claim {
-            client: client.clone(),
-            expected_epoch,
+        let subject = BanSubject::Client(client(text));
+        let unreleased = UnreleasedId {
+            session: SessionId::new(1),
+            packet_id: 1,
         };
         let message = Message {
-            qos: QoS::AtLeastOnce,
-            payload: text().into_bytes(),
-            properties: text().into_bytes(),
+            properties: text.into(),
             expires: Some(Timestamp::new(2)),
-        };
-        let ban = Ban {
-            reason: text(),
-            until: Some(Timestamp::new(1)),
+            ..message(text)
         };
         let will = Will {
-            topic: topic.clone(),
+            topic: topic(text),
             message: message.clone(),
-            retain: true,
-            delay_s: 1,
-            expiry_s: Some(1),
+            ..will("", 1)
+        };
+        let cursors = vec![cursor(1, 2, &vec![3; len]); 2];
+        let session = SessionRequest {
+            user: Some(text.into()),
+            cursors: cursors.clone(),
+            ..session(Some(epoch), 1)
         };
         vec![
-            form,
-            member_up,
-            claim,
-            Command::Kick {
-                client: client.clone(),
-            },
-            Command::ClaimWithWill {
-                client,
-                will,
-                expected_epoch,
+            form(vec![member(candidate.clone()); 2]),
+            retire(1),
+            remove(1),
+            add_route(text),
+            retain(text, message, RetainedQuota::UNLIMITED),
+            kick(text),
+            claim(text, Some(epoch)),
+            claim_with_will(text, Some(epoch), will),
+            claim_session(text, session),
+            subscribe(text, epoch, text, QoS::AtLeastOnce),
+            unsubscribe(text, epoch, text),
+            leave_session(text, epoch, Some(1)),
+            Command::ExpireSessions,
+            Command::MemberUp {
+                incarnation: Incarnation::new(1),
+                addresses,
+                version: text.into(),
             },
             Command::AddMember {
                 candidate,
@@ -244,119 +195,52 @@ mod tests {
             },
             Command::AddAuthority {
                 serial: 1,
-                certificate: text().into_bytes(),
-                key: SecretKey::new(text().into_bytes()),
+                certificate: text.into(),
+                key: SecretKey::new(text.into()),
             },
-            Command::AddRoute { filter },
-            Command::Retain {
-                topic: topic.clone(),
-                message,
-                quota: RetainedQuota::UNLIMITED,
+            Command::RemoveAuthority {
+                serial: 1,
+                renewed: vec![NodeId::new(1); len],
             },
-            Command::ClearRetained { topic },
+            Command::ClearRetained { topic: topic(text) },
             Command::Ban {
                 subject: subject.clone(),
-                ban,
+                ban: Ban {
+                    reason: text.into(),
+                    until: Some(Timestamp::new(1)),
+                },
             },
             Command::Unban { subject },
             Command::SetSetting {
-                key: text(),
-                value: text(),
+                key: text.into(),
+                value: text.into(),
             },
-            Command::RemoveSetting { key: text() },
-            Command::RemoveAuthority {
-                serial: 1,
-                renewed: vec![NodeId::new(1); text().len()],
-            },
+            Command::RemoveSetting { key: text.into() },
             Command::Append {
                 view_revision: Revision::new(1),
-                messages: text().into_bytes(),
+                messages: text.into(),
             },
             Command::ReleaseIds {
-                ids: vec![id; text().len()],
+                ids: vec![PublishId { unreleased, epoch }; len],
             },
             Command::Trim {
                 before: Offset::new(1),
-                removed_nodes: vec![NodeId::new(1); text().len()],
-                ended_sessions: vec![SessionId::new(1); text().len()],
-            },
-            Command::RetireMember {
-                node: NodeId::new(1),
-                requested_by: NodeId::new(2),
-            },
-            Command::RemoveMember {
-                node: NodeId::new(1),
-            },
-        ]
-    }
-
-    /// Like `sample_commands`, for the commands that concern persistent sessions.
-    fn sample_session_commands(text: &str) -> Vec<Command> {
-        let client = ClientId::new(text).unwrap();
-        let filter = TopicFilter::new(text).unwrap();
-        let epoch = Epoch::new(Revision::new(1));
-        let cursor = Cursor {
-            shard: 1,
-            next: Offset::new(2),
-            sent: Offset::new(2),
-            received: vec![Offset::new(3); text.len()],
-        };
-        let subscription = Subscription {
-            filter: filter.clone(),
-            since: Revision::new(1),
-            params: SubscriptionParams {
-                qos: QoS::AtLeastOnce,
-                no_local: true,
-                retain_as_published: true,
-                was_logged: false,
-                id: 1,
-            },
-        };
-        vec![
-            Command::ClaimSession {
-                client: client.clone(),
-                request: SessionRequest {
-                    expected: Some(epoch),
-                    clean_start: true,
-                    expiry_s: 1,
-                    user: Some(text.to_owned()),
-                    will: None,
-                    cursors: vec![cursor.clone(), cursor.clone()],
-                    has_local_state: false,
-                    force_takeover: false,
-                },
-            },
-            Command::Subscribe {
-                client: client.clone(),
-                request: SubscriptionRequest {
-                    epoch,
-                    subscription,
-                },
-            },
-            Command::Unsubscribe {
-                client: client.clone(),
-                epoch,
-                filter,
+                removed_nodes: vec![NodeId::new(1); len],
+                ended_sessions: vec![SessionId::new(1); len],
             },
             Command::CommitCursors {
-                client: client.clone(),
+                client: client(text),
                 epoch,
                 checkpoint: SessionCheckpoint {
-                    cursors: vec![cursor.clone(), cursor],
-                    awaiting_rel: vec![1; text.len()],
+                    cursors,
+                    awaiting_rel: vec![1; len],
                 },
             },
             Command::AdvanceCursors {
                 shard: 1,
-                sessions: vec![(client.clone(), Offset::new(7)); 3],
+                sessions: vec![(client(text), Offset::new(7)); 3],
                 drops_messages: true,
             },
-            Command::LeaveSession {
-                client,
-                epoch,
-                expiry_s: Some(1),
-            },
-            Command::ExpireSessions,
         ]
     }
 
@@ -365,10 +249,7 @@ mod tests {
         let empty_request_bytes = encoded_bytes(Vec::new());
         for length in [1, 8, 9, 15, 16, 17, 100, 1_000] {
             let text = "x".repeat(length);
-            for command in sample_commands(&text)
-                .into_iter()
-                .chain(sample_session_commands(&text))
-            {
+            for command in sample_commands(&text) {
                 let estimate = command_bytes(&command);
                 let encoded = encoded_bytes(vec![command.clone(); COPIES]) - empty_request_bytes;
                 assert!(

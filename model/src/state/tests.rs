@@ -1,23 +1,5 @@
 //! Tests of the cluster state machine: request deduplication, claims, incarnations and retained
 //! messages. The submodules cover sessions, wills, membership and security.
-//!
-//! A claim makes a node the owner of a client ID; the claim's revision (Raft index) is the owner's
-//! epoch. A route records that a node has subscribers for a topic filter. A node's incarnation
-//! increases whenever it restarts or rejoins. The *view* is the part of the state that all nodes
-//! hold, and tests compare a *digest* (hash) to show that nothing changed.
-//!
-//! A node sends commands in a request with a sequence number, and one Raft entry holds a batch of
-//! requests. Applying the entry yields one *outcome* per request, which is either a reply to each
-//! command or a rejection of the whole request, and the *changes* to the view.
-//!
-//! The harness starts with a cluster of nodes 1 and 2, both cores (Raft members). Its methods that
-//! submit commands take the sender's node ID and incarnation as their first two arguments.
-//! `request` only builds a request, `submit` also applies it, and `execute` submits a single
-//! command. `claim` takes the epoch that it expects the current owner to have, `member_down` the ID
-//! and incarnation of the failed node, and `retain` a payload size. `owner_of` returns the owner's
-//! node ID and epoch.
-
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod groups;
 mod harness;
@@ -28,71 +10,56 @@ mod security;
 mod sessions;
 mod wills;
 
+use self::harness::*;
 use super::*;
-use crate::cluster::ClusterName;
-use crate::cluster::member::Liveness;
+use crate::cluster::member::{Liveness, Member, Roles};
 use crate::cluster::rules::JoinRefusal;
-use crate::ids::{ClusterId, Incarnation, Sequence};
+use crate::ids::{Epoch, Incarnation, Offset};
 use crate::limits;
-use crate::retained::RetainedQuota;
+use crate::protocol::wire;
+use crate::retained::{Message, QoS, RetainedQuota};
 use crate::routing::route_index::Target;
-use crate::samples::{candidate, member};
-use crate::state::change::Change;
+use crate::samples::*;
+use crate::session::{Cursor, SessionCheckpoint, SessionGrant, SessionRequest};
 use crate::state::command::Command;
+use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
-use crate::state::tests::harness::{
-    TestCluster, add_route, claim, client, filter, join, member_down, member_up, origin, retain,
-};
-use crate::topic::filter::TopicFilter;
 use crate::topic::index::MatchCache;
-use crate::topic::name::TopicName;
+
+fn retain_bytes(name: &str, bytes: usize) -> Command {
+    retain(name, message(&"x".repeat(bytes)), RetainedQuota::UNLIMITED)
+}
+
+fn retain_until(name: &str, expires: Option<u64>) -> Command {
+    let message = Message {
+        expires: expires.map(Timestamp::new),
+        ..message("x")
+    };
+    retain(name, message, RetainedQuota::UNLIMITED)
+}
 
 #[test]
 fn requests_are_rejected_before_cluster_is_formed() {
-    // The argument is a hash seed, which does not affect results.
-    let mut state = ClusterState::new(0);
-    let batch = Batch {
-        time: Timestamp::new(1),
-        requests: vec![Request {
-            origin: origin(1, 1),
-            sequence: Sequence::new(1),
-            commands: vec![add_route("a")],
-        }],
-    };
-    let digest = state.digest();
-    // The last argument stands in for the encoded Raft entry, which is only hashed.
-    let applied = state.apply(Revision::new(1), &batch, b"entry");
-    assert_eq!(applied.outcomes, [Err(RequestRejection::NotFormed)]);
-    assert_eq!(state.digest(), digest);
+    let mut cluster = TestCluster::unformed();
+    let digest = cluster.state.digest();
+    let outcome = cluster.submit(1, 1, vec![add_route("a")]);
+    assert_eq!(outcome, Err(RequestRejection::NotFormed));
+    assert_eq!(cluster.state.digest(), digest);
 }
 
 #[test]
 fn cluster_is_formed_once_and_only_by_valid_founders() {
-    let mut cluster = TestCluster::formed();
-    let form = |founders: Vec<_>| Command::Form {
-        id: ClusterId::new(5),
-        name: ClusterName::new("other").unwrap(),
-        founders,
-    };
-    let second_form = cluster.execute(1, 1, form(vec![member(3, "x@h")]));
-    assert_eq!(second_form, Reply::Rejected(Rejection::AlreadyFormed));
-
-    // A replicant serves MQTT clients but is not a Raft member.
-    let mut replicant = member(1, "a@h");
-    replicant.roles = crate::cluster::member::Roles::Replicant;
+    let second = form(vec![member(core(3))]);
+    TestCluster::formed().rejects(second, &Rejection::AlreadyFormed);
     // No founder, no core among the founders, a duplicate node ID, and a duplicate name.
     for founders in [
         vec![],
-        vec![replicant],
-        vec![member(1, "a@h"), member(1, "b@h")],
-        vec![member(1, "a@h"), member(2, "a@h")],
+        vec![replicant(1)],
+        vec![core(1), named("other@h", core(1))],
+        vec![core(1), named("core1@h", core(2))],
     ] {
-        let mut unformed = TestCluster {
-            state: ClusterState::new(0),
-            ..TestCluster::formed()
-        };
-        let reply = unformed.execute(1, 1, form(founders));
-        assert_eq!(reply, Reply::Rejected(Rejection::InvalidFounders));
+        let command = form(founders.into_iter().map(member).collect());
+        TestCluster::unformed().rejects(command, &Rejection::InvalidFounders);
     }
 }
 
@@ -103,15 +70,12 @@ fn retry_returns_original_replies_and_changes_nothing() {
     let first = cluster.apply(vec![request.clone()]);
     let digest = cluster.state.digest();
     let retried = cluster.apply(vec![request.clone(), request.clone()]);
-    assert_eq!(
-        retried.outcomes,
-        [first.outcomes[0].clone(), first.outcomes[0].clone()]
-    );
+    assert_eq!(retried.outcomes, vec![first.outcomes[0].clone(); 2]);
     assert!(retried.changes.is_empty());
     assert_eq!(cluster.state.digest(), digest);
 
     // After a newer request from the node, a delayed old one is rejected.
-    cluster.execute(1, 1, add_route("b"));
+    cluster.run(add_route("b"));
     let late = cluster.apply(vec![request]);
     assert!(matches!(
         late.outcomes[0],
@@ -124,7 +88,7 @@ fn retry_returns_original_replies_after_member_down() {
     let mut cluster = TestCluster::formed();
     let request = cluster.request(2, 1, vec![claim("c", None)]);
     let first = cluster.apply(vec![request.clone()]);
-    cluster.execute(1, 1, member_down(2, 1));
+    cluster.run(member_down(2, 1));
     let retried = cluster.apply(vec![request]);
     assert_eq!(retried.outcomes, first.outcomes);
     assert_eq!(cluster.owner_of("c"), None);
@@ -149,125 +113,97 @@ fn rejected_member_up_preserves_deduplication_state() {
 #[test]
 fn claim_and_release_require_current_epoch() {
     let mut cluster = TestCluster::formed();
-    let Reply::Claimed { epoch } = cluster.execute(1, 1, claim("c", None)) else {
-        panic!("the first claim should succeed");
-    };
-    let first_epoch = epoch.revision().get();
-    let claim_lost = Reply::Rejected(Rejection::ClaimLost {
-        current: Some(epoch),
-    });
-    assert_eq!(cluster.execute(2, 1, claim("c", None)), claim_lost);
+    let lost = |current| Reply::Rejected(Rejection::ClaimLost { current });
+    let (stale, first) = (epoch(2), epoch(3));
+    assert_eq!(cluster.run(claim("c", Some(stale))), lost(None));
     assert_eq!(
-        cluster.execute(2, 1, claim("c", Some(first_epoch - 1))),
-        claim_lost
+        cluster.run(claim("c", None)),
+        Reply::Claimed { epoch: first }
     );
-    assert_eq!(cluster.owner_of("c"), Some((1, first_epoch)));
+    for expected in [None, Some(stale)] {
+        let reply = cluster.execute(2, 1, claim("c", expected));
+        assert_eq!(reply, lost(Some(first)), "{expected:?}");
+    }
+    assert_eq!(cluster.owner_of("c"), Some((1, first)));
 
-    let Reply::Claimed {
-        epoch: takeover_epoch,
-    } = cluster.execute(2, 1, claim("c", Some(first_epoch)))
-    else {
+    let Reply::Claimed { epoch: second } = cluster.execute(2, 1, claim("c", Some(first))) else {
         panic!("the takeover should succeed");
     };
-    assert!(takeover_epoch > epoch);
-    let release = |epoch| Command::Release {
-        client: client("c"),
-        epoch,
-    };
-    assert!(matches!(
-        cluster.execute(1, 1, release(epoch)),
-        Reply::Rejected(Rejection::ClaimLost { .. })
-    ));
-    assert_eq!(cluster.execute(2, 1, release(takeover_epoch)), Reply::Done);
+    assert!(second > first);
+    assert_eq!(cluster.run(release("c", first)), lost(Some(second)));
+    assert_eq!(cluster.execute(2, 1, release("c", second)), Reply::Done);
     assert_eq!(cluster.owner_of("c"), None);
 }
 
 #[test]
 fn only_first_of_two_claims_in_one_entry_succeeds() {
     let mut cluster = TestCluster::formed();
-    let entry_revision = cluster.state.revision().next().get();
+    let epoch = Epoch::new(cluster.state.revision().next());
     let first = cluster.request(1, 1, vec![claim("c", None)]);
     // The second node fails even if it guesses the epoch that the first is about to get.
-    let second = cluster.request(
-        2,
-        1,
-        vec![claim("c", None), claim("c", Some(entry_revision))],
-    );
+    let second = cluster.request(2, 1, vec![claim("c", None), claim("c", Some(epoch))]);
     let applied = cluster.apply(vec![first, second]);
-    let replies = applied.outcomes[1].as_ref().unwrap();
-    assert!(
-        replies
-            .replies
-            .iter()
-            .all(|reply| matches!(reply, Reply::Rejected(_)))
-    );
-    assert_eq!(cluster.owner_of("c"), Some((1, entry_revision)));
+    for reply in &applied.outcomes[1].as_ref().unwrap().replies {
+        assert!(matches!(reply, Reply::Rejected(_)), "{reply:?}");
+    }
+    assert_eq!(cluster.owner_of("c"), Some((1, epoch)));
 }
 
 #[test]
 fn down_node_loses_routes_and_claims_and_is_fenced() {
     let mut cluster = TestCluster::formed();
-    cluster
-        .submit(
-            2,
-            1,
-            vec![add_route("a"), add_route("b/#"), claim("c", None)],
-        )
-        .unwrap();
-    cluster.execute(1, 1, add_route("a"));
+    let commands = vec![add_route("a"), add_route("b/#"), claim("c", None)];
+    cluster.submit(2, 1, commands).unwrap();
+    cluster.run(add_route("a"));
     cluster.time = 5_000;
-    let request = cluster.request(1, 1, vec![member_down(2, 1)]);
-    let applied = cluster.apply(vec![request]);
+    let applied = cluster.effects(1, member_down(2, 1));
     let node = NodeId::new(2);
     assert_eq!(applied.changes[0], Change::RoutesDropped { node });
     assert_eq!(cluster.state.view().route_count(), 1);
     assert_eq!(cluster.owner_of("c"), None);
     let since = Timestamp::new(5_000);
-    let liveness = cluster.state.view().member(node).unwrap().liveness;
-    assert_eq!(liveness, Liveness::Down { since });
+    assert_eq!(cluster.member(2).liveness, Liveness::Down { since });
 
     // The node is fenced: its requests are refused until one begins by registering a new
     // incarnation.
+    let outcome = cluster.submit(2, 1, vec![add_route("a")]);
+    assert!(matches!(outcome, Err(RequestRejection::Down { .. })));
+    let outcome = cluster.submit(2, 2, vec![add_route("a"), member_up(2)]);
     assert!(matches!(
-        cluster.submit(2, 1, vec![add_route("a")]),
-        Err(RequestRejection::Down { .. })
-    ));
-    assert!(matches!(
-        cluster.submit(2, 2, vec![add_route("a"), member_up(2)]),
+        outcome,
         Err(RequestRejection::NotRegistered { .. })
     ));
-    let rejoined = cluster
-        .submit(2, 2, vec![member_up(2), add_route("a")])
-        .unwrap();
-    assert_eq!(rejoined.replies, [Reply::Done, Reply::Done]);
+    let rejoined = cluster.submit(2, 2, vec![member_up(2), add_route("a")]);
+    assert_eq!(rejoined.unwrap().replies, [Reply::Done, Reply::Done]);
+    let outcome = cluster.submit(2, 1, vec![add_route("b")]);
     assert!(matches!(
-        cluster.submit(2, 1, vec![add_route("b")]),
+        outcome,
         Err(RequestRejection::OldIncarnation { .. })
     ));
     // A delayed `MemberDown` for the first incarnation does not affect the second.
+    let reply = cluster.run(member_down(2, 1));
     assert!(matches!(
-        cluster.execute(1, 1, member_down(2, 1)),
+        reply,
         Reply::Rejected(Rejection::IncarnationMismatch { .. })
     ));
-    assert!(cluster.state.view().member(node).unwrap().is_up());
+    assert!(cluster.member(2).is_up());
 }
 
 #[test]
 fn new_incarnation_drops_old_routes_and_claims() {
     let mut cluster = TestCluster::formed();
-    cluster
-        .submit(2, 1, vec![add_route("old"), claim("c", None)])
-        .unwrap();
-    cluster
-        .submit(2, 2, vec![member_up(2), add_route("new")])
-        .unwrap();
+    let commands = vec![add_route("old"), claim("c", None)];
+    cluster.submit(2, 1, commands).unwrap();
+    let commands = vec![member_up(2), add_route("new")];
+    cluster.submit(2, 2, commands).unwrap();
     let view = cluster.state.view();
     assert!(view.has_route(NodeId::new(2), &filter("new")));
     assert!(!view.has_route(NodeId::new(2), &filter("old")));
     assert_eq!(cluster.owner_of("c"), None);
     // A request cannot register an incarnation other than its own.
+    let reply = cluster.execute(2, 2, member_up(9));
     assert!(matches!(
-        cluster.execute(2, 2, member_up(9)),
+        reply,
         Reply::Rejected(Rejection::IncarnationMismatch { .. })
     ));
 }
@@ -275,17 +211,11 @@ fn new_incarnation_drops_old_routes_and_claims() {
 #[test]
 fn commands_after_own_member_down_are_rejected() {
     let mut cluster = TestCluster::formed();
-    let replies = cluster.submit(
-        2,
-        1,
-        vec![member_down(2, 1), add_route("a"), claim("c", None)],
-    );
+    let commands = vec![member_down(2, 1), add_route("a"), claim("c", None)];
+    let replies = cluster.submit(2, 1, commands).unwrap().replies;
     let node = NodeId::new(2);
     let rejected = Reply::Rejected(Rejection::NotAMember { node });
-    assert_eq!(
-        replies.unwrap().replies,
-        [Reply::Done, rejected.clone(), rejected]
-    );
+    assert_eq!(replies, [Reply::Done, rejected.clone(), rejected]);
 }
 
 #[test]
@@ -293,59 +223,45 @@ fn removed_node_cannot_rejoin() {
     let mut cluster = TestCluster::formed();
     cluster.execute(2, 1, add_route("a"));
     let node = NodeId::new(2);
-    assert_eq!(
-        cluster.execute(1, 1, Command::RemoveMember { node }),
-        Reply::Done
-    );
+    cluster.accepts(remove(2));
     assert_eq!(cluster.state.view().route_count(), 0);
     for incarnation in [1, 2] {
-        assert_eq!(
-            cluster.submit(2, incarnation, vec![member_up(incarnation)]),
-            Err(RequestRejection::Removed { node })
-        );
+        let outcome = cluster.submit(2, incarnation, vec![member_up(incarnation)]);
+        assert_eq!(outcome, Err(RequestRejection::Removed { node }));
     }
-    let rejoin = join(candidate(2, "core2@h"));
-    assert_eq!(
-        cluster.execute(1, 1, rejoin),
-        Reply::Rejected(Rejection::Join(JoinRefusal::Removed { node }))
+    cluster.rejects(
+        join(core(2)),
+        &Rejection::Join(JoinRefusal::Removed { node }),
     );
     // The name can be reused under a different node ID.
-    let join_with_new_id = join(candidate(3, "core2@h"));
-    assert_eq!(cluster.execute(1, 1, join_with_new_id), Reply::Done);
-    assert!(!cluster.state.view().member(NodeId::new(3)).unwrap().is_up());
+    cluster.accepts(join(named("core2@h", core(3))));
+    assert!(!cluster.member(3).is_up());
 }
 
 #[test]
 fn last_core_cannot_be_removed() {
     let mut cluster = TestCluster::formed();
-    let remove = |id| Command::RemoveMember {
-        node: NodeId::new(id),
-    };
-    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
-    assert_eq!(
-        cluster.execute(1, 1, remove(1)),
-        Reply::Rejected(Rejection::LastCore)
-    );
+
+    cluster.accepts(remove(2));
+    cluster.rejects(remove(1), &Rejection::LastCore);
 }
 
 #[test]
 fn retained_size_is_limited_and_accounted() {
     let mut cluster = TestCluster::formed();
-    let too_long = retain("t", limits::MAX_RETAINED_PAYLOAD_BYTES + 1);
-    assert!(matches!(
-        cluster.execute(1, 1, too_long),
-        Reply::Rejected(Rejection::TooLarge { .. })
-    ));
-    cluster.execute(1, 1, retain("t", 100));
-    cluster.execute(1, 1, retain("t", 10));
-    let topic = TopicName::new("t").unwrap();
+    let too_long = retain_bytes("t", limits::MAX_RETAINED_PAYLOAD_BYTES + 1);
+    let reply = cluster.run(too_long);
+    assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
+    cluster.run(retain_bytes("t", 100));
+    cluster.run(retain_bytes("t", 10));
+    let topic = topic("t");
     let retained = cluster.state.view().retained(&topic).unwrap();
     assert_eq!(retained.revision, cluster.state.revision());
     let size = retained.size(&topic);
     // The topic and the 10-byte payload, plus overhead. The replaced message no longer counts.
     assert!((11..200).contains(&size), "{size}");
     assert_eq!(cluster.state.view().retained_bytes(), size);
-    cluster.execute(1, 1, Command::ClearRetained { topic });
+    cluster.run(Command::ClearRetained { topic });
     assert_eq!(cluster.state.view().retained_bytes(), 0);
 }
 
@@ -354,20 +270,9 @@ fn retained_size_is_limited_and_accounted() {
 fn retain_enforces_quota_of_command() {
     let mut cluster = TestCluster::formed();
     // Returns the limit that the command exceeded, if any.
-    let mut propose = |topic: &str, size: usize, max_messages: u32, max_bytes: u64| {
-        let Command::Retain { topic, message, .. } = retain(topic, size) else {
-            unreachable!()
-        };
-        let quota = RetainedQuota {
-            messages: max_messages,
-            bytes: max_bytes,
-        };
-        let command = Command::Retain {
-            topic,
-            message,
-            quota,
-        };
-        match cluster.execute(1, 1, command) {
+    let mut propose = |topic: &str, size: usize, messages: u32, bytes: u64| {
+        let quota = RetainedQuota { messages, bytes };
+        match cluster.run(retain(topic, message(&"x".repeat(size)), quota)) {
             Reply::Done => None,
             Reply::Rejected(Rejection::TooLarge { kind, limit }) => Some((kind, limit)),
             other => panic!("{other:?}"),
@@ -396,11 +301,8 @@ fn expired_retained_removal_is_bounded_per_entry() {
     const MESSAGES: usize = 20;
     let mut cluster = TestCluster::formed();
     for number in 0..MESSAGES {
-        let mut command = retain(&format!("{number:02}{}", "x".repeat(65_000)), 1);
-        if let Command::Retain { message, .. } = &mut command {
-            message.expires = Some(Timestamp::new(5_000));
-        }
-        assert_eq!(cluster.execute(1, 1, command), Reply::Done);
+        let topic = format!("{number:02}{}", "x".repeat(65_000));
+        cluster.accepts(retain_until(&topic, Some(5_000)));
     }
     cluster.time = 5_001 + RETAINED_EXPIRY_GRACE_MS;
     let removed = cluster.apply(Vec::new()).changes.len();
@@ -414,57 +316,26 @@ fn expired_retained_removal_is_bounded_per_entry() {
 #[test]
 fn expired_retained_messages_are_removed_after_grace_period() {
     let mut cluster = TestCluster::formed();
-    // At `time`, retains a message that expires at `expires` (both in milliseconds). Returns the
-    // concatenated topics that are then retained.
-    let mut retain_until = |topic: &str, expires: Option<u64>, time: u64| {
-        let Command::Retain {
-            topic,
-            mut message,
-            quota,
-        } = retain(topic, 10)
-        else {
-            unreachable!()
-        };
-        message.expires = expires.map(Timestamp::new);
+    // Columns: time, topic to retain, its expiry, and the topics that are then retained.
+    for (time, name, expires, expected) in [
+        (1_000, "a", Some(5_000), "a"),
+        (1_000, "b", Some(6_000), "ab"),
+        // Republishing extends the expiry.
+        (2_000, "a", Some(9_000), "ab"),
+        // Republishing with the same expiry time must not lose track of the expiry.
+        (2_000, "b", Some(6_000), "ab"),
+        (6_000 + RETAINED_EXPIRY_GRACE_MS, "c", None, "abc"),
+        (6_001 + RETAINED_EXPIRY_GRACE_MS, "d", None, "acd"),
+        (9_000 + RETAINED_EXPIRY_GRACE_MS, "a", None, "acd"),
+        (9_001 + RETAINED_EXPIRY_GRACE_MS, "e", None, "acde"),
+    ] {
         cluster.time = time;
-        cluster.execute(
-            1,
-            1,
-            Command::Retain {
-                topic,
-                message,
-                quota,
-            },
-        );
-        let topics = ["a", "b", "c", "d", "e"].map(|topic| TopicName::new(topic).unwrap());
+        cluster.run(retain_until(name, expires));
         let view = cluster.state.view();
-        let present = topics.iter().filter(|topic| view.retained(topic).is_some());
-        present
-            .map(|topic| topic.as_str().to_owned())
-            .collect::<String>()
-    };
-    assert_eq!(retain_until("a", Some(5_000), 1_000), "a");
-    assert_eq!(retain_until("b", Some(6_000), 1_000), "ab");
-    // Republishing extends the expiry.
-    assert_eq!(retain_until("a", Some(9_000), 2_000), "ab");
-    // Republishing with the same expiry time must not lose track of the expiry.
-    assert_eq!(retain_until("b", Some(6_000), 2_000), "ab");
-    assert_eq!(
-        retain_until("c", None, 6_000 + RETAINED_EXPIRY_GRACE_MS),
-        "abc"
-    );
-    assert_eq!(
-        retain_until("d", None, 6_001 + RETAINED_EXPIRY_GRACE_MS),
-        "acd"
-    );
-    assert_eq!(
-        retain_until("a", None, 9_000 + RETAINED_EXPIRY_GRACE_MS),
-        "acd"
-    );
-    assert_eq!(
-        retain_until("e", None, 9_001 + RETAINED_EXPIRY_GRACE_MS),
-        "acde"
-    );
+        let mut retained = vec!["a", "b", "c", "d", "e"];
+        retained.retain(|name| view.retained(&topic(name)).is_some());
+        assert_eq!(retained.concat(), expected, "{name} at {time}");
+    }
 }
 
 /// Topics use memory too, so they count even if the payload is empty.
@@ -473,7 +344,7 @@ fn topic_length_counts_towards_retained_bytes() {
     let mut cluster = TestCluster::formed();
     for number in 0..10 {
         let topic = format!("{}/{number}", "t".repeat(60_000));
-        cluster.execute(1, 1, retain(&topic, 0));
+        cluster.run(retain_bytes(&topic, 0));
     }
     assert!(cluster.state.view().retained_bytes() > 600_000);
 }
@@ -486,12 +357,13 @@ fn oversized_input_is_rejected_without_changes() {
         ("k".repeat(limits::MAX_SETTING_KEY_BYTES + 1), String::new()),
         ("k".into(), "v".repeat(limits::MAX_SETTING_VALUE_BYTES + 1)),
     ] {
-        let reply = cluster.execute(1, 1, Command::SetSetting { key, value });
+        let reply = cluster.run(Command::SetSetting { key, value });
         assert!(matches!(reply, Reply::Rejected(Rejection::TooLarge { .. })));
     }
-    let too_many_commands = vec![add_route("a"); MAX_COMMANDS + 1];
+    let too_many_commands = vec![add_route("a"); limits::MAX_COMMANDS + 1];
+    let outcome = cluster.submit(1, 1, too_many_commands);
     assert!(matches!(
-        cluster.submit(1, 1, too_many_commands),
+        outcome,
         Err(RequestRejection::TooManyCommands { .. })
     ));
     assert_eq!(cluster.state.view().digest(), digest);
@@ -501,9 +373,9 @@ fn oversized_input_is_rejected_without_changes() {
 fn time_never_goes_back() {
     let mut cluster = TestCluster::formed();
     cluster.time = 9_000;
-    cluster.execute(1, 1, add_route("a"));
+    cluster.run(add_route("a"));
     cluster.time = 3_000;
-    cluster.execute(1, 1, add_route("b"));
+    cluster.run(add_route("b"));
     assert_eq!(cluster.state.time(), Timestamp::new(9_000));
 }
 
@@ -515,12 +387,10 @@ fn reapplying_an_entry_panics() {
     cluster.state.skip(Revision::new(1));
 }
 
-/// A topic's targets are where its messages must be sent; here, the nodes with a matching route.
 #[test]
 fn cached_targets_track_route_changes() {
     let mut cluster = TestCluster::formed();
-    let topic = TopicName::new("a/b").unwrap();
-    // A cache of lookup results with 16 slots.
+    let topic = topic("a/b");
     let mut cache = MatchCache::new(16);
     let mut target_nodes = |cluster: &TestCluster| -> Vec<u64> {
         let view = cluster.state.view();
@@ -532,11 +402,11 @@ fn cached_targets_track_route_changes() {
         targets.to_vec()
     };
     assert!(target_nodes(&cluster).is_empty());
-    cluster.execute(1, 1, add_route("a/+"));
+    cluster.run(add_route("a/+"));
     assert_eq!(target_nodes(&cluster), [1]);
-    cluster.execute(1, 1, add_route("x"));
+    cluster.run(add_route("x"));
     assert_eq!(target_nodes(&cluster), [1]);
-    let filter = TopicFilter::new("a/+").unwrap();
-    cluster.execute(1, 1, Command::RemoveRoute { filter });
+    let filter = filter("a/+");
+    cluster.run(Command::RemoveRoute { filter });
     assert!(target_nodes(&cluster).is_empty());
 }

@@ -198,14 +198,7 @@ mod tests {
     use rkyv::rancor::Error;
 
     use super::*;
-
-    fn filter(text: &str) -> TopicFilter {
-        TopicFilter::new(text).unwrap()
-    }
-
-    fn topic(text: &str) -> TopicName {
-        TopicName::new(text).unwrap()
-    }
+    use crate::samples::{filter, topic};
 
     #[test]
     fn accepts_valid_plain_filters() {

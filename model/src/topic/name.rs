@@ -49,8 +49,6 @@ validated_text!(TopicName, ArchivedTopicName, check, TopicNameError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
 
     use super::*;

@@ -3,10 +3,6 @@
 //!
 //! A new format version gets new files; existing files never change. To create a missing file, run
 //! with `QUORATE_WRITE_GOLDEN=1`.
-//!
-//! A *revision* is a Raft log index. A node *claims* a client ID to become its owner, and the
-//! revision of that claim is its *epoch*. A *route* records that a node has subscribers for a topic
-//! filter. The *digest* is a hash of the state, and the *chain hash* one of all entries so far.
 // The crate itself may not perform I/O, but these tests read files.
 #![allow(clippy::disallowed_methods)]
 
@@ -15,12 +11,12 @@ use std::path::PathBuf;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
-use quorate_model::cluster::candidate::{Candidate, JoinCredential};
-use quorate_model::cluster::member::{Liveness, Member, Roles};
-use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::candidate::JoinCredential;
+use quorate_model::cluster::member::Roles;
+
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Digest, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp, TokenId,
+    ClusterId, Digest, Epoch, Incarnation, NodeId, Revision, Timestamp, TokenId,
 };
 use quorate_model::protocol::feed::{self, FeedPoll, FeedRequest, FeedResponse, FeedUpdate};
 use quorate_model::protocol::wire;
@@ -28,11 +24,13 @@ use quorate_model::retained::{Message, QoS, RetainedQuota};
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::ClusterState;
 use quorate_model::state::change::Change;
-use quorate_model::state::command::{Batch, Command, Request};
+use quorate_model::state::command::{Batch, Command};
 use quorate_model::state::notice::Notice;
 use quorate_model::state::reply::RequestOutcome;
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+
+use crate::samples::{join, member, request};
 
 const WRITE_GOLDEN_ENV: &str = "QUORATE_WRITE_GOLDEN";
 
@@ -53,48 +51,6 @@ fn assert_golden(name: &str, bytes: &[u8]) -> Vec<u8> {
     golden
 }
 
-/// A sample member. A core is a Raft member, and a replicant serves MQTT clients from a copy of the
-/// cluster state; a node can have both roles.
-fn member(id: u64, roles: Roles) -> Member {
-    Member {
-        id: NodeId::new(id),
-        name: NodeName::new(format!("node{id}@10.0.0.{id}")).unwrap(),
-        roles,
-        key: [id as u8; 32],
-        addresses: vec![format!("10.0.0.{id}:4370"), "[2001:db8::1]:4370".into()],
-        version: "0.1.0".into(),
-        // Increases whenever the node restarts or rejoins.
-        incarnation: Incarnation::new(1),
-        liveness: Liveness::Up,
-        // Whether the node is leaving the cluster.
-        retiring: false,
-    }
-}
-
-fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command {
-    let Member {
-        id,
-        name,
-        roles,
-        key,
-        addresses,
-        version,
-        ..
-    } = member(id, roles);
-    let candidate = Candidate {
-        id,
-        name,
-        roles,
-        key,
-        addresses,
-        version,
-    };
-    Command::AddMember {
-        candidate,
-        credential,
-    }
-}
-
 /// Commands for join tokens and certificate authorities (CAs, identified by serial number). Some
 /// are deliberately invalid, so that the golden files also cover rejections.
 fn security_commands() -> Vec<Command> {
@@ -110,7 +66,6 @@ fn security_commands() -> Vec<Command> {
         certificate: vec![0x30, serial as u8],
         key: SecretKey::new(vec![0xff, serial as u8, 0]),
     };
-    // `renewed` lists the nodes that have a certificate from the new authority.
     let remove_authority = |serial, renewed: &[u64]| Command::RemoveAuthority {
         serial,
         renewed: renewed.iter().copied().map(NodeId::new).collect(),
@@ -139,17 +94,6 @@ fn security_commands() -> Vec<Command> {
     ]
 }
 
-fn request(sequence: u64, commands: Vec<Command>) -> Request {
-    Request {
-        origin: Origin {
-            node: NodeId::new(1),
-            incarnation: Incarnation::new(1),
-        },
-        sequence: Sequence::new(sequence),
-        commands,
-    }
-}
-
 /// A batch (one Raft entry) that covers membership, routes, client ID claims, retained messages,
 /// bans, settings, tokens and CAs.
 fn batch() -> Batch {
@@ -174,7 +118,6 @@ fn batch() -> Batch {
             name: ClusterName::new("quorate").unwrap(),
             founders,
         },
-        // The cookie is a secret shared by all nodes.
         join(3, Roles::Replicant, JoinCredential::Cookie),
         join(4, Roles::Core, JoinCredential::Certificate),
         Command::MemberUp {
@@ -254,11 +197,11 @@ fn batch() -> Batch {
     Batch {
         time: Timestamp::new(1_790_000_000_000),
         requests: vec![
-            request(1, membership_commands),
-            request(2, data_commands),
-            request(3, security_commands()),
+            request(1, 1, 1, membership_commands),
+            request(1, 1, 2, data_commands),
+            request(1, 1, 3, security_commands()),
             // Reuses an old sequence number, so that the outcomes cover that case too.
-            request(1, vec![]),
+            request(1, 1, 1, vec![]),
         ],
     }
 }
@@ -266,7 +209,6 @@ fn batch() -> Batch {
 /// Applies `batch` as Raft entry 5 and a voter change as entry 6. Returns the state and the outcome
 /// of each request.
 fn apply_batch() -> (ClusterState, Vec<RequestOutcome>) {
-    // The argument seeds in-memory hash tables and does not affect the encoding.
     let mut state = ClusterState::new(1);
     let batch = batch();
     let applied = state.apply(Revision::new(5), &batch, &wire::encode_batch(&batch));
@@ -310,7 +252,6 @@ fn snapshot_v1() {
         file.extend_from_slice(chunk);
     }
     assert_golden("snapshot.v1.bin", &file);
-    // The first argument is another hash table seed.
     let restored = ClusterState::restore(2, &chunks).unwrap();
     restored.validate();
     assert_eq!(restored.digest(), state.digest());
@@ -325,7 +266,6 @@ fn digests_v1() {
         "{}\n{}\n{}\n",
         state.chain_hash(),
         state.digest(),
-        // The view is the part of the state that replicants hold.
         state.view().digest()
     );
     assert_golden("digests.v1.txt", digests.as_bytes());
@@ -338,11 +278,8 @@ fn feed_v1() {
     let poll = FeedRequest::Poll(FeedPoll {
         after: Revision::new(17),
         chain_hash: Digest::new(5),
-        // Bytes already received of an entry too large for one response.
         offset: 3,
-        // The poller has acted on the changes up to this revision.
         processed: Revision::new(16),
-        // Every node that serves clients is known to have applied this revision.
         watermark: Revision::new(12),
         poll_seq: 99,
     });
@@ -354,7 +291,6 @@ fn feed_v1() {
         chain_hash: Digest::new(6),
         digest: Some(Digest::new(7)),
         changes: vec![feed::encode_changes(&changes)],
-        // The next page of an entry too large for one response.
         partial: Vec::new(),
         notices: vec![Notice::TakenOver {
             client: ClientId::new("meter-1").unwrap(),
@@ -362,7 +298,6 @@ fn feed_v1() {
         }],
         core_revision: Revision::new(20),
         watermark: Revision::new(15),
-        // The latest poll that renewed the poller's lease, its permission to serve clients.
         leased_poll_seq: Some(98),
     });
     let golden = assert_golden("steps.v1.bin", &update.encode());

@@ -62,34 +62,20 @@ fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
 
     use super::*;
-    use crate::cluster::member::Roles;
-    use crate::samples::member;
+
+    use crate::samples::{core, member, replicant, voter_health};
 
     const POLICY: AutocleanPolicy = AutocleanPolicy {
         replicants_ms: Some(300_000),
         cores_ms: Some(86_400_000),
     };
 
-    fn down(id: u64, roles: Roles, since: u64) -> Member {
-        let mut member = member(id, &format!("n{id}@h"));
-        member.roles = roles;
-        member.liveness = Liveness::Down {
-            since: Timestamp::new(since),
-        };
+    fn down(mut member: Member, since: u64) -> Member {
+        let since = Timestamp::new(since);
+        member.liveness = Liveness::Down { since };
         member
-    }
-
-    fn voter_health(voters: std::ops::RangeInclusive<u64>, dead: &[u64]) -> VoterHealth {
-        let voters: BTreeSet<_> = voters.map(NodeId::new).collect();
-        let alive = voters
-            .iter()
-            .copied()
-            .filter(|id| !dead.contains(&id.get()))
-            .collect();
-        VoterHealth { voters, alive }
     }
 
     fn removed_ids(
@@ -106,16 +92,10 @@ mod tests {
 
     #[test]
     fn replicant_is_removed_after_timeout() {
-        let members = [
-            member(1, "core@h"),
-            down(8, Roles::Replicant, 1_000),
-            down(9, Roles::Replicant, 2_000),
-        ];
-        let health = voter_health(1..=1, &[]);
-        assert_eq!(
-            removed_ids(&members, &health, POLICY, 300_999),
-            Vec::<u64>::new()
-        );
+        let [first, second] = [8, 9].map(replicant).map(member);
+        let members = [member(core(1)), down(first, 1_000), down(second, 2_000)];
+        let health = voter_health(1, &[]);
+        assert!(removed_ids(&members, &health, POLICY, 300_999).is_empty());
         assert_eq!(removed_ids(&members, &health, POLICY, 301_000), [8]);
         assert_eq!(removed_ids(&members, &health, POLICY, 302_000), [8, 9]);
         let disabled = AutocleanPolicy {
@@ -129,67 +109,20 @@ mod tests {
 
     #[test]
     fn core_is_removed_only_if_three_live_voters_remain() {
-        let down_cores = |ids: &[u64]| -> Vec<Member> {
-            ids.iter().map(|id| down(*id, Roles::Core, 0)).collect()
+        let removed = |voters: u64, dead: &[u64], policy: AutocleanPolicy, now: u64| {
+            let members: Vec<_> = dead.iter().map(|id| down(member(core(*id)), 0)).collect();
+            removed_ids(&members, &voter_health(voters, dead), policy, now)
         };
         let deadline = 86_400_000;
-        assert!(
-            removed_ids(
-                &down_cores(&[3]),
-                &voter_health(1..=3, &[3]),
-                POLICY,
-                deadline
-            )
-            .is_empty()
-        );
-        assert_eq!(
-            removed_ids(
-                &down_cores(&[4]),
-                &voter_health(1..=4, &[4]),
-                POLICY,
-                deadline
-            ),
-            [4]
-        );
-        assert_eq!(
-            removed_ids(
-                &down_cores(&[4, 5]),
-                &voter_health(1..=5, &[4, 5]),
-                POLICY,
-                deadline
-            ),
-            [4]
-        );
-        assert!(
-            removed_ids(
-                &down_cores(&[3, 4, 5]),
-                &voter_health(1..=5, &[3, 4, 5]),
-                POLICY,
-                deadline
-            )
-            .is_empty()
-        );
-        assert!(
-            removed_ids(
-                &down_cores(&[4]),
-                &voter_health(1..=4, &[4]),
-                POLICY,
-                deadline - 1
-            )
-            .is_empty()
-        );
+        assert!(removed(3, &[3], POLICY, deadline).is_empty());
+        assert_eq!(removed(4, &[4], POLICY, deadline), [4]);
+        assert_eq!(removed(5, &[4, 5], POLICY, deadline), [4]);
+        assert!(removed(5, &[3, 4, 5], POLICY, deadline).is_empty());
+        assert!(removed(4, &[4], POLICY, deadline - 1).is_empty());
         let keep_cores = AutocleanPolicy {
             cores_ms: None,
             ..POLICY
         };
-        assert!(
-            removed_ids(
-                &down_cores(&[4]),
-                &voter_health(1..=4, &[4]),
-                keep_cores,
-                deadline
-            )
-            .is_empty()
-        );
+        assert!(removed(4, &[4], keep_cores, deadline).is_empty());
     }
 }

@@ -36,18 +36,7 @@ pub fn is_fenced(current_owner: Option<&Owner>, origin: Origin, epoch: Epoch) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Incarnation, NodeId};
-
-    const fn origin(node: u64, incarnation: u64) -> Origin {
-        Origin {
-            node: NodeId::new(node),
-            incarnation: Incarnation::new(incarnation),
-        }
-    }
-
-    const fn epoch(revision: u64) -> Epoch {
-        Epoch::new(Revision::new(revision))
-    }
+    use crate::samples::{epoch, origin};
 
     fn owner(node: u64, incarnation: u64, revision: u64) -> Owner {
         let Origin { node, incarnation } = origin(node, incarnation);
@@ -69,23 +58,20 @@ mod tests {
             (Some(&holder), Some(epoch(4)), false),
             (Some(&holder), Some(epoch(5)), true),
         ] {
-            let refusal = Err(ClaimRefusal {
-                current: current_owner.map(|owner| owner.epoch),
-            });
-            let result = check_claim(current_owner, expected, now);
-            assert_eq!(result, if granted { Ok(()) } else { refusal });
+            let result = may_claim(current_owner, expected, now);
+            assert_eq!(result, granted, "{current_owner:?} {expected:?}");
         }
         // Guessing the revision of the entry being applied does not win the claim.
-        assert!(check_claim(Some(&owner(1, 1, 9)), Some(epoch(9)), now).is_err());
+        assert!(!may_claim(Some(&owner(1, 1, 9)), Some(epoch(9)), now));
     }
 
     #[test]
     fn only_the_owner_can_release() {
         let holder = owner(1, 2, 5);
-        assert!(check_release(Some(&holder), origin(1, 2), epoch(5)).is_ok());
-        assert!(check_release(Some(&holder), origin(2, 2), epoch(5)).is_err());
-        assert!(check_release(Some(&holder), origin(1, 2), epoch(4)).is_err());
-        assert!(check_release(None, origin(1, 2), epoch(5)).is_err());
+        assert!(may_release(Some(&holder), origin(1, 2), epoch(5)));
+        assert!(!may_release(Some(&holder), origin(2, 2), epoch(5)));
+        assert!(!may_release(Some(&holder), origin(1, 2), epoch(4)));
+        assert!(!may_release(None, origin(1, 2), epoch(5)));
     }
 
     #[test]

@@ -144,63 +144,48 @@ fn check_unchanged(member: &Member, candidate: &Candidate) -> Result<(), JoinRef
 mod tests {
     use super::*;
     use crate::ids::Incarnation;
-    use crate::samples::{candidate, member};
+    use crate::samples::{candidate, core, member, named, replicant};
 
     const NOW: Timestamp = Timestamp::new(1_000);
 
+    fn check(members: &[Member], candidate: &Candidate) -> Result<Option<NodeId>, JoinRefusal> {
+        check_join(members.iter(), false, candidate, NOW)
+    }
+
     #[test]
     fn conflicting_or_oversized_candidates_are_refused() {
-        let members = [member(1, "core1@h"), member(2, "core2@h")];
-        let check = |was_removed, candidate: &Candidate| {
-            check_join(members.iter(), was_removed, candidate, NOW)
-        };
-        let check_message =
-            |candidate: &Candidate| check(false, candidate).map_err(|e| e.to_string());
-
-        assert_eq!(check(false, &candidate(3, "core3@h")), Ok(None));
-        assert_eq!(check(false, &candidate(2, "core2@h")), Ok(None));
-        assert!(matches!(
-            check(true, &candidate(3, "core3@h")),
-            Err(JoinRefusal::Removed { .. })
-        ));
+        let members = [1, 2].map(core).map(member);
+        assert_eq!(check(&members, &core(3)), Ok(None));
+        assert_eq!(check(&members, &core(2)), Ok(None));
+        let removed = check_join(members.iter(), true, &core(3), NOW);
+        assert!(matches!(removed, Err(JoinRefusal::Removed { .. })));
+        let name_taken = check(&members, &named("core2@h", core(3))).unwrap_err();
         assert_eq!(
-            check_message(&candidate(3, "core2@h")),
-            Err("the name core2@h belongs to node 0000000000000002; choose another, or force the old node to leave".into())
+            name_taken.to_string(),
+            "the name core2@h belongs to node 0000000000000002; choose another, or force the old \
+             node to leave"
         );
-        assert!(matches!(
-            check(false, &candidate(2, "other@h")),
-            Err(JoinRefusal::NameChanged { .. })
-        ));
-        let mut other_roles = candidate(2, "core2@h");
-        other_roles.roles = Roles::Replicant;
-        assert!(matches!(
-            check(false, &other_roles),
-            Err(JoinRefusal::RolesChanged {
-                roles: Roles::Core,
-                ..
-            })
-        ));
-        let mut other_key = candidate(2, "core2@h");
+        let (mut other_key, mut long_version) = (core(2), core(3));
         other_key.key = [9; 32];
-        let node = NodeId::new(2);
-        assert_eq!(
-            check(false, &other_key),
-            Err(JoinRefusal::KeyMismatch { node })
-        );
-        let mut long_version = candidate(3, "core3@h");
         long_version.version = "v".repeat(65);
-        assert_eq!(
-            check(false, &long_version),
-            Err(JoinRefusal::AttributesTooLong)
-        );
+        let (node, name, roles) = (NodeId::new(2), core(2).name, Roles::Core);
+        for (candidate, refusal) in [
+            (
+                named("other@h", core(2)),
+                JoinRefusal::NameChanged { node, name },
+            ),
+            (replicant(2), JoinRefusal::RolesChanged { node, roles }),
+            (other_key, JoinRefusal::KeyMismatch { node }),
+            (long_version, JoinRefusal::AttributesTooLong),
+        ] {
+            assert_eq!(check(&members, &candidate), Err(refusal));
+        }
     }
 
     #[test]
     fn replicant_replaces_down_member_of_the_same_name() {
-        let mut members = [member(1, "core1@h"), member(2, "rep@h")];
-        members[1].roles = Roles::Replicant;
-        let mut newcomer = candidate(3, "rep@h");
-        newcomer.roles = Roles::Replicant;
+        let mut members = [core(1), replicant(2)].map(member);
+        let newcomer = named("core2@h", replicant(3));
         let name_taken = |holder| {
             let name = newcomer.name.clone();
             let holder = NodeId::new(holder);
@@ -225,9 +210,9 @@ mod tests {
 
     #[test]
     fn leaving_member_cannot_rejoin() {
-        let mut members = [member(1, "core1@h"), member(2, "core2@h")];
+        let mut members = [1, 2].map(core).map(member);
         members[1].retiring = true;
-        let check = |candidate: &Candidate| check_join(members.iter(), false, candidate, NOW);
+
         let node = NodeId::new(2);
         let refusal = JoinRefusal::Retiring { node };
         assert_eq!(
@@ -237,52 +222,34 @@ then join again to be admitted as a new node"
         );
         // `Retiring` takes precedence over `NameChanged`, whose advice would not help.
         for name in ["core2@h", "other@h"] {
-            assert_eq!(check(&candidate(2, name)), Err(refusal.clone()));
+            assert_eq!(check(&members, &named(name, core(2))), Err(refusal.clone()));
         }
-        assert_eq!(check(&candidate(1, "core1@h")), Ok(None));
-        assert!(matches!(
-            check(&candidate(3, "core2@h")),
-            Err(JoinRefusal::NameTaken { .. })
-        ));
+        assert_eq!(check(&members, &core(1)), Ok(None));
+        let result = check(&members, &named("core2@h", core(3)));
+        assert!(matches!(result, Err(JoinRefusal::NameTaken { .. })));
     }
 
     #[test]
     fn full_cluster_admits_only_existing_members() {
-        let members: Vec<_> = (1..=MAX_MEMBERS as u64)
-            .map(|id| Member {
-                roles: Roles::Replicant,
-                ..member(id, &format!("n{id}@h"))
-            })
-            .collect();
-        let check = |candidate: &Candidate| check_join(members.iter(), false, candidate, NOW);
-        let mut existing = candidate(7, "n7@h");
-        existing.roles = Roles::Replicant;
-        assert_eq!(check(&existing), Ok(None));
-        assert!(matches!(
-            check(&candidate(MAX_MEMBERS as u64 + 1, "new@h")),
-            Err(JoinRefusal::Full { .. })
-        ));
+        let limit = MAX_MEMBERS as u64;
+        let members: Vec<_> = (1..=limit).map(replicant).map(member).collect();
+        assert_eq!(check(&members, &replicant(7)), Ok(None));
+        let full = Err(JoinRefusal::Full { limit });
+        assert_eq!(check(&members, &core(limit + 1)), full);
     }
 
     #[test]
     fn core_count_has_its_own_limit() {
-        let mut members: Vec<_> = (1..=MAX_CORES as u64)
-            .map(|id| member(id, &format!("n{id}@h")))
-            .collect();
-        let check = |members: &[Member], candidate: &Candidate| {
-            check_join(members.iter(), false, candidate, NOW)
-        };
         let limit = MAX_CORES as u64;
-        let too_many = Err(JoinRefusal::TooManyCores { limit });
-        let mut newcomer = candidate(limit + 1, "new@h");
-        assert_eq!(check(&members, &newcomer), too_many);
-        newcomer.roles = Roles::Both;
-        assert_eq!(check(&members, &newcomer), too_many);
-        newcomer.roles = Roles::Replicant;
-        assert_eq!(check(&members, &newcomer), Ok(None));
+        let mut members: Vec<_> = (1..=limit).map(core).map(member).collect();
+        for roles in [Roles::Core, Roles::Both] {
+            let result = check(&members, &candidate(limit + 1, roles));
+            assert_eq!(result, Err(JoinRefusal::TooManyCores { limit }), "{roles}");
+        }
+        assert_eq!(check(&members, &replicant(limit + 1)), Ok(None));
         // An existing core can still rejoin.
-        assert_eq!(check(&members, &candidate(limit, "n15@h")), Ok(None));
+        assert_eq!(check(&members, &core(limit)), Ok(None));
         members[4].roles = Roles::Replicant;
-        assert_eq!(check(&members, &candidate(limit + 1, "new@h")), Ok(None));
+        assert_eq!(check(&members, &core(limit + 1)), Ok(None));
     }
 }

@@ -98,28 +98,18 @@ pub(super) const fn majority(voters: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn voter_health(voters: u64, dead: &[u64]) -> VoterHealth {
-        let voters: BTreeSet<_> = (1..=voters).map(NodeId::new).collect();
-        let alive = voters
-            .iter()
-            .copied()
-            .filter(|node| !dead.contains(&node.get()))
-            .collect();
-        VoterHealth { voters, alive }
-    }
+    use crate::samples::voter_health;
 
     #[test]
     fn leave_must_preserve_quorum() {
-        let node = NodeId::new;
-        assert_eq!(check_leave(&voter_health(3, &[]), node(1)), Ok(()));
-        assert_eq!(check_leave(&voter_health(2, &[]), node(1)), Ok(()));
+        let leave = |voters, dead: &[u64], node| {
+            check_leave(&voter_health(voters, dead), NodeId::new(node))
+        };
+        assert_eq!(leave(3, &[], 1), Ok(()));
+        assert_eq!(leave(2, &[], 1), Ok(()));
+        assert_eq!(leave(1, &[], 1), Err(LeaveRefusal::LastCore));
         assert_eq!(
-            check_leave(&voter_health(1, &[]), node(1)),
-            Err(LeaveRefusal::LastCore)
-        );
-        assert_eq!(
-            check_leave(&voter_health(3, &[3]), node(1)),
+            leave(3, &[3], 1),
             Err(LeaveRefusal::WouldLoseQuorum {
                 alive: 1,
                 voters: 2,
@@ -127,7 +117,7 @@ mod tests {
             })
         );
         assert_eq!(
-            check_leave(&voter_health(3, &[2, 3]), node(1)),
+            leave(3, &[2, 3], 1),
             Err(LeaveRefusal::NoQuorum {
                 alive: 1,
                 voters: 3,
@@ -135,31 +125,25 @@ mod tests {
             })
         );
         // A replicant is not a voter, so it may leave whenever there is a quorum.
-        assert_eq!(check_leave(&voter_health(1, &[]), node(9)), Ok(()));
-        assert!(check_leave(&voter_health(3, &[2, 3]), node(9)).is_err());
+        assert_eq!(leave(1, &[], 9), Ok(()));
+        assert!(leave(3, &[2, 3], 9).is_err());
     }
 
     #[test]
     fn force_leave_requires_dead_node_and_quorum() {
-        let node = NodeId::new;
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[3]), node(3), false),
-            Ok(())
-        );
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[]), node(3), true),
-            Err(LeaveRefusal::StillAlive)
-        );
-        assert!(check_force_leave(&voter_health(3, &[2, 3]), node(3), false).is_err());
-        assert_eq!(
-            check_force_leave(&voter_health(5, &[4, 5]), node(5), false),
-            Ok(())
-        );
+        let force = |voters, dead: &[u64], node, is_responding| {
+            check_force_leave(
+                &voter_health(voters, dead),
+                NodeId::new(node),
+                is_responding,
+            )
+        };
+        assert_eq!(force(3, &[3], 3, false), Ok(()));
+        assert_eq!(force(3, &[], 3, true), Err(LeaveRefusal::StillAlive));
+        assert!(force(3, &[2, 3], 3, false).is_err());
+        assert_eq!(force(5, &[4, 5], 5, false), Ok(()));
         // A replicant, too, can be forced out only if it is not responding.
-        assert!(check_force_leave(&voter_health(3, &[]), node(9), true).is_err());
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[]), node(9), false),
-            Ok(())
-        );
+        assert!(force(3, &[], 9, true).is_err());
+        assert_eq!(force(3, &[], 9, false), Ok(()));
     }
 }

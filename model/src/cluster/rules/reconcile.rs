@@ -124,7 +124,9 @@ mod tests {
     use super::*;
     use crate::cluster::member::{Liveness, Roles};
     use crate::ids::Timestamp;
-    use crate::samples::member;
+    use crate::samples::{core, member};
+
+    type Ids = &'static [u64];
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId::new).collect()
@@ -144,9 +146,7 @@ mod tests {
     }
 
     fn cores(ids: &[u64]) -> Vec<Member> {
-        ids.iter()
-            .map(|id| member(*id, &format!("n{id}@h")))
-            .collect()
+        ids.iter().map(|id| member(core(*id))).collect()
     }
 
     fn step(members: &[Member], raft: &RaftMembership) -> Option<ReconcileStep> {
@@ -168,8 +168,7 @@ mod tests {
         let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
         let remove = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
         // Columns: cores in the member table, leader, voters, learners, expected step.
-        type Row<'a> = (&'a [u64], u64, &'a [u64], &'a [u64], Option<ReconcileStep>);
-        let table: [Row<'_>; 16] = [
+        let table: [(Ids, u64, Ids, Ids, _); 16] = [
             (&[1, 2, 3], 1, &[1, 2, 3], &[], None),
             (&[1, 2, 3], 1, &[1], &[], add(2)),
             (&[1, 2, 3], 1, &[1], &[2], promote(&[1, 2])),
@@ -252,15 +251,7 @@ mod tests {
         let remove_learner = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
         let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
         // Columns: cores, leaving cores, leader, voters, learners, expected step.
-        type Row<'a> = (
-            &'a [u64],
-            &'a [u64],
-            u64,
-            &'a [u64],
-            &'a [u64],
-            Option<ReconcileStep>,
-        );
-        let table: [Row<'_>; 17] = [
+        let table: [(Ids, Ids, u64, Ids, Ids, _); 17] = [
             // In a group of two, the leaving core helps to commit its own demotion.
             (&[1, 2], &[2], 1, &[1, 2], &[], demote(&[1])),
             (&[1, 2], &[2], 1, &[1], &[2], remove(2)),
@@ -285,14 +276,9 @@ mod tests {
             (&[1], &[1], 1, &[1], &[], None),
         ];
         for (ids, leaving, leader, voters, learners, expected) in table {
-            let actual = step(
-                &cores_with_leaving(ids, leaving),
-                &raft_group(leader, voters, learners),
-            );
-            assert_eq!(
-                actual, expected,
-                "{ids:?} {leaving:?} {leader} {voters:?} {learners:?}"
-            );
+            let raft = raft_group(leader, voters, learners);
+            let actual = step(&cores_with_leaving(ids, leaving), &raft);
+            assert_eq!(actual, expected, "{ids:?} {leaving:?} {raft:?}");
         }
     }
 
@@ -416,7 +402,7 @@ mod tests {
             }
             converge(&mut members, &mut raft);
             prop_assert!(members.iter().any(|member| member.roles.is_core()));
-            members.push(member(9, "n9@h"));
+            members.push(member(core(9)));
             converge(&mut members, &mut raft);
             prop_assert!(!members.iter().any(|member| member.retiring));
             prop_assert_eq!(raft.voters, nodes(&[9]));

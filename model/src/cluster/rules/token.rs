@@ -57,79 +57,44 @@ pub fn check_token(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::samples::candidate;
+    use crate::samples::{candidate, token};
 
     const EXPIRES: Timestamp = Timestamp::new(1_709_210_096_007);
 
-    fn token(role: TokenRole, used_by: Option<u64>) -> Token {
-        Token {
-            role,
-            key: [7; 32],
-            created: Timestamp::new(1_000),
-            created_by: NodeId::new(1),
-            expires: EXPIRES,
-            used_by: used_by.map(NodeId::new),
-        }
-    }
-
     #[test]
     fn token_is_checked_for_role_expiry_and_reuse() {
-        let (core, replicant) = (TokenRole::Core, TokenRole::Replicant);
-        let (unused, used) = (token(core, None), token(core, Some(5)));
-        let reusable = token(replicant, None);
-        let (before_expiry, at_expiry) = (Timestamp::new(EXPIRES.get() - 1), EXPIRES);
-        let wrong_role = |role, roles| Err(TokenRefusal::WrongRole { role, roles });
-        let expired = || Err(TokenRefusal::Expired { at: EXPIRES });
-        let already_used = || {
-            let by = NodeId::new(5);
-            Err(TokenRefusal::Used { by })
+        use Roles::{Both, Core, Replicant};
+        let unused = token(TokenRole::Core, None);
+        let used = token(TokenRole::Core, Some(5));
+        let reusable = token(TokenRole::Replicant, None);
+        let (before, at) = (EXPIRES.minus_millis(1), EXPIRES);
+        let wrong_role = |token: &Token, roles| {
+            let role = token.role;
+            Err(TokenRefusal::WrongRole { role, roles })
         };
+        let expired = || Err(TokenRefusal::Expired { at });
+        let by = NodeId::new(5);
         // Columns: token, candidate ID, candidate roles, time, expected result.
         let table = [
-            (
-                None,
-                5,
-                Roles::Core,
-                before_expiry,
-                Err(TokenRefusal::Unknown),
-            ),
-            (Some(&unused), 5, Roles::Core, before_expiry, Ok(())),
-            (Some(&unused), 5, Roles::Both, before_expiry, Ok(())),
-            (
-                Some(&unused),
-                5,
-                Roles::Replicant,
-                at_expiry,
-                wrong_role(core, Roles::Replicant),
-            ),
-            (Some(&reusable), 5, Roles::Replicant, before_expiry, Ok(())),
-            (
-                Some(&reusable),
-                5,
-                Roles::Core,
-                before_expiry,
-                wrong_role(replicant, Roles::Core),
-            ),
-            (
-                Some(&reusable),
-                5,
-                Roles::Both,
-                before_expiry,
-                wrong_role(replicant, Roles::Both),
-            ),
-            (Some(&reusable), 5, Roles::Replicant, at_expiry, expired()),
-            (Some(&unused), 5, Roles::Core, at_expiry, expired()),
-            (Some(&used), 6, Roles::Core, before_expiry, already_used()),
-            (Some(&used), 6, Roles::Core, at_expiry, expired()),
-            (Some(&used), 5, Roles::Core, before_expiry, Ok(())),
-            (Some(&used), 5, Roles::Core, at_expiry, expired()),
+            (&unused, 5, Core, before, Ok(())),
+            (&unused, 5, Both, before, Ok(())),
+            (&unused, 5, Replicant, at, wrong_role(&unused, Replicant)),
+            (&reusable, 5, Replicant, before, Ok(())),
+            (&reusable, 5, Core, before, wrong_role(&reusable, Core)),
+            (&reusable, 5, Both, before, wrong_role(&reusable, Both)),
+            (&reusable, 5, Replicant, at, expired()),
+            (&unused, 5, Core, at, expired()),
+            (&used, 6, Core, before, Err(TokenRefusal::Used { by })),
+            (&used, 6, Core, at, expired()),
+            (&used, 5, Core, before, Ok(())),
+            (&used, 5, Core, at, expired()),
         ];
         for (row, (token, id, roles, now, expected)) in table.into_iter().enumerate() {
-            // "n@h" is an arbitrary node name.
-            let mut node = candidate(id, "n@h");
-            node.roles = roles;
-            assert_eq!(check_token(token, &node, now), expected, "row {row}");
+            let result = check_token(Some(token), &candidate(id, roles), now);
+            assert_eq!(result, expected, "row {row}");
         }
+        let result = check_token(None, &candidate(5, Core), before);
+        assert_eq!(result, Err(TokenRefusal::Unknown));
     }
 
     #[test]

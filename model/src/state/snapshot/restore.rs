@@ -181,25 +181,14 @@ mod tests {
     use super::*;
     use crate::cluster::authority::{CertificateAuthority, SecretKey};
     use crate::cluster::event::{Event, EventKind};
-    use crate::cluster::member::{Member, Roles};
+    use crate::cluster::member::Roles;
     use crate::cluster::token::{Token, TokenRole};
-    use crate::ids::{Epoch, Incarnation, Origin, Timestamp, TokenId};
+    use crate::ids::{Incarnation, Timestamp, TokenId};
     use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
-    use crate::samples::member;
+    use crate::samples::{candidate, client, epoch, filter, member, origin, token};
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
     use crate::state::change::Change;
-
-    fn token(role: TokenRole, used_by: Option<u64>) -> Token {
-        Token {
-            role,
-            key: [0; 32],
-            created: Timestamp::new(1),
-            created_by: NodeId::new(1),
-            expires: Timestamp::new(2),
-            used_by: used_by.map(NodeId::new),
-        }
-    }
 
     fn set_token(state: &mut ClusterState, id: u64, token: Token) {
         state.core.rows.tokens.insert(TokenId::new(id), token);
@@ -226,11 +215,8 @@ mod tests {
     }
 
     fn set_member(state: &mut ClusterState, id: u64, roles: Roles) {
-        let name = format!("core{id}@host");
-        state.view.apply_change(&Change::MemberSet(Member {
-            roles,
-            ..member(id, &name)
-        }));
+        let member = member(candidate(id, roles));
+        state.view.apply_change(&Change::MemberSet(member));
     }
 
     /// Each corruption bypasses `apply`, so the digest is valid and only the invariant check can
@@ -248,20 +234,15 @@ mod tests {
                 let owner = Owner {
                     node: NodeId::new(9),
                     incarnation: Incarnation::new(1),
-                    epoch: Epoch::new(Revision::new(1)),
+                    epoch: epoch(1),
                 };
-                state.core.set_owner(&ClientId::new("c").unwrap(), owner);
+                state.core.set_owner(&client("c"), owner);
             },
             // A route added by an incarnation (run) of the node other than its current one.
             |state| {
-                let origin = Origin {
-                    node: NodeId::new(1),
-                    incarnation: Incarnation::new(7),
-                };
-                let filter = TopicFilter::new("a").unwrap();
-                state
-                    .view
-                    .apply_change(&Change::RouteAdded { origin, filter });
+                let (origin, filter) = (origin(1, 7), filter("a"));
+                let change = Change::RouteAdded { origin, filter };
+                state.view.apply_change(&change);
             },
             // Too many cores.
             |state| (1..=MAX_CORES as u64 + 1).for_each(|id| set_member(state, id, Roles::Core)),
@@ -281,7 +262,6 @@ mod tests {
             |state| set_event(state, 0, 1),
             |state| (0..=MAX_EVENTS as u32).for_each(|index| set_event(state, index, 0)),
         ];
-        // The arguments 1 of `restore` and 7 of `new` are arbitrary hash seeds.
         let round_trip = |state: &ClusterState| {
             let mut snapshot = state.snapshot();
             let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();

@@ -1,55 +1,37 @@
-//! Test fixture for the cluster state machine: a formed cluster, and builders for common commands.
-//!
-//! A node's *incarnation* increases whenever it restarts; the *founders*, which formed the cluster,
-//! start at 1. A *revision* is the index of a Raft entry, and a *route* records that a node has
-//! subscribers for a topic filter.
+//! Test fixture for the cluster state machine.
 
-use crate::cluster::ClusterName;
-use crate::cluster::candidate::{Candidate, JoinCredential};
-use crate::ids::{ClusterId, Epoch, Incarnation, NodeId, Origin, Revision, Sequence, Timestamp};
-use crate::protocol::wire;
-use crate::retained::{Message, QoS, RetainedQuota};
-use crate::samples::member;
-use crate::session::client_id::ClientId;
-use crate::state::ClusterState;
-use crate::state::command::{Batch, Command, Request};
-use crate::state::reply::{Applied, Reply, RequestOutcome};
-use crate::topic::filter::TopicFilter;
-use crate::topic::name::TopicName;
+use super::*;
 
-/// A cluster state with the cores (Raft members) 1 and 2, to which tests apply requests directly,
-/// without Raft.
+/// A cluster state to which tests apply requests directly, without Raft.
 pub(super) struct TestCluster {
     pub(super) state: ClusterState,
     /// The timestamp of the next entry, in milliseconds.
     pub(super) time: u64,
     /// The sequence number of the last request.
-    pub(super) sequence: u64,
+    sequence: u64,
 }
 
 impl TestCluster {
-    pub(super) fn formed() -> Self {
-        let mut cluster = Self {
-            // The argument is a hash seed, which does not affect results.
-            state: ClusterState::new(7),
+    pub(super) fn unformed() -> Self {
+        let state = ClusterState::new(7);
+        // A lookup builds the lazy route index, so that every later change updates it incrementally.
+        state.view().for_each_target(&topic("t"), |_| {});
+        Self {
+            state,
             time: 1_000,
             sequence: 0,
-        };
-        cluster.init_route_index();
-        let form = Command::Form {
-            id: ClusterId::new(99),
-            name: ClusterName::new("test").unwrap(),
-            founders: vec![member(1, "core1@h"), member(2, "core2@h")],
-        };
-        assert_eq!(cluster.execute(1, 1, form), Reply::Done);
+        }
+    }
+
+    /// A cluster of the nodes 1 and 2, both with `roles`.
+    pub(super) fn formed_by(roles: Roles) -> Self {
+        let mut cluster = Self::unformed();
+        cluster.accepts(form([1, 2].map(|id| member(candidate(id, roles))).into()));
         cluster
     }
 
-    /// Matches an arbitrary topic to force the lazily built route index into existence, so that
-    /// every later change updates the index incrementally.
-    fn init_route_index(&self) {
-        let topic = TopicName::new("t").unwrap();
-        self.state.view().for_each_target(&topic, |_| {});
+    pub(super) fn formed() -> Self {
+        Self::formed_by(Roles::Core)
     }
 
     /// Applies `requests` as one Raft entry and checks the state's invariants.
@@ -71,14 +53,9 @@ impl TestCluster {
         commands: Vec<Command>,
     ) -> Request {
         self.sequence += 1;
-        Request {
-            origin: origin(node, incarnation),
-            sequence: Sequence::new(self.sequence),
-            commands,
-        }
+        request(origin(node, incarnation), self.sequence, commands)
     }
 
-    /// Applies `commands` as one request from the given incarnation of `node`.
     pub(super) fn submit(
         &mut self,
         node: u64,
@@ -89,18 +66,51 @@ impl TestCluster {
         self.apply(vec![request]).outcomes.remove(0)
     }
 
-    /// Applies a single command from the given incarnation of `node` and returns its reply.
+    /// Applies a command from the first incarnation of `node`, and returns all that it produced.
+    pub(super) fn effects(&mut self, node: u64, command: Command) -> Applied {
+        let request = self.request(node, 1, vec![command]);
+        self.apply(vec![request])
+    }
+
+    /// Applies a command from the given incarnation of `node`.
     pub(super) fn execute(&mut self, node: u64, incarnation: u64, command: Command) -> Reply {
-        let mut replies = self
-            .submit(node, incarnation, vec![command])
-            .unwrap()
-            .replies;
+        let outcome = self.submit(node, incarnation, vec![command]);
+        let mut replies = outcome.unwrap().replies;
         assert_eq!(replies.len(), 1);
         replies.remove(0)
     }
 
+    /// Applies a command from the first incarnation of node 1, as do `accepts` and `rejects`.
+    pub(super) fn run(&mut self, command: Command) -> Reply {
+        self.execute(1, 1, command)
+    }
+
+    #[track_caller]
+    pub(super) fn accepts(&mut self, command: Command) {
+        assert_eq!(self.run(command), Reply::Done);
+    }
+
+    #[track_caller]
+    pub(super) fn rejects(&mut self, command: Command, rejection: &Rejection) {
+        assert_eq!(self.run(command).into_result().as_ref(), Err(rejection));
+    }
+
+    /// Claims the session of client `name` for `node`, which must succeed.
+    #[track_caller]
+    pub(super) fn grant(&mut self, node: u64, name: &str, request: SessionRequest) -> SessionGrant {
+        match self.execute(node, 1, claim_session(name, request)) {
+            Reply::SessionClaimed(grant) => grant,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Registers `incarnation` of `node`.
+    pub(super) fn start(&mut self, node: u64, incarnation: u64) -> Reply {
+        self.execute(node, incarnation, member_up(incarnation))
+    }
+
     /// Restores a copy of the state from its snapshot, under a different hash seed, and asserts
-    /// that both have the same digest (a hash of their contents).
+    /// that both have the same digest.
     pub(super) fn snapshot_round_trip(&self) -> ClusterState {
         let mut snapshot = self.state.snapshot();
         let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();
@@ -120,45 +130,38 @@ impl TestCluster {
         lines.collect()
     }
 
-    /// The ID of the node that owns the client ID `name`, and its epoch: the revision of its claim.
-    pub(super) fn owner_of(&self, name: &str) -> Option<(u64, u64)> {
-        self.state
-            .owner(&client(name))
-            .map(|owner| (owner.node.get(), owner.epoch.revision().get()))
+    pub(super) fn member(&self, id: u64) -> &Member {
+        self.state.view().member(NodeId::new(id)).unwrap()
+    }
+
+    pub(super) fn owner_of(&self, name: &str) -> Option<(u64, Epoch)> {
+        let owner = self.state.owner(&client(name))?;
+        Some((owner.node.get(), owner.epoch))
+    }
+
+    pub(super) fn epoch_of(&self, name: &str) -> Option<Epoch> {
+        self.owner_of(name).map(|(_, epoch)| epoch)
+    }
+
+    /// The route targets that match the topic `name`, as sorted `Debug` strings.
+    pub(super) fn targets(&self, name: &str) -> Vec<String> {
+        let (view, mut targets) = (self.state.view(), Vec::new());
+        view.for_each_target(&topic(name), |target| targets.push(format!("{target:?}")));
+        targets.sort();
+        targets
     }
 }
 
-pub(super) fn origin(node: u64, incarnation: u64) -> Origin {
-    Origin {
-        node: NodeId::new(node),
-        incarnation: Incarnation::new(incarnation),
-    }
+/// The `targets` entry for a node that reads the topic from the message log.
+pub(super) fn reader(node: u64) -> String {
+    format!("{:?}", Target::LogReader(NodeId::new(node)))
 }
 
-pub(super) fn client(id: &str) -> ClientId {
-    ClientId::new(id).unwrap()
+pub(super) fn too_large(kind: CommandLimit, limit: usize) -> Rejection {
+    let limit = limit as u64;
+    Rejection::TooLarge { kind, limit }
 }
 
-pub(super) fn filter(text: &str) -> TopicFilter {
-    TopicFilter::new(text).unwrap()
-}
-
-pub(super) fn add_route(text: &str) -> Command {
-    Command::AddRoute {
-        filter: filter(text),
-    }
-}
-
-/// Takes ownership of the client ID `name`, provided that the current owner's epoch (the Raft index
-/// of its own claim) is `expected_epoch`.
-pub(super) fn claim(name: &str, expected_epoch: Option<u64>) -> Command {
-    Command::Claim {
-        client: client(name),
-        expected_epoch: expected_epoch.map(|revision| Epoch::new(Revision::new(revision))),
-    }
-}
-
-/// Registers a new incarnation of the node that sends the command.
 pub(super) fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -174,23 +177,27 @@ pub(super) fn member_down(node: u64, incarnation: u64) -> Command {
     }
 }
 
-pub(super) fn retain(topic: &str, bytes: usize) -> Command {
-    Command::Retain {
-        topic: TopicName::new(topic).unwrap(),
-        message: Message {
-            qos: QoS::AtLeastOnce,
-            payload: vec![b'x'; bytes],
-            properties: Vec::new(),
-            expires: None,
-        },
-        quota: RetainedQuota::UNLIMITED,
+pub(super) fn release(name: &str, epoch: Epoch) -> Command {
+    let client = client(name);
+    Command::Release { client, epoch }
+}
+
+/// A session request by a node that still holds the session in memory.
+pub(super) fn local_session(expected: Option<Epoch>) -> SessionRequest {
+    SessionRequest {
+        has_local_state: true,
+        ..session(expected, 60)
     }
 }
 
-/// Joins with the cookie, the cluster's shared secret, which the state machine does not verify.
-pub(super) fn join(candidate: Candidate) -> Command {
-    Command::AddMember {
-        candidate,
-        credential: JoinCredential::Cookie,
+/// A checkpoint with `cursors` and one arbitrary packet ID that awaits its PUBREL.
+pub(super) fn commit_cursors(name: &str, epoch: Epoch, cursors: Vec<Cursor>) -> Command {
+    Command::CommitCursors {
+        client: client(name),
+        epoch,
+        checkpoint: SessionCheckpoint {
+            cursors,
+            awaiting_rel: vec![3],
+        },
     }
 }

@@ -1,54 +1,9 @@
 //! Tests of membership commands in the cluster state machine: joining, leaving, lease expiry and
 //! the event log.
-//!
-//! A node leaves in two steps: it is marked as retiring, then removed. A node whose lease the
-//! leader no longer renews is marked down.
-//!
-//! `TestCluster::formed` has cores 1 and 2. `execute` and `submit` take the sender's node ID and
-//! incarnation (restart counter) first. Each line of `event_log` starts with the node that
-//! requested the change, if there is one.
-//!
-//! *Founders* are the initial members of a cluster, and a *cookie* is a shared secret that admits a
-//! node. In a `TestCluster`, `time` is the next entry's timestamp in milliseconds and `sequence`
-//! is the last request's number. The argument of `ClusterState::new` is an arbitrary hash seed.
 
-use std::collections::BTreeSet;
-
-use super::harness::{TestCluster, join, member_down, member_up};
-use crate::cluster::ClusterName;
-use crate::cluster::candidate::Candidate;
-use crate::cluster::event::EventKind;
-use crate::cluster::member::{Member, Roles};
-use crate::cluster::rules::JoinRefusal;
-use crate::ids::{ClusterId, Incarnation, NodeId, Revision, Timestamp};
+use super::*;
 use crate::limits::{MAX_CORES, MAX_EVENTS};
-use crate::samples::{candidate, member};
-use crate::state::ClusterState;
-use crate::state::change::Change;
-use crate::state::command::Command;
-use crate::state::reply::{Rejection, Reply};
 
-fn core(id: u64) -> Candidate {
-    candidate(id, &format!("core{id}@h"))
-}
-
-fn remove(id: u64) -> Command {
-    let node = NodeId::new(id);
-    Command::RemoveMember { node }
-}
-
-/// The command with which node `id` asks to leave the cluster.
-fn retire(id: u64) -> Command {
-    let node = NodeId::new(id);
-
-    Command::RetireMember {
-        node,
-        requested_by: node,
-    }
-}
-
-/// The leader's decision, made at `decided_at` (in milliseconds), that the lease of `node` has
-/// expired.
 fn expire_lease(node: u64, decided_at: u64) -> Command {
     Command::ExpireLease {
         node: NodeId::new(node),
@@ -62,11 +17,6 @@ fn voters(ids: &[u64]) -> BTreeSet<NodeId> {
 }
 
 impl TestCluster {
-    fn is_retiring(&self, id: u64) -> bool {
-        let member = self.state.view().member(NodeId::new(id));
-        member.unwrap().retiring
-    }
-
     /// Applies a Raft membership entry that makes `ids` the voters.
     fn record_voters(&mut self, ids: &[u64]) {
         let revision = self.state.revision().next();
@@ -78,21 +28,20 @@ impl TestCluster {
 #[test]
 fn rejoining_updates_addresses_and_version() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, join(core(3)));
-    cluster.submit(3, 7, vec![member_up(7)]).unwrap();
-    let before = cluster.state.view().member(NodeId::new(3)).unwrap().clone();
+    cluster.run(join(core(3)));
+    cluster.start(3, 7);
+    let before = cluster.member(3).clone();
     let mut moved = core(3);
     moved.addresses = vec!["10.0.0.3:4370".into()];
     moved.version = "0.3.0".into();
     let log = cluster.event_log();
-    assert_eq!(cluster.execute(1, 1, join(moved.clone())), Reply::Done);
+    cluster.accepts(join(moved.clone()));
     let expected = Member {
         addresses: moved.addresses,
         version: moved.version,
         ..before
     };
-    let actual = cluster.state.view().member(NodeId::new(3));
-    assert_eq!(actual, Some(&expected));
+    assert_eq!(cluster.member(3), &expected);
     assert_eq!(cluster.event_log(), log);
 }
 
@@ -101,74 +50,52 @@ fn core_count_is_limited() {
     let mut cluster = TestCluster::formed();
     let max_cores = MAX_CORES as u64;
     for id in 3..=max_cores {
-        assert_eq!(cluster.execute(1, 1, join(core(id))), Reply::Done);
+        cluster.accepts(join(core(id)));
     }
-    let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::TooManyCores {
-        limit: max_cores,
-    }));
-    assert_eq!(cluster.execute(1, 1, join(core(max_cores + 1))), rejected);
-    cluster.execute(1, 1, remove(2));
-    assert_eq!(
-        cluster.execute(1, 1, join(core(max_cores + 1))),
-        Reply::Done
-    );
+    let rejected = Rejection::Join(JoinRefusal::TooManyCores { limit: max_cores });
+    cluster.rejects(join(core(max_cores + 1)), &rejected);
+    cluster.run(remove(2));
+    cluster.accepts(join(core(max_cores + 1)));
 }
 
 #[test]
 fn founders_are_limited_and_must_not_be_leaving() {
-    let founder = |id: u64, roles| Member {
-        roles,
-        ..member(id, &format!("core{id}@h"))
-    };
-    let form = |founders: Vec<Member>| {
-        let mut fresh = TestCluster {
-            state: ClusterState::new(0),
-            time: 1,
-            sequence: 0,
-        };
-        let form = Command::Form {
-            id: ClusterId::new(5),
-            name: ClusterName::new("other").unwrap(),
-            founders,
-        };
-        fresh.execute(1, 1, form)
-    };
+    let founder = |id, roles| member(candidate(id, roles));
     let leaving = |founder: Member| Member {
         retiring: true,
         ..founder
     };
-    let rejected = Reply::Rejected(Rejection::InvalidFounders);
+    let invalid = Reply::Rejected(Rejection::InvalidFounders);
     let max_cores = MAX_CORES as u64;
     // `others` cores precede the last founder.
     for (others, last, expected) in [
         (max_cores - 1, founder(99, Roles::Core), &Reply::Done),
         (max_cores, founder(99, Roles::Replicant), &Reply::Done),
-        (max_cores, founder(99, Roles::Core), &rejected),
-        (max_cores, founder(99, Roles::Both), &rejected),
-        (1, leaving(founder(99, Roles::Core)), &rejected),
+        (max_cores, founder(99, Roles::Core), &invalid),
+        (max_cores, founder(99, Roles::Both), &invalid),
+        (1, leaving(founder(99, Roles::Core)), &invalid),
         (1, leaving(founder(99, Roles::Replicant)), &rejected),
     ] {
         let cores = (1..=others).map(|id| founder(id, Roles::Core));
-        assert_eq!(&form(cores.chain([last]).collect()), expected);
+        let command = form(cores.chain([last]).collect());
+        assert_eq!(&TestCluster::unformed().run(command), expected);
     }
 }
 
 #[test]
 fn retiring_core_keeps_its_record_until_removed() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, join(core(3)));
-    let before = cluster.state.view().member(NodeId::new(2)).unwrap().clone();
-    // A hash of the replicated tables, which must reflect the change.
+    cluster.run(join(core(3)));
+    let before = cluster.member(2).clone();
     let digest = cluster.state.view().digest();
-    assert!(!cluster.is_retiring(3));
+    assert!(!cluster.member(3).retiring);
 
     // The leader (node 1) proposes the command on behalf of the requester (node 3).
     let command = Command::RetireMember {
         node: NodeId::new(2),
         requested_by: NodeId::new(3),
     };
-    let request = cluster.request(1, 1, vec![command]);
-    let applied = cluster.apply(vec![request]);
+    let applied = cluster.effects(1, command);
     assert_eq!(applied.outcomes[0].as_ref().unwrap().replies, [Reply::Done]);
     let expected = Member {
         retiring: true,
@@ -178,56 +105,46 @@ fn retiring_core_keeps_its_record_until_removed() {
     assert_ne!(cluster.state.view().digest(), digest);
 
     // Retiring the node a second time succeeds and changes nothing.
-    let retry = cluster.request(1, 1, vec![retire(2)]);
-    let applied = cluster.apply(vec![retry]);
+    let applied = cluster.effects(1, retire(2));
     assert_eq!(applied.outcomes[0].as_ref().unwrap().replies, [Reply::Done]);
     assert_eq!(applied.changes, []);
 
     let node = NodeId::new(2);
-    let rejected = Reply::Rejected(Rejection::Join(JoinRefusal::Retiring { node }));
-    assert_eq!(cluster.execute(1, 1, join(core(2))), rejected);
+    let rejected = Rejection::Join(JoinRefusal::Retiring { node });
+    cluster.rejects(join(core(2)), &rejected);
     // The `retiring` flag survives going down, a restart and a snapshot.
     for incarnation in [1, 2] {
-        cluster
-            .submit(2, incarnation, vec![member_up(incarnation)])
-            .unwrap();
-        assert!(cluster.is_retiring(2));
-        cluster.execute(1, 1, member_down(2, incarnation));
-        assert!(cluster.is_retiring(2));
+        cluster.start(2, incarnation);
+        assert!(cluster.member(2).retiring);
+        cluster.run(member_down(2, incarnation));
+        assert!(cluster.member(2).retiring);
     }
     cluster.state = cluster.snapshot_round_trip();
-    assert!(cluster.is_retiring(2));
+    assert!(cluster.member(2).retiring);
 
-    assert_eq!(cluster.execute(1, 1, remove(2)), Reply::Done);
-    let not_a_member = Reply::Rejected(Rejection::NotAMember { node });
-    assert_eq!(cluster.execute(1, 1, retire(2)), not_a_member);
-    let log = cluster.event_log();
-    let leaving: Vec<_> = log
-        .iter()
-        .filter(|line| line.contains("is leaving"))
-        .collect();
+    cluster.accepts(remove(2));
+    let not_a_member = Rejection::NotAMember { node };
+    cluster.rejects(retire(2), &not_a_member);
+    let mut leaving = cluster.event_log();
+    leaving.retain(|line| line.contains("is leaving"));
     assert_eq!(leaving, ["core3: core2@h is leaving"]);
 }
 
 #[test]
 fn last_staying_core_cannot_retire() {
-    let last_core = Reply::Rejected(Rejection::LastCore);
+    let last_core = Rejection::LastCore;
     let mut cluster = TestCluster::formed();
-    let mut replicant = core(9);
-    replicant.roles = Roles::Replicant;
-    cluster.execute(1, 1, join(replicant));
-    assert_eq!(cluster.execute(1, 1, retire(1)), Reply::Done);
-    assert_eq!(cluster.execute(1, 1, retire(2)), last_core);
-    assert!(!cluster.is_retiring(2));
+    cluster.run(join(replicant(9)));
+    cluster.accepts(retire(1));
+    cluster.rejects(retire(2), &last_core);
+    assert!(!cluster.member(2).retiring);
     // Retiring is idempotent.
-    assert_eq!(cluster.execute(1, 1, retire(1)), Reply::Done);
+    cluster.accepts(retire(1));
     // A replicant may always leave, and does not count as a remaining core.
-    assert_eq!(cluster.execute(1, 1, retire(9)), Reply::Done);
-    let mut both = core(3);
-    both.roles = Roles::Both;
-    cluster.execute(1, 1, join(both));
-    assert_eq!(cluster.execute(1, 1, retire(2)), Reply::Done);
-    assert_eq!(cluster.execute(1, 1, retire(3)), last_core);
+    cluster.accepts(retire(9));
+    cluster.run(join(candidate(3, Roles::Both)));
+    cluster.accepts(retire(2));
+    cluster.rejects(retire(3), &last_core);
 }
 
 #[test]
@@ -236,14 +153,14 @@ fn event_log_records_only_actual_changes() {
     let form = cluster.state.events().next().unwrap();
     assert_eq!(form.0, Revision::new(1));
     assert_eq!(form.1.kind.to_string(), "cluster test was formed");
-    assert_eq!(form.1.requested_by, Some(member(1, "core1@h").name));
+    assert_eq!(form.1.requested_by, Some(core(1).name));
 
     // Repeated commands, and the late `member_down` for incarnation 1 below, record no event.
     for _ in 0..2 {
-        cluster.execute(1, 1, join(core(3)));
+        cluster.run(join(core(3)));
     }
     for _ in 0..2 {
-        cluster.submit(3, 1, vec![member_up(1)]).unwrap();
+        cluster.start(3, 1);
     }
     // The same incarnation reports a new address, twice.
     for _ in 0..2 {
@@ -255,12 +172,12 @@ fn event_log_records_only_actual_changes() {
         cluster.execute(3, 1, moved);
     }
     for _ in 0..2 {
-        cluster.execute(1, 1, member_down(3, 1));
+        cluster.run(member_down(3, 1));
     }
-    cluster.submit(3, 2, vec![member_up(2)]).unwrap();
-    cluster.execute(1, 1, member_down(3, 1));
+    cluster.start(3, 2);
+    cluster.run(member_down(3, 1));
     cluster.execute(3, 2, remove(3));
-    cluster.execute(1, 1, remove(3));
+    cluster.run(remove(3));
     let expected = [
         "core1: core3@h joined as core using cookie",
         "core3: core3@h is up (incarnation 1) at [::1]:4370",
@@ -289,10 +206,8 @@ fn unchanged_voter_set_records_no_event() {
     assert_eq!(revision, Revision::new(4));
     let voters = vec![NodeId::new(1), NodeId::new(2)];
     assert_eq!(last.kind, EventKind::VotersChanged { voters });
-    assert_eq!(
-        (last.time, last.requested_by.as_ref()),
-        (cluster.state.time(), None)
-    );
+    assert_eq!(last.time, cluster.state.time());
+    assert_eq!(last.requested_by, None);
     // The last voter set survives a snapshot.
     cluster.state = cluster.snapshot_round_trip();
     cluster.record_voters(&[1, 2]);
@@ -307,20 +222,11 @@ fn unchanged_voter_set_records_no_event() {
 
 #[test]
 fn voters_recorded_before_formation_are_remembered() {
-    let mut cluster = TestCluster {
-        state: ClusterState::new(7),
-        time: 1_000,
-        sequence: 0,
-    };
+    let mut cluster = TestCluster::unformed();
     let empty_digest = cluster.state.digest();
     cluster.state.apply_voters(Revision::new(0), voters(&[1]));
     assert_ne!(cluster.state.digest(), empty_digest);
-    let form = Command::Form {
-        id: ClusterId::new(99),
-        name: ClusterName::new("test").unwrap(),
-        founders: vec![member(1, "core1@h")],
-    };
-    assert_eq!(cluster.execute(1, 1, form), Reply::Done);
+    cluster.accepts(form(vec![member(core(1))]));
     cluster.record_voters(&[1]);
     assert_eq!(cluster.event_log(), Vec::<String>::new());
 }
@@ -330,10 +236,7 @@ fn oldest_events_are_dropped() {
     let mut cluster = TestCluster::formed();
     // Together with the formation event, this makes two events more than the log holds.
     for incarnation in 2..=(MAX_EVENTS as u64 + 2) {
-        let outcome = cluster
-            .submit(2, incarnation, vec![member_up(incarnation)])
-            .unwrap();
-        assert_eq!(outcome.replies, [Reply::Done]);
+        assert_eq!(cluster.start(2, incarnation), Reply::Done);
     }
     assert_eq!(cluster.state.events().count(), MAX_EVENTS);
     let (first, event) = cluster.state.events().next().unwrap();
@@ -364,17 +267,13 @@ fn events_of_one_entry_keep_their_order() {
 #[test]
 fn stale_lease_expiry_is_rejected() {
     let mut cluster = TestCluster::formed();
-    let is_up = |cluster: &TestCluster| {
-        let member = cluster.state.view().member(NodeId::new(2));
-        member.is_some_and(Member::is_up)
-    };
+
     let decided_at = cluster.time;
     // A decision may be at most 500 ms old (`MAX_EXPIRY_DECISION_AGE`).
     cluster.time += 501;
-    let reply = cluster.execute(1, 1, expire_lease(2, decided_at));
-    assert_eq!(reply, Reply::Rejected(Rejection::StaleLeaseExpiry));
-    assert!(is_up(&cluster));
+    cluster.rejects(expire_lease(2, decided_at), &Rejection::StaleLeaseExpiry);
+    assert!(cluster.member(2).is_up());
     let now = cluster.time;
-    assert_eq!(cluster.execute(1, 1, expire_lease(2, now)), Reply::Done);
-    assert!(!is_up(&cluster));
+    cluster.accepts(expire_lease(2, now));
+    assert!(!cluster.member(2).is_up());
 }

@@ -1,22 +1,10 @@
 //! Tests of join tokens and certificate authority (CA) rotation in the cluster state machine.
-//!
-//! A token admits either one core (a Raft member) or any number of replicants (nodes that serve
-//! clients). `TestCluster::formed` starts with the cores 1 and 2, and with its clock, `time`, at
-//! 1,000 ms. `execute` applies one command and `submit` several. Both take the sender's node ID and
-//! incarnation (restart counter) first. `event_log` lists the recorded events, each prefixed with
-//! the name of the node that requested it.
 
-use super::harness::{TestCluster, member_up};
+use super::*;
 use crate::cluster::authority::SecretKey;
 use crate::cluster::candidate::{Candidate, JoinCredential};
-use crate::cluster::member::Roles;
-use crate::cluster::rules::{JoinRefusal, TokenRefusal};
-use crate::cluster::token::{Token, TokenRole};
-use crate::ids::{NodeId, Timestamp, TokenId};
-use crate::limits;
-use crate::samples::candidate;
-use crate::state::command::Command;
-use crate::state::reply::{CommandLimit, Rejection, Reply};
+use crate::cluster::rules::TokenRefusal;
+use crate::cluster::token::TokenRole;
 
 const LIFETIME_MS: u64 = 60_000;
 
@@ -42,21 +30,6 @@ fn join_with_token(token: u64, candidate: Candidate) -> Command {
     }
 }
 
-fn core(id: u64) -> Candidate {
-    candidate(id, &format!("core{id}@h"))
-}
-
-fn replicant(id: u64) -> Candidate {
-    Candidate {
-        roles: Roles::Replicant,
-        ..candidate(id, &format!("replicant{id}@h"))
-    }
-}
-
-fn token_rejection(refusal: TokenRefusal) -> Reply {
-    Reply::Rejected(Rejection::Token(refusal))
-}
-
 fn add_authority(serial: u32, text: &str) -> Command {
     Command::AddAuthority {
         serial,
@@ -78,10 +51,8 @@ impl TestCluster {
 #[test]
 fn core_token_is_single_use() {
     let mut cluster = TestCluster::formed();
-    assert_eq!(
-        cluster.execute(2, 1, create_token(7, TokenRole::Core)),
-        Reply::Done
-    );
+    let reply = cluster.execute(2, 1, create_token(7, TokenRole::Core));
+    assert_eq!(reply, Reply::Done);
     let expected = Token {
         role: TokenRole::Core,
         key: [7; 32],
@@ -92,39 +63,27 @@ fn core_token_is_single_use() {
     };
     assert_eq!(cluster.token(7), Some(&expected));
 
-    let wrong_role = token_rejection(TokenRefusal::WrongRole {
+    let wrong_role = Rejection::Token(TokenRefusal::WrongRole {
         role: TokenRole::Core,
         roles: Roles::Replicant,
     });
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, replicant(9))),
-        wrong_role
-    );
+    cluster.rejects(join_with_token(7, replicant(9)), &wrong_role);
     // A refused join leaves the token unused.
-    let reply = cluster.execute(1, 1, join_with_token(7, candidate(3, "core1@h")));
+    let reply = cluster.run(join_with_token(7, named("core1@h", core(3))));
     assert!(matches!(
         reply,
         Reply::Rejected(Rejection::Join(JoinRefusal::NameTaken { .. }))
     ));
     assert_eq!(cluster.token(7), Some(&expected));
 
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(3))),
-        Reply::Done
-    );
+    cluster.accepts(join_with_token(7, core(3)));
     let by = NodeId::new(3);
     assert_eq!(cluster.token(7).unwrap().used_by, Some(by));
-    let already_used = token_rejection(TokenRefusal::Used { by });
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(4))),
-        already_used
-    );
+    let already_used = Rejection::Token(TokenRefusal::Used { by });
+    cluster.rejects(join_with_token(7, core(4)), &already_used);
     // The admitted node may repeat its join, even after the token has expired.
     cluster.time = 999_000;
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(3))),
-        Reply::Done
-    );
+    cluster.accepts(join_with_token(7, core(3)));
     let expected = [
         "core2: token 0000000000000007 was created for role core",
         "core1: core3@h joined as core using token 0000000000000007",
@@ -137,67 +96,46 @@ fn core_token_is_single_use() {
 #[test]
 fn existing_member_is_readmitted_by_key_alone() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, create_token(7, TokenRole::Core));
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(3))),
-        Reply::Done
-    );
-    cluster.execute(1, 1, create_token(8, TokenRole::Core));
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(8, core(3))),
-        Reply::Done
-    );
+    cluster.run(create_token(7, TokenRole::Core));
+    cluster.accepts(join_with_token(7, core(3)));
+    cluster.run(create_token(8, TokenRole::Core));
+    cluster.accepts(join_with_token(8, core(3)));
     assert_eq!(cluster.token(8).unwrap().used_by, None);
-    assert_eq!(cluster.execute(1, 1, revoke_token(7)), Reply::Done);
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(3))),
-        Reply::Done
-    );
+    cluster.accepts(revoke_token(7));
+    cluster.accepts(join_with_token(7, core(3)));
     let mut impostor = core(3);
     impostor.key = [9; 32];
     let node = NodeId::new(3);
-    let refusal = Reply::Rejected(Rejection::Join(JoinRefusal::KeyMismatch { node }));
-    assert_eq!(cluster.execute(1, 1, join_with_token(8, impostor)), refusal);
+    let refusal = Rejection::Join(JoinRefusal::KeyMismatch { node });
+    cluster.rejects(join_with_token(8, impostor), &refusal);
     assert_eq!(cluster.token(8).unwrap().used_by, None);
 }
 
 #[test]
 fn replicant_token_is_reusable_until_expiry() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, create_token(7, TokenRole::Replicant));
+    cluster.run(create_token(7, TokenRole::Replicant));
     for id in [8, 9] {
-        assert_eq!(
-            cluster.execute(1, 1, join_with_token(7, replicant(id))),
-            Reply::Done
-        );
+        cluster.accepts(join_with_token(7, replicant(id)));
     }
     assert_eq!(cluster.token(7).unwrap().used_by, None);
     cluster.time = 61_000;
     let at = Timestamp::new(61_000);
-    let expired = token_rejection(TokenRefusal::Expired { at });
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, replicant(10))),
-        expired
-    );
+    let expired = Rejection::Token(TokenRefusal::Expired { at });
+    cluster.rejects(join_with_token(7, replicant(10)), &expired);
     // A leader whose clock is behind does not make the token valid again.
     cluster.time = 5_000;
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, replicant(10))),
-        expired
-    );
+    cluster.rejects(join_with_token(7, replicant(10)), &expired);
 }
 
 #[test]
 fn revoked_tokens_are_unknown() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, create_token(7, TokenRole::Replicant));
-    assert_eq!(cluster.execute(1, 1, revoke_token(7)), Reply::Done);
-    let unknown = token_rejection(TokenRefusal::Unknown);
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, replicant(9))),
-        unknown
-    );
-    assert_eq!(cluster.execute(1, 1, revoke_token(7)), unknown);
+    cluster.run(create_token(7, TokenRole::Replicant));
+    cluster.accepts(revoke_token(7));
+    let unknown = Rejection::Token(TokenRefusal::Unknown);
+    cluster.rejects(join_with_token(7, replicant(9)), &unknown);
+    cluster.rejects(revoke_token(7), &unknown);
     let expected = [
         "core1: token 0000000000000007 was created for role replicant",
         "core1: token 0000000000000007 was revoked",
@@ -208,15 +146,12 @@ fn revoked_tokens_are_unknown() {
 #[test]
 fn token_creation_is_idempotent() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, create_token(7, TokenRole::Core));
+    cluster.run(create_token(7, TokenRole::Core));
     cluster.time = 2_000;
-    assert_eq!(
-        cluster.execute(1, 1, create_token(7, TokenRole::Core)),
-        Reply::Done
-    );
+    cluster.accepts(create_token(7, TokenRole::Core));
     assert_eq!(cluster.token(7).unwrap().created, Timestamp::new(1_000));
     let id = TokenId::new(7);
-    let id_taken = Reply::Rejected(Rejection::TokenIdInUse { id });
+    let id_taken = Rejection::TokenIdInUse { id };
     let create_with = |role, key, lifetime_ms| Command::CreateToken {
         id,
         role,
@@ -228,13 +163,13 @@ fn token_creation_is_idempotent() {
         create_with(TokenRole::Core, 8, LIFETIME_MS),
         create_with(TokenRole::Core, 7, LIFETIME_MS + 1),
     ] {
-        assert_eq!(cluster.execute(1, 1, conflicting), id_taken);
+        cluster.rejects(conflicting, &id_taken);
     }
     assert_eq!(cluster.event_log().len(), 1);
     // The ID of an expired token can be reused with any parameters.
     cluster.time = 61_000;
     let reuse_id = create_with(TokenRole::Replicant, 8, LIFETIME_MS);
-    assert_eq!(cluster.execute(1, 1, reuse_id), Reply::Done);
+    cluster.accepts(reuse_id);
     assert_eq!(cluster.token(7).unwrap().created, Timestamp::new(61_000));
 }
 
@@ -258,29 +193,20 @@ fn token_lifetime_and_count_are_limited() {
         (u64::MAX, bad_lifetime),
     ] {
         // The lifetime doubles as a unique token ID.
-        let reply = cluster.execute(1, 1, create_with(lifetime_ms, lifetime_ms));
+        let reply = cluster.run(create_with(lifetime_ms, lifetime_ms));
         assert_eq!(reply, expected, "{lifetime_ms}");
     }
     // Fill the table; the loop above has already created two tokens.
     let commands = (0..limits::MAX_TOKENS as u64 - 2).map(|id| create_with(id, LIFETIME_MS));
     cluster.submit(1, 1, commands.collect()).unwrap();
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
-    let too_many = Reply::Rejected(Rejection::TooLarge {
-        kind: CommandLimit::Tokens,
-        limit: limits::MAX_TOKENS as u64,
-    });
-    assert_eq!(
-        cluster.execute(1, 1, create_with(5_000_000, LIFETIME_MS)),
-        too_many
-    );
+    let too_many = too_large(CommandLimit::Tokens, limits::MAX_TOKENS);
+    cluster.rejects(create_with(5_000_000, LIFETIME_MS), &too_many);
     // A rejected command removes nothing, but an expired token makes room for a new one.
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
     // The token with the minimum lifetime (one second) expires now.
     cluster.time = 2_000;
-    assert_eq!(
-        cluster.execute(1, 1, create_with(5_000_000, LIFETIME_MS)),
-        Reply::Done
-    );
+    cluster.accepts(create_with(5_000_000, LIFETIME_MS));
     assert_eq!(cluster.state.tokens().count(), limits::MAX_TOKENS);
     assert!(cluster.token(min_lifetime).is_none());
 }
@@ -288,24 +214,17 @@ fn token_lifetime_and_count_are_limited() {
 #[test]
 fn token_stays_used_after_its_core_is_removed() {
     let mut cluster = TestCluster::formed();
-    cluster.execute(1, 1, create_token(7, TokenRole::Core));
-    cluster.execute(1, 1, join_with_token(7, core(3)));
+    cluster.run(create_token(7, TokenRole::Core));
+    cluster.run(join_with_token(7, core(3)));
     let node = NodeId::new(3);
-    // Node 3 reports that it is up in its first incarnation, and is then removed.
-    cluster.submit(3, 1, vec![member_up(1)]).unwrap();
-    cluster.execute(1, 1, Command::RemoveMember { node });
-    let rejoin_reply = cluster.execute(1, 1, join_with_token(7, core(3)));
+    cluster.start(3, 1);
+    cluster.run(remove(3));
     let removed = Rejection::Join(JoinRefusal::Removed { node });
-    assert_eq!(rejoin_reply, Reply::Rejected(removed));
-    let already_used = token_rejection(TokenRefusal::Used { by: node });
-    assert_eq!(
-        cluster.execute(1, 1, join_with_token(7, core(4))),
-        already_used
-    );
-    assert_eq!(
-        cluster.snapshot_round_trip().token(TokenId::new(7)),
-        cluster.token(7)
-    );
+    cluster.rejects(join_with_token(7, core(3)), &removed);
+    let already_used = Rejection::Token(TokenRefusal::Used { by: node });
+    cluster.rejects(join_with_token(7, core(4)), &already_used);
+    let restored = cluster.snapshot_round_trip();
+    assert_eq!(restored.token(TokenId::new(7)), cluster.token(7));
 }
 
 /// A rotation adds a CA with the next serial number, and removes the old CA once every member is
@@ -344,7 +263,7 @@ fn authorities_rotate_one_at_a_time() {
         (add_authority(3, "c"), Reply::Done, vec![2, 3]),
     ] {
         let description = format!("{command:?}");
-        assert_eq!(cluster.execute(1, 1, command), expected, "{description}");
+        assert_eq!(cluster.run(command), expected, "{description}");
         assert_eq!(cluster.serials(), serials, "{description}");
         let restored = cluster.snapshot_round_trip();
         assert!(restored.authorities().eq(cluster.state.authorities()));
@@ -361,32 +280,18 @@ fn authorities_rotate_one_at_a_time() {
 #[test]
 fn authorities_are_bounded_in_size() {
     let mut cluster = TestCluster::formed();
-    // The maximum sizes in bytes.
-    let (certificate, key) = (
-        limits::MAX_AUTHORITY_CERTIFICATE_BYTES,
-        limits::MAX_AUTHORITY_KEY_BYTES,
-    );
-    let mut add = |certificate, key| {
-        let command = Command::AddAuthority {
-            serial: 1,
-            certificate: vec![1; certificate],
-            key: SecretKey::new(vec![2; key]),
-        };
-        cluster.execute(1, 1, command)
+    let certificate = limits::MAX_AUTHORITY_CERTIFICATE_BYTES;
+    let key = limits::MAX_AUTHORITY_KEY_BYTES;
+    let add = |certificate, key| Command::AddAuthority {
+        serial: 1,
+        certificate: vec![1; certificate],
+        key: SecretKey::new(vec![2; key]),
     };
-    let too_large = |kind, limit: usize| {
-        let limit = limit as u64;
-        Reply::Rejected(Rejection::TooLarge { kind, limit })
-    };
-    assert_eq!(
-        add(certificate + 1, key),
-        too_large(CommandLimit::AuthorityCertificate, certificate)
-    );
-    assert_eq!(
-        add(certificate, key + 1),
-        too_large(CommandLimit::AuthorityKey, key)
-    );
-    assert_eq!(add(certificate, key), Reply::Done);
+    let long_certificate = too_large(CommandLimit::AuthorityCertificate, certificate);
+    cluster.rejects(add(certificate + 1, key), &long_certificate);
+    let long_key = too_large(CommandLimit::AuthorityKey, key);
+    cluster.rejects(add(certificate, key + 1), &long_key);
+    cluster.accepts(add(certificate, key));
 }
 
 /// Commands and CAs may be logged with `Debug`, which must not reveal private keys.
@@ -398,7 +303,7 @@ fn debug_output_redacts_private_keys() {
         certificate: b"public".to_vec(),
         key: SecretKey::new(vec![211; 3]),
     };
-    cluster.execute(1, 1, command.clone());
+    cluster.run(command.clone());
     let (_, authority) = cluster.state.authorities().next().unwrap();
     assert_eq!(authority.key.as_bytes(), [211; 3]);
     let output = format!("{command:?} {authority:?} {:?}", cluster.state);

@@ -6,8 +6,6 @@
 //! literal (not `+`) edges, distinct edge labels and values. The argument of `FilterIndex::new` is
 //! an arbitrary hash seed, and `validate` asserts the index's internal invariants.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;

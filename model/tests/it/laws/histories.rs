@@ -1,9 +1,6 @@
-//! Proptest strategies that generate random command histories for the replicated state machine of a
-//! cluster founded by three cores (Raft members).
-//!
+//! Proptest strategies that generate random command histories for a cluster founded by three cores.
 //! Commands need not be valid. Their IDs and names come from small ranges, so that they often refer
-//! to the same client, node or route (a topic filter that a node subscribes to). A revision is the
-//! index of a Raft entry.
+//! to the same client, node or route.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +9,12 @@ use proptest::test_runner::TestCaseError;
 use quorate_model::cluster::ClusterName;
 use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
-use quorate_model::cluster::candidate::{Candidate, JoinCredential};
-use quorate_model::cluster::member::{Liveness, Member, Roles};
-use quorate_model::cluster::node_name::NodeName;
+use quorate_model::cluster::candidate::JoinCredential;
+use quorate_model::cluster::member::Roles;
+
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
-    ClusterId, Epoch, Incarnation, NodeId, Offset, Origin, Revision, Sequence, Timestamp, TokenId,
+    ClusterId, Epoch, Incarnation, NodeId, Offset, Revision, Timestamp, TokenId,
 };
 use quorate_model::protocol::wire;
 use quorate_model::retained::{Message, QoS, RetainedQuota};
@@ -31,6 +28,8 @@ use quorate_model::state::change::Change;
 use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
+
+use crate::samples::{join, member, request};
 
 /// A sequence of requests, each applied as one Raft entry after the cluster has been formed.
 #[derive(Clone, Debug)]
@@ -64,7 +63,6 @@ impl History {
             .map(|(index, batch)| {
                 self.apply_voter_change(index, state);
                 let revision = state.revision().next();
-                // The last argument stands in for the encoded entry, which is only hashed.
                 format!("{:?}", state.apply(revision, &batch, b"entry"))
             })
             .collect()
@@ -99,7 +97,7 @@ impl History {
 pub(crate) fn history() -> impl Strategy<Value = History> {
     let voters = prop::collection::btree_set((1..4_u64).prop_map(NodeId::new), 1..3);
     (
-        prop::collection::vec(request(), 1..40),
+        prop::collection::vec(any_request(), 1..40),
         prop::collection::btree_map(0..40_usize, voters, 0..4),
     )
         .prop_map(|(requests, voters)| History { requests, voters })
@@ -121,12 +119,9 @@ pub(crate) fn rows_in_two_orders() -> impl Strategy<Value = (History, History)> 
     });
     rows.prop_flat_map(|rows| {
         let ordered = history_from_rows(&rows);
-        (
-            Just(ordered),
-            Just(rows)
-                .prop_shuffle()
-                .prop_map(|rows| history_from_rows(&rows)),
-        )
+        let shuffled = Just(rows).prop_shuffle();
+        let shuffled = shuffled.prop_map(|rows| history_from_rows(&rows));
+        (Just(ordered), shuffled)
     })
 }
 
@@ -159,96 +154,43 @@ fn setting_commands(key: &str, ops: &[bool]) -> Vec<Command> {
 fn history_from_rows(rows: &[Vec<Command>]) -> History {
     let commands = rows.iter().flatten();
     // Sequence number 1 belongs to the request that forms the cluster.
-    let requests = commands.zip(2..).map(|(command, sequence)| Request {
-        origin: origin(1, 1),
-        sequence: Sequence::new(sequence),
-        commands: vec![command.clone()],
-    });
+    let requests = commands
+        .zip(2..)
+        .map(|(command, sequence)| request(1, 1, sequence, vec![command.clone()]));
     History {
         requests: requests.collect(),
         voters: BTreeMap::new(),
     }
 }
 
-/// The sender of a request: a node and its incarnation, which increases whenever the node restarts.
-fn origin(node: u64, incarnation: u64) -> Origin {
-    Origin {
-        node: NodeId::new(node),
-        incarnation: Incarnation::new(incarnation),
-    }
-}
-
-fn member(id: u64) -> Member {
-    Member {
-        id: NodeId::new(id),
-        name: NodeName::new(format!("core{id}@host")).unwrap(),
-        roles: Roles::Core,
-        // A stand-in for the node's public key.
-        key: [id as u8; 32],
-        addresses: vec![],
-        version: "0.1.0".into(),
-        incarnation: Incarnation::new(1),
-        liveness: Liveness::Up,
-        // The node is not leaving the cluster.
-        retiring: false,
-    }
-}
-
-fn join(id: u64, roles: Roles, credential: JoinCredential) -> Command {
-    let candidate = Candidate {
-        id: NodeId::new(id),
-        name: NodeName::new(format!("core{id}@host")).unwrap(),
-        roles,
-        key: [id as u8; 32],
-        addresses: vec![],
-        version: "0.1.0".into(),
-    };
-    Command::AddMember {
-        candidate,
-        credential,
-    }
-}
-
 fn form_request() -> Request {
-    Request {
-        origin: origin(1, 1),
-        sequence: Sequence::new(1),
-        commands: vec![Command::Form {
-            id: ClusterId::new(1),
-            name: ClusterName::new("laws").unwrap(),
-            founders: vec![member(1), member(2), member(3)],
-        }],
-    }
+    let form = Command::Form {
+        id: ClusterId::new(1),
+        name: ClusterName::new("laws").unwrap(),
+        founders: (1..=3).map(|id| member(id, Roles::Core)).collect(),
+    };
+    request(1, 1, 1, vec![form])
 }
 
 /// A request from one of the nodes 1 to 4, of which 4 is not a founder. Its sequence number, by
 /// which the state machine detects retries, is random and so may be repeated or out of order.
-fn request() -> impl Strategy<Value = Request> {
+fn any_request() -> impl Strategy<Value = Request> {
     let commands = prop_oneof![
         5 => prop::collection::vec(command(), 1..6),
         1 => prop::collection::vec(security_command(), 1..9),
     ];
-    (
-        1..=4_u64,
-        prop_oneof![8 => Just(1_u64), 1 => 1..4_u64],
-        1..200_u64,
-        commands,
-    )
-        .prop_map(|(node, incarnation, sequence, mut commands)| {
-            // Three in four requests from a new incarnation announce it first. The others test that
-            // the state machine rejects an unannounced one.
-            if incarnation > 1 && sequence % 4 != 0 {
-                commands.insert(0, member_up(incarnation));
-            }
-            Request {
-                origin: origin(node, incarnation),
-                sequence: Sequence::new(sequence),
-                commands,
-            }
-        })
+    let incarnation = prop_oneof![8 => Just(1_u64), 1 => 1..4_u64];
+    let fields = (1..=4_u64, incarnation, 1..200_u64, commands);
+    fields.prop_map(|(node, incarnation, sequence, mut commands)| {
+        // Three in four requests from a new incarnation announce it first. The others test that
+        // the state machine rejects an unannounced one.
+        if incarnation > 1 && sequence % 4 != 0 {
+            commands.insert(0, member_up(incarnation));
+        }
+        request(node, incarnation, sequence, commands)
+    })
 }
 
-/// The command with which a node announces that it is up in this incarnation.
 fn member_up(incarnation: u64) -> Command {
     Command::MemberUp {
         incarnation: Incarnation::new(incarnation),
@@ -260,7 +202,6 @@ fn member_up(incarnation: u64) -> Command {
 fn command() -> impl Strategy<Value = Command> {
     let node = || (1..=5_u64).prop_map(NodeId::new);
     let any_incarnation = || (1..3_u64).prop_map(Incarnation::new);
-    // An epoch is the revision (Raft index) at which a node claimed a client ID.
     let epoch = || (1..40_u64).prop_map(|revision| Epoch::new(Revision::new(revision)));
     prop_oneof![
         12 => filter().prop_map(|filter| Command::AddRoute { filter }),
@@ -271,7 +212,6 @@ fn command() -> impl Strategy<Value = Command> {
         6 => (client(), prop::option::weighted(0.3, epoch()), will()).prop_map(
             |(client, expected_epoch, will)| Command::ClaimWithWill { client, will, expected_epoch }
         ),
-        // Removes a will, so that the sender alone may publish it.
         2 => (client(), epoch()).prop_map(|(client, epoch)| Command::TakeWill { client, epoch }),
         8 => (client(), prop::option::weighted(0.3, epoch()), prop::option::weighted(0.3, will()))
             .prop_map(|(client, expected_epoch, will)| Command::ClaimSession {
@@ -285,20 +225,17 @@ fn command() -> impl Strategy<Value = Command> {
         1 => (client(), epoch(), filter()).prop_map(
             |(client, epoch, filter)| Command::Unsubscribe { client, epoch, filter }
         ),
-        // The client disconnects, and its session starts to expire.
         1 => (client(), epoch()).prop_map(|(client, epoch)| Command::LeaveSession {
             client,
             epoch,
             expiry_s: Some(3),
         }),
         1 => Just(Command::ExpireSessions),
-        // Moves an offline session's read offset in one shard of the stored messages.
         1 => (client(), any::<bool>()).prop_map(|(client, drops_messages)| Command::AdvanceCursors {
             shard: 0,
             sessions: vec![(client, Offset::new(9))],
             drops_messages,
         }),
-        // Asks the node `to` to publish the wills that are due.
         1 => node().prop_map(|to| Command::OfferWills { to }),
         1 => client().prop_map(|client| Command::Kick { client }),
         4 => (topic(), message(), retained_quota()).prop_map(
@@ -316,7 +253,6 @@ fn command() -> impl Strategy<Value = Command> {
         1 => subject().prop_map(|subject| Command::Unban { subject }),
         1 => (node(), any_incarnation())
             .prop_map(|(node, incarnation)| Command::MemberDown { node, incarnation }),
-        // Marks a node as leaving, the step before its removal.
         1 => (1..=6_u64, 1..=6_u64).prop_map(|(id, requester)| Command::RetireMember {
             node: NodeId::new(id),
             requested_by: NodeId::new(requester),
@@ -338,7 +274,6 @@ fn token_role() -> impl Strategy<Value = TokenRole> {
     prop_oneof![3 => Just(TokenRole::Core), 1 => Just(TokenRole::Replicant)]
 }
 
-/// What admits a joining node: an expiring token, the cluster's shared secret or a certificate.
 fn credential() -> impl Strategy<Value = JoinCredential> {
     prop_oneof![
         4 => (1..4_u64).prop_map(|id| JoinCredential::Token(TokenId::new(id))),
@@ -404,8 +339,6 @@ fn subject() -> impl Strategy<Value = BanSubject> {
     ]
 }
 
-/// A request to own a client's persistent session. It fails unless `expected` is the epoch of the
-/// current owner, or `None` if there is no owner.
 fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionRequest {
     SessionRequest {
         expected,
@@ -413,11 +346,8 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
         expiry_s: 5,
         user: None,
         will,
-        // A new session's initial read offsets in the stored messages.
         cursors: Vec::new(),
-        // The claiming node does not have the session in memory.
         has_local_state: false,
-        // Do not wait for the client's previous node to commit the session's progress.
         force_takeover: true,
     }
 }
@@ -425,16 +355,12 @@ fn session_request(expected: Option<Epoch>, will: Option<Will>) -> SessionReques
 fn subscription(filter: TopicFilter) -> Subscription {
     Subscription {
         filter,
-        // Only messages published after this revision match.
         since: Revision::default(),
         params: SubscriptionParams {
             qos: QoS::AtLeastOnce,
             no_local: false,
             retain_as_published: false,
-            // Set only if a subscription was downgraded to QoS 0 and may still have stored
-            // messages.
             was_logged: false,
-            // No MQTT subscription identifier.
             id: 0,
         },
     }

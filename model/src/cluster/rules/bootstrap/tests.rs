@@ -1,15 +1,6 @@
-//! Tests of the bootstrap state machine, with which new cores (Raft nodes) agree on the one founder
-//! that creates the cluster.
-//!
-//! The cores probe each other until the set of responders has been stable for the settle time. The
-//! core with the lowest name then *proposes* itself as the founder and collects *promises*: durable
-//! votes, of which each core gives one at a time. A founder gives its own promise to itself, and
-//! forms the cluster once it has as many promises as there are expected cores: three, unless stated
-//! otherwise.
-//!
-//! `BootstrapState::step` takes the time in milliseconds, the node's own promise and the latest
-//! round of probes, and returns what the node should do next.
+//! Tests of the bootstrap state machine. Three cores are expected, unless stated otherwise.
 
+use super::BootstrapAction::{Form, Join, Propose, ReleasePromise, RequestPromises, Wait};
 use super::*;
 use crate::cluster::member::Roles;
 
@@ -50,7 +41,6 @@ fn promised(id: u64, founder: u64) -> ProbeResponse {
     }
 }
 
-/// The initial state of core `id`, which expects three cores.
 fn new_state(id: u64) -> BootstrapState {
     BootstrapState::new(NodeId::new(id), name(id), Some(3), &Timing::DEFAULT)
 }
@@ -65,12 +55,10 @@ fn round(responses: &[ProbeResponse], promise: Option<BootstrapPromise>) -> Prob
     }
 }
 
-/// The action of node `id` after it has seen the same responses for the whole settle time.
-fn settled_action(
-    id: u64,
-    promise: Option<BootstrapPromise>,
-    responses: &[ProbeResponse],
-) -> BootstrapAction {
+/// The action of node `id`, which has promised `founder`, after it has seen the same responses for
+/// the whole settle time.
+fn settled(id: u64, founder: Option<u64>, responses: &[ProbeResponse]) -> BootstrapAction {
+    let promise = founder.map(promise);
     let (mut state, round) = (new_state(id), round(responses, promise.clone()));
     state.step(0, promise.as_ref(), &round);
     state.step(SETTLE_MS, promise.as_ref(), &round)
@@ -80,26 +68,20 @@ fn settled_action(
 fn lowest_core_proposes_after_settle_time() {
     let others = [response(2), response(3)];
     let (mut state, three_cores) = (new_state(1), round(&others, None));
-    let wait = BootstrapAction::Wait(WaitReason::Settling { present: 3 });
+    let wait = Wait(WaitReason::Settling { present: 3 });
     assert_eq!(state.step(0, None, &three_cores), wait);
     assert_eq!(state.step(SETTLE_MS - 1, None, &three_cores), wait);
-    assert_eq!(
-        state.step(SETTLE_MS, None, &three_cores),
-        BootstrapAction::Propose
-    );
+    assert_eq!(state.step(SETTLE_MS, None, &three_cores), Propose);
     // A newly discovered core restarts the settle time.
     let four_cores = round(&[response(2), response(3), response(4)], None);
-    let wait = BootstrapAction::Wait(WaitReason::Settling { present: 4 });
+    let wait = Wait(WaitReason::Settling { present: 4 });
     assert_eq!(state.step(SETTLE_MS + 1, None, &four_cores), wait);
-    assert_eq!(
-        state.step(2 * SETTLE_MS + 1, None, &four_cores),
-        BootstrapAction::Propose
-    );
+    assert_eq!(state.step(2 * SETTLE_MS + 1, None, &four_cores), Propose);
     // Core 2 does not have the lowest name, so it waits for core 1.
     let founder = name(1);
-    let wait_for_founder = BootstrapAction::Wait(WaitReason::AwaitingFounder { founder });
+    let wait_for_founder = Wait(WaitReason::AwaitingFounder { founder });
     assert_eq!(
-        settled_action(2, None, &[response(1), response(3)]),
+        settled(2, None, &[response(1), response(3)]),
         wait_for_founder
     );
 }
@@ -111,7 +93,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         present,
         expected: 3,
     };
-    let with_third_changed = |change: fn(&mut ProbeResponse)| {
+    let with_third = |change: fn(&mut ProbeResponse)| {
         let mut third = response(3);
         change(&mut third);
         vec![response(2), third]
@@ -123,11 +105,11 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         (vec![response(1), response(2), response(2)], present(2)),
         // A replicant, which does not run Raft, is not counted either.
         (
-            with_third_changed(|third| third.roles = Roles::Replicant),
+            with_third(|third| third.roles = Roles::Replicant),
             present(2),
         ),
         (
-            with_third_changed(|third| third.expected_cores = Some(5)),
+            with_third(|third| third.expected_cores = Some(5)),
             WaitReason::ExpectedCoresMismatch {
                 name: name(3),
                 theirs: 5,
@@ -136,19 +118,15 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         ),
         // Core 3 is joining a cluster, so one may exist already.
         (
-            with_third_changed(|third| third.is_joining = true),
+            with_third(|third| third.is_joining = true),
             WaitReason::PeerJoining { name: name(3) },
         ),
         (
-            with_third_changed(|third| third.name = name(1)),
+            with_third(|third| third.name = name(1)),
             WaitReason::DuplicateName { name: name(1) },
         ),
         (
-            [
-                with_third_changed(|third| third.name = name(2)),
-                vec![response(4)],
-            ]
-            .concat(),
+            [with_third(|third| third.name = name(2)), vec![response(4)]].concat(),
             WaitReason::DuplicateName { name: name(2) },
         ),
         // Core 3 has given its promise to core 9, which is not among the responders.
@@ -165,11 +143,8 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
             WaitReason::AwaitingFounder { founder: name(3) },
         ),
     ] {
-        assert_eq!(
-            settled_action(1, None, &responses),
-            BootstrapAction::Wait(reason),
-            "{responses:?}"
-        );
+        let action = settled(1, None, &responses);
+        assert_eq!(action, Wait(reason), "{responses:?}");
     }
     // Core 4 was told to form a cluster alone, so it is a founder that expects no other cores. It
     // has no cluster yet and does not retry if its attempt fails, so the others do not wait for it.
@@ -178,10 +153,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         ..promised(4, 4)
     };
     let responses = [response(2), response(3), solo_founder];
-    assert_eq!(
-        settled_action(1, None, &responses),
-        BootstrapAction::Propose
-    );
+    assert_eq!(settled(1, None, &responses), Propose);
     // An unresponsive address may belong to a core, so it blocks the proposal indefinitely.
     let mut state = new_state(1);
     let incomplete_round = ProbeRound {
@@ -189,7 +161,7 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
         ..round(&[response(2), response(3)], None)
     };
     let address = "10.0.0.4:4370".to_owned();
-    let wait = BootstrapAction::Wait(WaitReason::Unreachable { detail: address });
+    let wait = Wait(WaitReason::Unreachable { detail: address });
     assert_eq!(state.step(0, None, &incomplete_round), wait);
     assert_eq!(state.step(9 * SETTLE_MS, None, &incomplete_round), wait);
 }
@@ -198,10 +170,8 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
 fn founder_requests_promises_until_it_has_enough() {
     // Core 2 is the founder, and needs two promises besides its own. It requests only as many as it
     // lacks, from cores that hold no promise, starting with the lowest name.
-    let own_promise = Some(promise(2));
-    let request = |ids: &[u64]| {
-        BootstrapAction::RequestPromises(ids.iter().copied().map(NodeId::new).collect())
-    };
+
+    let request = |ids: &[u64]| RequestPromises(ids.iter().copied().map(NodeId::new).collect());
     for (responses, expected) in [
         (
             vec![response(4), response(3), response(1)],
@@ -211,7 +181,7 @@ fn founder_requests_promises_until_it_has_enough() {
             vec![promised(4, 2), response(3), response(1)],
             request(&[1]),
         ),
-        (vec![promised(4, 2), promised(3, 2)], BootstrapAction::Form),
+        (vec![promised(4, 2), promised(3, 2)], Form),
         // Two responses from the same core count as one promise.
         (
             vec![promised(4, 2), promised(4, 2), response(1)],
@@ -223,45 +193,33 @@ fn founder_requests_promises_until_it_has_enough() {
         ),
         // Core 3 supports a rival founder, so too few cores are free to support core 2. Core 2
         // yields to core 1, whose name is lower, but not to core 7 in the next case.
-        (
-            vec![promised(4, 2), promised(3, 1)],
-            BootstrapAction::ReleasePromise,
-        ),
+        (vec![promised(4, 2), promised(3, 1)], ReleasePromise),
         (
             vec![promised(4, 2), promised(3, 7)],
-            BootstrapAction::Wait(WaitReason::TooFewCores {
+            Wait(WaitReason::TooFewCores {
                 present: 2,
                 expected: 3,
             }),
         ),
     ] {
-        assert_eq!(
-            settled_action(2, own_promise.clone(), &responses),
-            expected,
-            "{responses:?}"
-        );
+        let action = settled(2, Some(2), &responses);
+        assert_eq!(action, expected, "{responses:?}");
     }
 }
 
 #[test]
 fn promise_is_held_until_founder_drops_it() {
     // Core 2 has given its promise to core 1.
-    let held = Some(promise(1));
+
     let founder = name(1);
-    let wait = BootstrapAction::Wait(WaitReason::AwaitingFounder {
+    let wait = Wait(WaitReason::AwaitingFounder {
         founder: founder.clone(),
     });
-    let wait_unreachable = BootstrapAction::Wait(WaitReason::FounderUnreachable { founder });
-    assert_eq!(settled_action(2, held.clone(), &[promised(1, 1)]), wait);
-    assert_eq!(
-        settled_action(2, held.clone(), &[response(3)]),
-        wait_unreachable
-    );
+    let wait_unreachable = Wait(WaitReason::FounderUnreachable { founder });
+    assert_eq!(settled(2, Some(1), &[promised(1, 1)]), wait);
+    assert_eq!(settled(2, Some(1), &[response(3)]), wait_unreachable);
     // The founder responds without a promise, which means that it has abandoned its proposal.
-    assert_eq!(
-        settled_action(2, held.clone(), &[response(1)]),
-        BootstrapAction::ReleasePromise
-    );
+    assert_eq!(settled(2, Some(1), &[response(1)]), ReleasePromise);
     // A missing promise is inconclusive while the founder is joining another cluster: a founder
     // that has already formed the promised cluster then reports neither that cluster nor a promise.
     // Its join may still fail, so core 2 keeps waiting.
@@ -269,20 +227,17 @@ fn promise_is_held_until_founder_drops_it() {
         is_joining: true,
         ..response(1)
     };
-    assert_eq!(settled_action(2, held.clone(), &[joining]), wait);
+    assert_eq!(settled(2, Some(1), &[joining]), wait);
     // A new node ID under the founder's name: the founder has lost its disk and its promise.
     let wiped_founder = ProbeResponse {
         node: NodeId::new(9),
         ..response(1)
     };
-    assert_eq!(
-        settled_action(2, held.clone(), &[wiped_founder]),
-        BootstrapAction::ReleasePromise
-    );
+    assert_eq!(settled(2, Some(1), &[wiped_founder]), ReleasePromise);
     // Core 2 gave its promise during this round, so the founder's response may date from before the
     // proposal. Core 2 therefore keeps the promise.
     let stale_round = round(&[response(1)], None);
-    assert_eq!(new_state(2).step(0, held.as_ref(), &stale_round), wait);
+    assert_eq!(new_state(2).step(0, Some(&promise(1)), &stale_round), wait);
 }
 
 #[test]
@@ -292,21 +247,18 @@ fn existing_cluster_is_joined() {
         ..response(id)
     };
     // A core joins an existing cluster whatever it has promised.
-    for promise in [None, Some(promise(1)), Some(promise(2))] {
+    for founder in [None, Some(1), Some(2)] {
         let responses = [member_of(3, 77), response(4)];
-        assert_eq!(
-            settled_action(1, promise, &responses),
-            BootstrapAction::Join(CLUSTER)
-        );
+        assert_eq!(settled(1, founder, &responses), Join(CLUSTER));
     }
     let two_clusters = [member_of(3, 78), member_of(4, 77)];
     let (first, second) = (CLUSTER, ClusterId::new(78));
-    let wait = BootstrapAction::Wait(WaitReason::TwoClusters { first, second });
-    assert_eq!(settled_action(1, None, &two_clusters), wait);
+    let wait = Wait(WaitReason::TwoClusters { first, second });
+    assert_eq!(settled(1, None, &two_clusters), wait);
     // A node without an expected number of cores only joins, and never founds a cluster.
     let mut joiner = BootstrapState::new(NodeId::new(1), name(1), None, &Timing::DEFAULT);
     let no_cluster = round(&[response(2), response(3)], None);
-    let wait = BootstrapAction::Wait(WaitReason::NoCluster);
+    let wait = Wait(WaitReason::NoCluster);
     assert_eq!(joiner.step(0, None, &no_cluster), wait);
     assert_eq!(joiner.step(9 * SETTLE_MS, None, &no_cluster), wait);
 }
