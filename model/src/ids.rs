@@ -1,7 +1,4 @@
 //! Strongly typed IDs, counters and timestamps used throughout the cluster state.
-//!
-//! The cluster state is replicated with Raft among the *cores*. They also store the *message log*,
-//! which holds MQTT messages for persistent sessions and is split into *shards*.
 
 use std::fmt;
 
@@ -60,8 +57,7 @@ integer_newtype! {
     Sequence(u64), "{}"
 }
 integer_newtype! {
-    /// Milliseconds since the Unix epoch on the leader's wall clock. Never used to time leases (a
-    /// node's permission to serve clients).
+    /// Milliseconds since the Unix epoch on the leader's wall clock. Never used to time leases.
     Timestamp(u64), "{}"
 }
 integer_newtype! {
@@ -73,8 +69,7 @@ integer_newtype! {
     SessionId(u64), "{:x}"
 }
 integer_newtype! {
-    /// The public ID of a join token, a credential that admits a node to the cluster. The token's
-    /// secret is separate and is not stored on any core.
+    /// The public ID of a join token. The token's secret is not stored on any core.
     TokenId(u64), "{:016x}"
 }
 integer_newtype! {

@@ -7,20 +7,17 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 /// Maximum size of one encoded Raft entry.
 pub const MAX_ENTRY_BYTES: usize = 8 * 1024 * 1024;
-/// Maximum number of commands (changes to the cluster state) that a node sends in one request.
+/// Maximum number of commands in one request.
 pub const MAX_COMMANDS: usize = 65_536;
 /// Maximum number of requests batched into one Raft entry.
 pub const MAX_REQUESTS: usize = 4_096;
 
 pub const MAX_RETAINED_PAYLOAD_BYTES: usize = 4 * 1024 * 1024;
-/// Maximum total size of all retained messages.
 pub const MAX_RETAINED_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// Maximum total size of all routes (entries that map a topic filter to a subscribed node),
-/// measured as their memory use on a core (Raft member).
+/// Maximum total size of all routes, measured as their memory use on a core.
 pub const MAX_ROUTE_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
-/// Maximum total size of all wills.
 pub const MAX_WILL_BYTES: usize = 1024 * 1024 * 1024;
 /// Maximum size of the wills and subscriptions that change hands or are deleted when a node takes
 /// ownership of client IDs in one request. Also limits the wills offered to a node for publishing
@@ -30,7 +27,6 @@ pub const MAX_CLAIM_BYTES: usize = 1024 * 1024;
 /// Maximum total size of all persistent sessions, including their subscriptions.
 pub const MAX_SESSION_BYTES: usize = 4 * 1024 * 1024 * 1024;
 
-/// Maximum number of settings, the cluster-wide key-value pairs.
 pub const MAX_SETTINGS: usize = 10_000;
 pub const MAX_SETTING_KEY_BYTES: usize = 256;
 pub const MAX_SETTING_VALUE_BYTES: usize = 64 * 1024;
@@ -39,7 +35,6 @@ pub const MAX_BANS: usize = 100_000;
 /// Maximum length of a ban's reason, and of its subject unless that is a client ID.
 pub const MAX_BAN_TEXT_BYTES: usize = 1024;
 
-/// Maximum number of nodes in the cluster.
 pub const MAX_MEMBERS: usize = 10_000;
 /// Maximum number of members with the core role. Raft works best with few voters.
 pub const MAX_CORES: usize = 15;
@@ -51,7 +46,6 @@ pub const MAX_ADDRESS_BYTES: usize = 261;
 pub const MAX_VERSION_BYTES: usize = 64;
 pub const MAX_CLUSTER_NAME_BYTES: usize = 64;
 
-/// Maximum number of join tokens, the expiring credentials that admit a node to the cluster.
 pub const MAX_TOKENS: usize = 1_000;
 pub const MIN_TOKEN_LIFETIME_MS: u64 = 1_000;
 pub const MAX_TOKEN_LIFETIME_MS: u64 = 366 * 24 * 60 * 60 * 1_000;
@@ -83,7 +77,6 @@ pub enum CommandLimit {
     AuthorityKey,
     RetainedMessages,
     Wills,
-    /// A route is a topic filter and a node that needs its messages.
     Routes,
     Sessions,
 }

@@ -1,8 +1,4 @@
-//! Protocol timeouts, injected into cores and replicants (nodes that serve MQTT clients) through
-//! their settings.
-//!
-//! A node may serve clients only while it holds a *lease* from the Raft leader. Without one it is
-//! *fenced*: it acknowledges nothing.
+//! Protocol timeouts, injected into cores and replicants through their settings.
 //!
 //! Timeouts that decide replicated state are constants instead, because applying a Raft entry must
 //! not depend on local configuration. One is [`MAX_EXPIRY_DECISION_AGE`].
@@ -37,8 +33,7 @@ pub struct Timing {
     pub join_abort_timeout: Duration,
     /// Timeout of Raft reads and writes made for the admin API.
     pub query_timeout: Duration,
-    /// How long a shard (one Raft group) of the message log, which stores messages for persistent
-    /// sessions, must be idle before its leadership is rebalanced.
+    /// How long a shard must be idle before its leadership is rebalanced.
     pub rebalance_quiet: Duration,
     /// Interval at which a core checks whether its certificate needs renewal.
     pub certificate_check: Duration,

@@ -5,8 +5,8 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A CA certificate and its private key. Replicated to every core (Raft member), so that any core
-/// can issue node certificates.
+/// A CA certificate and its private key. Replicated to every core, so that any can issue
+/// certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CertificateAuthority {
     /// DER-encoded.

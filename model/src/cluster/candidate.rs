@@ -14,7 +14,6 @@ use crate::ids::{NodeId, TokenId};
 pub struct Candidate {
     pub id: NodeId,
     pub name: NodeName,
-    /// Whether the node will be a Raft member, serve MQTT clients, or both.
     pub roles: Roles,
     /// The public key for which the node's certificate will be issued.
     pub key: [u8; NODE_KEY_BYTES],
@@ -27,7 +26,6 @@ pub struct Candidate {
 /// that the candidate holds the credential, so this records only which one it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum JoinCredential {
-    /// A join token created by an operator.
     Token(TokenId),
     /// The shared secret in every node's configuration.
     Cookie,
@@ -36,7 +34,6 @@ pub enum JoinCredential {
 }
 
 impl Candidate {
-    /// Whether the addresses and the version string are within their size limits.
     pub fn is_within_limits(&self) -> bool {
         exceeded_attribute_limit(&self.addresses, &self.version).is_none()
     }

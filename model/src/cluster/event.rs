@@ -22,16 +22,13 @@ pub struct Event {
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum EventKind {
-    /// The cluster was created.
     Formed {
         name: ClusterName,
     },
-    /// A node joined the cluster.
     Admitted {
         node: NodeId,
         name: NodeName,
         roles: Roles,
-        /// What admitted the node, such as a join token or the cookie (a cluster-wide secret).
         credential: JoinCredential,
     },
     /// A new incarnation started (the node restarted or rejoined), or the node's addresses or
@@ -57,11 +54,9 @@ pub enum EventKind {
         node: NodeId,
         name: NodeName,
     },
-    /// The set of Raft voters changed.
     VotersChanged {
         voters: Vec<NodeId>,
     },
-    /// A join token, an expiring credential that admits nodes with `role`, was created.
     TokenCreated {
         id: TokenId,
         role: TokenRole,
@@ -69,7 +64,6 @@ pub enum EventKind {
     TokenRevoked {
         id: TokenId,
     },
-    /// A certificate authority (CA) for node certificates was added.
     AuthorityAdded {
         serial: u32,
     },

@@ -55,7 +55,6 @@ impl Roles {
         matches!(self, Self::Core | Self::Both)
     }
 
-    /// Whether the node serves MQTT clients.
     pub const fn is_replicant(self) -> bool {
         matches!(self, Self::Replicant | Self::Both)
     }
@@ -71,7 +70,6 @@ impl Member {
         self.roles.is_core() && !self.retiring
     }
 
-    /// Whether the addresses and the version string are within their size limits.
     pub fn is_within_limits(&self) -> bool {
         exceeded_attribute_limit(&self.addresses, &self.version).is_none()
     }

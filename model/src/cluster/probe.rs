@@ -23,7 +23,6 @@ pub struct BootstrapPromise {
 pub struct ProbeResponse {
     pub node: NodeId,
     pub name: NodeName,
-    /// Whether the node is a core, a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
     /// The cluster that the node belongs to or is already creating. A promise alone does not set
     /// this field.

@@ -24,7 +24,6 @@ pub struct Token {
     pub used_by: Option<NodeId>,
 }
 
-/// Which nodes a token admits. Cores are the Raft members; replicants serve MQTT clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum TokenRole {
     /// A single node with the core role, with or without the replicant role.

@@ -1,9 +1,6 @@
-//! Disk-full alarms for the message log, the replicated store of MQTT messages for persistent
-//! sessions.
-//!
-//! Each core (a node that stores the log) raises its own alarm by adding a key to the cluster-wide
-//! settings. Every node sees the key in its `ClusterView`, its copy of the cluster state, and stops
-//! appending messages until the alarm is cleared.
+//! Disk-full alarms for the message log. Each core raises its own alarm by adding a key to the
+//! cluster-wide settings. Every node sees the key in its view, and stops appending messages until
+//! the alarm is cleared.
 
 use crate::ids::NodeId;
 use crate::state::command::Command;

@@ -1,9 +1,5 @@
-//! The RPC with which a node fetches messages for a shared subscription from the message log, the
-//! replicated store of messages for persistent sessions.
-//!
-//! The subscribers of one shared subscription are the *members* of a *group*. The log is split into
-//! shards, each replicated by Raft, and a shard's leader assigns each of its messages to one of the
-//! nodes that host members.
+//! The RPC with which a node fetches a group's messages from the message log. A shard's leader
+//! assigns each message to one of the nodes that host *members* (subscribers) of the group.
 //!
 //! Every request lists all messages that the node has in flight, so a lost response loses nothing:
 //! the leader reassigns whatever the node does not list.
@@ -18,8 +14,7 @@ use crate::topic::filter::TopicFilter;
 /// A [`GroupFetch`] with the node on whose behalf it is made.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct GroupFetchRequest {
-    /// The node that hosts the members, and its incarnation (restart counter). It may differ from
-    /// the sender, because requests are forwarded to the shard leader.
+    /// The node that hosts the members. It may differ from the sender, which can be forwarding.
     pub origin: Origin,
     pub fetch: GroupFetch,
 }

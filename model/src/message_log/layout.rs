@@ -1,7 +1,4 @@
 //! The shard layout of the message log, stored as a setting in the replicated cluster state.
-//!
-//! The message log stores messages for persistent sessions. It is split into *shards*, each of
-//! which is a Raft group of its own.
 
 use crate::ids::NodeId;
 use crate::state::command::Command;
@@ -15,15 +12,13 @@ const SETTING_KEY: &str = "messages.shards";
 /// which shard holds a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogLayout {
-    /// The number of shards.
     pub shards: u8,
     /// The one node that initialises the Raft groups of the shards.
     pub founder: NodeId,
 }
 
 impl LogLayout {
-    /// Reads the layout from `view`, a node's local copy of the cluster state. Returns `None`
-    /// before the cluster is formed.
+    /// Returns `None` before the cluster is formed.
     pub fn from_view(view: &ClusterView) -> Option<Self> {
         let (shards, founder) = view.setting(SETTING_KEY)?.split_once(' ')?;
         Some(Self {
@@ -32,7 +27,6 @@ impl LogLayout {
         })
     }
 
-    /// Returns the command that stores this layout.
     pub fn to_command(self) -> Command {
         Command::SetSetting {
             key: SETTING_KEY.to_owned(),

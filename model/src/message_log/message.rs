@@ -1,17 +1,13 @@
-//! Binary framing of the MQTT messages in the message log, the Raft-replicated store for persistent
-//! sessions. Within one entry, messages are concatenated; integers are little-endian and sizes are
-//! in bytes.
+//! Binary framing of the messages in the message log. Within one entry, messages are concatenated;
+//! integers are little-endian and sizes are in bytes.
 //!
 //! ```text
 //! flags 1 | topic length 2 | body length 4 |
 //! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
 //! ```
 //!
-//! The publisher's session ID and the packet ID identify a QoS 2 message until its PUBREL releases
-//! it, hence `UnreleasedId`. The epoch increases whenever a node takes over the publishing client,
-//! so that appends from the client's former node can be discarded; it is stored as the revision
-//! (Raft log index) of that takeover. The body is opaque to the log; only brokers encode and decode
-//! it.
+//! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is opaque to
+//! the log; only brokers encode and decode it.
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};

@@ -1,9 +1,5 @@
-//! The RPC messages with which broker nodes write to and read from the message log, which holds the
-//! messages for persistent sessions.
-//!
-//! The log is divided into *shards*, each a Raft group on the *core* nodes, and an *offset* is a
-//! message's position in its shard. A *revision* is an index in a different Raft log: that of the
-//! cluster state, which holds the sessions' subscriptions.
+//! The RPC messages with which brokers write to and read from the message log. Revisions here are
+//! those of the cluster state, not indexes in the Raft log of a shard.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -16,7 +12,6 @@ use crate::message_log::{
 use crate::protocol::feed::FeedRefusal;
 use crate::session::client_id::ClientId;
 
-// Each frame is marked with a four-letter tag and the version of its layout.
 const REQUEST_FORMAT: Format = Format::new(*b"QLRQ", 1);
 const RESPONSE_FORMAT: Format = Format::new(*b"QLAN", 1);
 
@@ -61,8 +56,7 @@ pub enum LogResponse {
     Proposed { outcome: Vec<u8> },
     /// The response to `Read`.
     Messages(MessageBatch),
-    /// The core rejected the request. The reasons are shared with the feed, the protocol by which
-    /// nodes outside Raft follow the cluster state.
+    /// The reasons are shared with the feed.
     Refused(FeedRefusal),
     /// The response to `FetchGroup`: the messages that the node is to deliver.
     Assigned(Assignment),
@@ -96,7 +90,6 @@ pub struct FetchedMessage<'a> {
     pub body: &'a [u8],
 }
 
-/// Builds a [`MessageBatch`].
 #[derive(Clone, Debug, Default)]
 pub struct MessageBatchWriter {
     metadata: Vec<(Offset, Revision, Timestamp)>,

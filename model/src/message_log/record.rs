@@ -1,6 +1,5 @@
-//! The encoding of an MQTT message in the *message log*, the replicated store of messages for
-//! persistent sessions. A record holds everything except the topic. Integers are little-endian and
-//! sizes are in bytes.
+//! The encoding of an MQTT message in the message log. A record holds everything except the topic.
+//! Integers are little-endian and sizes are in bytes.
 //!
 //! ```text
 //! flags 1 | publisher 8 (if flagged) | expires 8 (if flagged) | properties length 4 |

@@ -1,8 +1,5 @@
-//! Chunked snapshots of the state of one shard of the message log.
-//!
-//! The message log stores MQTT messages for persistent sessions and is split into *shards*, each a
-//! Raft group. A snapshot holds the shard's offsets and the tables that deduplicate requests and
-//! QoS 2 messages. It contains no messages: those stay in the shard's Raft log.
+//! Chunked snapshots of a shard: its offsets and the tables that deduplicate requests and QoS 2
+//! messages. A snapshot contains no messages: those stay in the shard's Raft log.
 //!
 //! ```text
 //! Header Requests* Publishers* Unreleased* End(digest)
@@ -24,26 +21,16 @@ const CHUNK_FORMAT: Format = Format::new(*b"QSHD", 1);
 #[derive(Debug, Archive, Serialize, Deserialize)]
 enum Chunk {
     Header {
-        /// The Raft index of the last applied entry.
         revision: Revision,
-        /// Hash chained over all applied entries.
         chain_hash: Digest,
-        /// The latest leader timestamp of any applied entry.
         time: Timestamp,
-        /// The offset that the next message will get.
         next_offset: Offset,
-        /// Messages below this offset are no longer needed.
         trim_offset: Offset,
     },
-    /// The last applied request of each node, to deduplicate retries.
     Requests(Vec<(NodeId, AppliedRequest)>),
-    /// The highest epoch seen for each publishing session. The epoch is a fencing token that
-    /// increases whenever a node takes ownership of the session.
     Publishers(Vec<(SessionId, Epoch)>),
-    /// The QoS 2 messages that await PUBREL.
     Unreleased(Vec<UnreleasedId>),
     End {
-        /// Hash of the state, which `restore` verifies.
         digest: Digest,
     },
 }

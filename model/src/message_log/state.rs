@@ -1,6 +1,4 @@
-//! The replicated state machine of one shard of the message log, which stores MQTT messages for
-//! persistent sessions. Each shard is its own Raft group, and each of its entries is a batch of
-//! requests from nodes.
+//! The replicated state machine of one shard of the message log.
 //!
 //! The state machine gives every message an *offset*, its position in the shard, and deduplicates
 //! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
@@ -27,9 +25,8 @@ pub struct ShardState {
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
-    /// The highest *epoch* seen for each session that publishes at QoS 2. A client's epoch
-    /// increases whenever a node becomes its *owner* (the node that serves it), so a lower epoch
-    /// marks a late command from a former owner.
+    /// The highest epoch seen for each session that publishes at QoS 2. A lower epoch marks a late
+    /// command from a former owner.
     pub(super) publishers: Table<Publishers>,
 }
 
@@ -122,8 +119,7 @@ impl ShardState {
                 current,
             });
         }
-        // A node's incarnation increases when it restarts or rejoins. Sequence numbers are
-        // comparable only within one incarnation.
+        // Sequence numbers are comparable only within one incarnation.
         match request.sequence {
             _ if incarnation > current => Ok(None),
             sequence if sequence > last.sequence => Ok(None),
@@ -154,8 +150,6 @@ impl ShardState {
                 removed_nodes,
                 ended_sessions,
             } => {
-                // Mark the messages below `before` as no longer needed, and drop the deduplication
-                // state of the given nodes and sessions.
                 let before = (*before).min(self.next_offset);
                 self.trim_offset = self.trim_offset.max(before);
                 for node in removed_nodes {
@@ -166,7 +160,6 @@ impl ShardState {
                     .for_each(|session| self.remove_session(*session));
                 Reply::Done
             }
-            // All other commands are for the Raft group that holds the cluster state.
             _ => Reply::Rejected(Rejection::WrongRaftGroup),
         }
     }
@@ -179,7 +172,6 @@ impl ShardState {
             return Reply::Rejected(Rejection::MalformedMessage { position });
         }
         for message in read_messages(messages).flatten() {
-            // Only QoS 2 messages have an ID.
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
             discarded.extend(is_discarded.then_some(self.next_offset));
             self.next_offset = self.next_offset.next();

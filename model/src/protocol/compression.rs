@@ -1,5 +1,4 @@
-//! LZ4 compression of encoded frames, used for Raft entries. A frame is a body behind a checksummed
-//! header that gives its `Format`: a four-byte kind and a version.
+//! LZ4 compression of encoded frames, used for Raft entries.
 //!
 //! The commands in one entry are very similar (common topic prefixes, consecutive client IDs), so
 //! they compress well. The saving is multiplied because every Raft member holds several copies of

@@ -1,14 +1,5 @@
 //! The control protocol: RPCs between cluster members for membership changes, lease renewal,
 //! certificate renewal and admin queries.
-//!
-//! *Cores* are the Raft members. They also store the *message log*, which holds the messages for
-//! persistent sessions and is split into *shards*, each a Raft group of its own. *Replicants* copy
-//! part of the cluster state (the *view*) from a core, and serve MQTT clients for as long as they
-//! hold a lease from the leader. An *incarnation* is one run of a node, and an `Origin` names a
-//! node with its incarnation. A *revision* is a Raft log index.
-//!
-//! A node *owns* a client if it holds the client's session. The cluster numbers the certificate
-//! authorities (CAs) that sign node certificates with increasing *serials*.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -20,7 +11,6 @@ use crate::topic::filter::TopicFilter;
 
 pub use crate::session::report::{SessionBacklog, SessionReport};
 
-// The four-byte tag and the format version that identify each kind of frame.
 const CONTROL_REQUEST: Format = Format::new(*b"QCRQ", 1);
 const CONTROL_RESPONSE: Format = Format::new(*b"QCAN", 1);
 
@@ -188,7 +178,6 @@ pub struct NodeReport {
     pub clients: Option<u64>,
 }
 
-/// Why a control request failed.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum ControlRefusal {
     #[error("the contacted node is not the leader")]

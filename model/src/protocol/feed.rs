@@ -1,5 +1,4 @@
-//! The feed protocol, with which a replicant long-polls a core for changes to the view, the part of
-//! the cluster state that brokers need. A revision is a Raft log index.
+//! The feed protocol, with which a replicant long-polls a core for changes to the view.
 //!
 //! ```text
 //! Poll(after r) ── held until there is a revision beyond r ──> Update(r+1 ..= s)
@@ -23,7 +22,6 @@ use crate::state::notice::Notice;
 /// all nodes agree.
 pub const VIEW_LOG_TARGET: &str = "quorate_views";
 
-/// The four-letter tag and layout version that identify each kind of encoded frame.
 const REQUEST: Format = Format::new(*b"QFRQ", 1);
 const RESPONSE: Format = Format::new(*b"QFAN", 1);
 const CHANGES: Format = Format::new(*b"QCHG", 1);
@@ -116,7 +114,6 @@ pub enum ResyncReason {
     HistoryMismatch,
 }
 
-/// Why a core rejected a feed request.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum FeedRefusal {
     #[error("the request is malformed: {detail}")]

@@ -1,7 +1,5 @@
-//! Encodes requests, batches and request outcomes as checksummed frames, and enforces size limits
-//! when decoding them. A node sends commands to the Raft leader in a *request*, and the leader
-//! writes several requests as one *batch*, which is one Raft entry. A request's *outcome* is the
-//! leader's response to it.
+//! Encodes requests, batches and request outcomes as frames, and enforces size limits when decoding
+//! them.
 
 use crate::frame::{self, Format, FrameError};
 use crate::limits::{MAX_ENTRY_BYTES, MAX_REQUESTS};
@@ -9,7 +7,6 @@ use crate::protocol::compression;
 use crate::state::command::{Batch, Request};
 use crate::state::reply::RequestOutcome;
 
-// Each format has a four-byte tag and a version.
 const BATCH: Format = Format::new(*b"QBAT", 1);
 const REQUEST: Format = Format::new(*b"QREQ", 1);
 const OUTCOME: Format = Format::new(*b"QOUT", 1);
@@ -36,7 +33,6 @@ pub fn decode_batch(bytes: &[u8]) -> Result<Batch, FrameError> {
 pub fn check_batch(bytes: &[u8]) -> Result<(), FrameError> {
     frame::check_size(BATCH, bytes, MAX_ENTRY_BYTES)?;
     let bytes = compression::decompress(bytes, MAX_ENTRY_BYTES)?;
-    // `with_archived` validates the frame and reads it in place with rkyv, without deserialising.
     let request_count =
         frame::with_archived::<Batch, _>(BATCH, &bytes, |batch| batch.requests.len())?;
     check_request_count(request_count)

@@ -80,7 +80,6 @@ impl Message {
     }
 }
 
-/// The schema of the table of retained messages.
 pub(crate) struct RetainedMessages;
 
 impl Schema for RetainedMessages {

@@ -46,7 +46,6 @@ pub(crate) fn scan(
         visited,
         stopped_at,
     };
-    // The filter without any `$share/GROUP/` prefix.
     let pattern = filter.pattern();
     // The bounds of the range need not be valid topics, hence `TopicName::unchecked`.
     let mut from = match after {

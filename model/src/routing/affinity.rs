@@ -1,9 +1,8 @@
 //! Maps each message of a shared subscription to a node, and to a member (subscriber) on that node.
 //!
-//! A message is either forwarded directly by the publisher's broker or dispatched from the message
-//! log, the sharded store for persistent sessions. Both paths use these functions. Selecting the
-//! node and selecting the member hash the message's routing key with different seeds; otherwise the
-//! keys that reach one node would select only some of its members.
+//! Both direct forwarding and dispatch from the message log use these functions. Selecting the node
+//! and selecting the member hash the message's routing key with different seeds; otherwise the keys
+//! that reach one node would select only some of its members.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

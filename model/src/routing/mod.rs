@@ -1,8 +1,9 @@
 //! Cluster-wide routing: which nodes must receive a message published to a topic.
 //!
-//! A route pairs a topic filter with a *holder*, which needs the matching messages. A holder is a
-//! node with subscribers, the message log (the replicated store of messages for persistent
-//! sessions), or a node whose persistent sessions read from that log.
+//! A route pairs a topic filter with a *holder*, which needs the matching messages: a node with
+//! subscribers, the message log (the *pseudo node* `NodeId::LOG`), or the persistent sessions that
+//! a node serves from that log (the pseudo node `node.reader()`). A holder is identified by a
+//! `NodeId`, so the code often calls it `node`.
 //!
 //! - `route_table`: the replicated table of routes.
 //! - `route_index`: the index derived from it that matches topics.

@@ -1,10 +1,5 @@
-//! An index over the cluster's route table that finds the receivers of a topic.
-//!
-//! A *route* pairs a topic filter with a *holder*, which wants the matching messages. The holder is
-//! usually a node with subscribers. Pseudo node IDs stand for two other holders: the message log,
-//! which stores messages for persistent sessions, and a node's *reader*, which represents its
-//! sessions that read from that log. A `node` below may be any holder. The index is keyed by
-//! *pattern*: the filter without any `$share/GROUP/` prefix.
+//! An index over the route table that finds the receivers of a topic. It is keyed by *pattern*: the
+//! filter without any `$share/GROUP/` prefix. A `node` below may be any holder.
 //!
 //! When a node goes down or restarts, all its routes are *dropped*. Freeing them at once could take
 //! long, so they are only hidden, and later *swept*: freed a few at a time. Each non-shared route
@@ -329,8 +324,6 @@ mod tests {
         let (node, other) = (NodeId::new(1), NodeId::new(2));
         let filters = ["$share/g/x", "a", "b", "c/#", "x", "y", "z"]
             .map(|text| TopicFilter::new(text).unwrap());
-        // The hash seed is arbitrary. The table maps each route to the incarnation (run) of the
-        // node that added it.
         let (mut index, mut routes) = (RouteIndex::new(1), Table::<Routes>::default());
         for filter in filters.clone() {
             index.insert(&filter, node);
@@ -338,7 +331,6 @@ mod tests {
         }
         let [group, .., y, z] = &filters;
         index.insert(y, other);
-        // A cache of lookup results with a single slot.
         let mut cache = MatchCache::new(1);
         assert_eq!(index.cached_targets("a", &mut cache, |_| true).len(), 1);
 

@@ -1,9 +1,4 @@
-//! Paginated listing of the cluster's routes. A *route* is a topic filter together with its
-//! *holder*.
-//!
-//! The holder is either a node with subscribers for the filter, or a *pseudo node*: an ID that
-//! stands for the message log (the store of messages for persistent sessions) or for the sessions
-//! of one node that read from that log.
+//! Paginated listing of the cluster's routes.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,5 @@
-//! The replicated table of routes. A route pairs a topic filter with its holder, usually a node
-//! with matching subscribers. The value stored for a route is the incarnation (restart count) of
-//! the node that added it. The table is partitioned by holder so that a node's routes can be
-//! dropped in one step.
+//! The replicated table of routes, each with the incarnation of the node that added it. The table
+//! is partitioned by holder so that a node's routes can be dropped in one step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -149,7 +147,6 @@ pub(crate) struct RouteKey {
     pub filter: TopicFilter,
 }
 
-/// The schema of the route table.
 pub(crate) struct Routes;
 
 impl Schema for Routes {

@@ -48,7 +48,6 @@ fn check(id: &str) -> Result<(), ClientIdError> {
     if id.is_empty() {
         return Err(ClientIdError::Empty);
     }
-    // Apply the rules that hold for every MQTT string, such as the ban on U+0000.
     Ok(text::check(id)?)
 }
 

@@ -1,11 +1,6 @@
 //! A compact encoding of a persistent session's cursors. There may be a million sessions, most of
 //! them idle, so memory matters more than speed.
 //!
-//! Messages for persistent sessions are stored in a log that is split into *shards*, and a *cursor*
-//! is a session's progress in one shard. Messages before its offset `next` have been consumed, and
-//! those before `sent` may have been sent. `received` lists the QoS 2 messages, from `next`
-//! onwards, whose receipt the client has confirmed.
-//!
 //! ```text
 //! cursor = shard | next | sent - next | number of received offsets | deltas between them
 //! ```

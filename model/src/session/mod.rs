@@ -1,11 +1,6 @@
-//! Persistent MQTT sessions, which are stored in the Raft-replicated cluster state so that they
-//! outlive both their connection and the node that serves it. Their messages are kept separately,
-//! in the *message log*, which is split into *shards*; a session holds one cursor per shard.
-//!
-//! A node *claims* a client ID to become its owner. The revision (Raft log index) of the claim is
-//! the owner's *epoch*; commands that carry an older epoch are rejected. When the client moves to
-//! another node, the old owner *hands the session over* by committing a final checkpoint of its
-//! progress.
+//! Persistent MQTT sessions, which are stored in the cluster state so that they outlive both their
+//! connection and the node that serves it. When the client moves to another node, the old owner
+//! *hands the session over* by committing a final checkpoint of its progress.
 //!
 //! ```text
 //! ClaimSession ──> connected ── LeaveSession, or its node goes down ──> offline
@@ -13,8 +8,6 @@
 //!                     `────────────── ClaimSession resumes it ───────────'    v
 //!                               expiry, Release or a non-persistent claim: deleted
 //! ```
-//!
-//! The `hash` methods feed the digest with which replicas check that they hold the same state.
 //!
 //! `client_id`, `owner` and `will` hold the per-client types that also apply to non-persistent
 //! sessions. `cursors` is the compact encoding of a session's cursors.

@@ -7,7 +7,6 @@ use crate::ids::{Epoch, Incarnation, NodeId};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Owner {
     pub node: NodeId,
-    /// The node's count of restarts and rejoins at the time it became the owner.
     pub incarnation: Incarnation,
     /// Increases each time a node claims the client ID. Commands that carry an older epoch are
     /// rejected.

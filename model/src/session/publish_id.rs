@@ -15,8 +15,7 @@ pub struct UnreleasedId {
     pub packet_id: u16,
 }
 
-/// An [`UnreleasedId`] with the epoch of the node that submits it. The epoch increases whenever a
-/// node takes ownership of the publishing client, so it exposes commands from an earlier owner.
+/// An [`UnreleasedId`] with the epoch of the node that submits it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct PublishId {
     pub unreleased: UnreleasedId,

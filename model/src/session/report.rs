@@ -6,7 +6,6 @@ use crate::ids::{NodeId, Timestamp};
 use crate::session::client_id::ClientId;
 use crate::topic::filter::TopicFilter;
 
-/// The state of a persistent session, for the admin API.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct SessionReport {
     pub client: ClientId,

@@ -1,6 +1,5 @@
-//! Changes to the cluster view, the part of the replicated state that is streamed to replicants
-//! (nodes outside Raft). Applying all changes to an empty view yields the view of the node that
-//! emitted them.
+//! Changes to the view, which are streamed to replicants. Applying all changes to an empty view
+//! yields the view of the node that emitted them.
 
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -14,15 +13,12 @@ use crate::topic::name::TopicName;
 
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Change {
-    /// The cluster was created, with this ID and name.
     Formed(Cluster),
     /// Adds a member or replaces its record. The other `Set` variants likewise insert or replace.
     MemberSet(Member),
     MemberRemoved {
         node: NodeId,
     },
-    /// Adds a route: the node in `origin` now needs the messages that match `filter`. `origin`
-    /// also gives that node's incarnation (restart counter).
     RouteAdded {
         origin: Origin,
         filter: TopicFilter,

@@ -1,16 +1,8 @@
-//! The commands that nodes propose through Raft.
-//!
-//! Most change the cluster state. Those marked "for a shard" go to the *message log*, which stores
-//! the messages of persistent sessions and is split into *shards*, each a Raft group of its own. A
-//! session's *cursor* is the offset up to which it has consumed a shard.
+//! The commands that nodes propose through Raft. Most change the cluster state; those marked "for a
+//! shard" go to the message log.
 //!
 //! A node (the *origin*) sends commands in a [`Request`]. The leader combines the waiting requests
 //! into one [`Batch`], which is one Raft entry. The entry's index is its *revision*.
-//!
-//! An *incarnation* is one run of a node, until it restarts or its *lease*, a time-limited
-//! permission to serve clients, expires. A node *claims* a client ID to become its owner; the
-//! claim's revision is the owner's *epoch*, a fencing token. A *route* tells other nodes to forward
-//! the messages that match a topic filter to a node.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -93,8 +85,7 @@ pub enum Command {
         node: NodeId,
     },
 
-    /// Creates a join token, a credential that admits new nodes. It is valid for `lifetime_ms` from
-    /// now, and `key` is its public key.
+    /// Creates a join token with the public key `key`, valid for `lifetime_ms` from now.
     CreateToken {
         id: TokenId,
         role: TokenRole,

@@ -1,6 +1,5 @@
-//! An upper bound on the encoded size of a command, which is one change to the replicated cluster
-//! state. Nodes propose commands to the Raft leader in *requests*, and use this bound to limit the
-//! size of a request without encoding it.
+//! An upper bound on the encoded size of a command, with which a node limits the size of a request
+//! without encoding it.
 
 #![allow(
     clippy::disallowed_methods,

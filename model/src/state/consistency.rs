@@ -1,10 +1,5 @@
 //! Invariants that span the tables of the cluster state. They hold after any sequence of commands,
 //! and are checked when a snapshot is restored.
-//!
-//! `view` holds the tables that all nodes replicate, and `core` those that only cores (the Raft
-//! members) hold. A *route* says that a node needs the messages that match a topic filter. The
-//! routes of persistent sessions, whose messages go through a replicated *message log*, are held by
-//! pseudo node IDs instead of real nodes.
 
 use crate::cluster::token::TokenRole;
 use crate::ids::{Incarnation, NodeId};
@@ -28,9 +23,7 @@ pub(super) fn find_violation(
         .or_else(|| event_violation(progress, core))
 }
 
-/// - Each member (node of the cluster) is stored under its own ID.
-/// - There are at most `MAX_CORES` cores.
-/// - No member has a tombstone, the record of a removed node.
+/// Each member is stored under its own ID and has no tombstone, and at most `MAX_CORES` are cores.
 fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     for (node, member) in view.members.iter() {
         if *node != member.id {
@@ -53,10 +46,8 @@ fn member_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     None
 }
 
-/// - Routes and client IDs belong to nodes that are up, in their current *incarnation* (a counter
-///   of restarts and rejoins). The node that holds a client ID is that client's *owner*.
-/// - A will without a `due` time, at which to publish it, comes from the client's current
-///   connection. The owner's `epoch` identifies that connection.
+/// - Routes and client IDs belong to nodes that are up, in their current incarnation.
+/// - A will without a `due` time comes from the claim of the current owner.
 /// - Requests that are cached to deduplicate retries come from members.
 fn ownership_violation(view: &ViewTables, core: &CoreRows) -> Option<String> {
     let is_live = |node: NodeId, incarnation: Incarnation| {
@@ -162,8 +153,7 @@ fn authority_violation(core: &CoreRows) -> Option<String> {
     (!is_valid).then(|| format!("invalid certificate authority serials: {serials:?}"))
 }
 
-/// The event history is bounded and cannot be ahead of the last applied revision (Raft log index).
-/// Each event's key starts with its revision.
+/// The event history is bounded and cannot be ahead of the last applied revision.
 fn event_violation(progress: &Progress, core: &CoreRows) -> Option<String> {
     let count = core.events.len();
     if count > MAX_EVENTS {

@@ -1,9 +1,6 @@
 //! The part of the cluster state that only cores hold: client owners, tombstones of removed nodes,
 //! applied requests, join tokens, certificate authorities, the event history, wills and persistent
 //! sessions.
-//!
-//! A client's *owner* is the node that serves it. The *digest* is a hash of the rows, used to check
-//! that all cores hold the same state.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -32,12 +29,9 @@ pub(super) struct CoreTables {
     pub(super) rows: CoreRows,
     /// Index of the owners table by node.
     clients_by_node: BTreeSet<(NodeId, ClientId)>,
-    /// The total size of all wills.
     will_bytes: usize,
     /// The wills that have a due time, earliest first.
     due_wills: BTreeSet<(Timestamp, ClientId)>,
-    /// Derived from `rows.sessions` and `rows.subscriptions`: their total size, the order in which
-    /// sessions expire, and how many subscriptions use each route (subscribed topic filter).
     pub(super) sessions: SessionIndex,
 }
 
@@ -54,7 +48,6 @@ pub(super) struct CoreRows {
     pub(super) events: Table<Events>,
     pub(super) wills: Table<Wills>,
     pub(super) sessions: Table<Sessions>,
-    /// The subscriptions of the persistent sessions.
     pub(super) subscriptions: Table<Subscriptions>,
     /// The voters of the latest Raft membership entry, to detect whether the next one changes them.
     pub(super) voters: BTreeSet<NodeId>,
@@ -63,8 +56,7 @@ pub(super) struct CoreRows {
 /// A group's position in one shard of the message log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupCursor {
-    /// The revision (Raft log index) at which the group was created. The group receives only
-    /// messages published later.
+    /// The group receives only messages published after this revision, at which it was created.
     pub since: Revision,
     /// The group has consumed all messages below this offset.
     pub next: Offset,
@@ -204,8 +196,7 @@ impl CoreTables {
             self.set_will(client, StoredWill { due, ..stored });
         }
         // A session without an expiry time was still connected, so the lost owner never recorded
-        // which messages it had sent to the client. `mark_owner_lost` therefore records that any
-        // message up to `time` may have been sent.
+        // which messages it had sent to the client.
         self.update_session(client, |session| {
             if session.expires.is_none() {
                 session.mark_owner_lost(time);

@@ -9,9 +9,6 @@
 //!               rejection             reply, and rows of the core-only tables
 //! ```
 //!
-//! A *batch* is one Raft entry. It holds *requests*, each a numbered list of *commands* from one
-//! node. The entry's log index is its *revision*.
-//!
 //! `apply` handles every batch without failing, and is synchronous and deterministic. It reads no
 //! clock: the leader writes the time into each batch.
 //!
@@ -80,7 +77,6 @@ const MAX_EXPIRED_BYTES_PER_ENTRY: usize = 1024 * 1024;
 pub struct ClusterState {
     progress: Progress,
     view: ClusterView,
-    /// The tables that only cores hold: everything that is not in the view.
     core: CoreTables,
     /// Persistent sessions created by the current entry so far; used to derive unique session IDs.
     sessions_created: u64,
@@ -120,8 +116,6 @@ impl ClusterState {
 
     /// Rebuilds a state from a snapshot. Fails unless all chunks are present and in order, the rows
     /// match the snapshot's digest, and the invariants between tables hold.
-    ///
-    /// `hash_seed` seeds the in-memory topic index and does not affect results.
     pub fn restore(
         hash_seed: u64,
         chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -140,15 +134,12 @@ impl ClusterState {
         }
     }
 
-    /// Excludes the routes of `node`, the local node, from the view's topic lookups. A route says
-    /// where to send the messages that match a topic filter.
+    /// Excludes the routes of `node`, the local node, from topic lookups.
     pub fn set_local_node(&mut self, node: NodeId) {
         self.view.set_local_node(node);
     }
 
-    /// Excludes from topic lookups the routes that lead to the message log, the replicated store of
-    /// messages for persistent sessions. A node that serves no clients calls this, because it never
-    /// appends to that log.
+    /// Excludes the message log's routes from topic lookups, for a node that serves no clients.
     pub fn exclude_log_routes(&mut self) {
         self.view.exclude_log_routes();
     }
@@ -212,7 +203,6 @@ impl ClusterState {
             self.progress.revision, revision,
             "entry 0 must be applied first"
         );
-        // Events are recorded only once the cluster is formed.
         if self.core.rows.voters != voters && self.view.cluster().is_some() {
             let voters = voters.iter().copied().collect();
             let event = Event {

@@ -1,8 +1,5 @@
 //! Notifications that applying a Raft entry produces for a single node, unlike a
 //! [`Change`](crate::state::change::Change), which goes to all nodes.
-//!
-//! One node at a time owns a client ID. The `epoch` identifies that ownership and increases with
-//! each takeover.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};

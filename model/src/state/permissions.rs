@@ -1,5 +1,4 @@
-//! Authorisation of the commands that replicants (nodes that serve clients but are not Raft
-//! members) propose.
+//! Authorisation of the commands that replicants propose.
 
 use crate::ids::NodeId;
 use crate::state::command::Command;
@@ -12,10 +11,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         // A replicant that shuts down marks itself down, so the cluster need not wait for its lease
         // to expire.
         Command::MemberDown { node: target, .. } => *target == node,
-        // A replicant's own registration and its clients' state. A route subscribes the node to a
-        // topic filter, a claim makes it the owner of a client ID, and cursors are a persistent
-        // session's read positions in the stored messages. `TakeWill` removes a stored will to
-        // publish or discard it, and `LeaveSession` starts a session's expiry on disconnect.
+        // A replicant's own registration and its clients' state.
         Command::MemberUp { .. }
         | Command::AddRoute { .. }
         | Command::RemoveRoute { .. }
@@ -33,11 +29,7 @@ pub fn may_replicant_propose(node: NodeId, command: &Command) -> bool {
         | Command::Unsubscribe { .. }
         | Command::CommitCursors { .. }
         | Command::LeaveSession { .. } => true,
-        // Membership, credentials (join tokens and certificate authorities), settings and cluster
-        // maintenance. `OfferWills` asks a node to publish the wills that are due, and
-        // `AdvanceCursors` moves the cursors of offline sessions. The last three commands apply to
-        // the log of messages for persistent sessions, not to the cluster state: they store
-        // messages, forget QoS 2 packet IDs and discard old messages.
+        // Membership, credentials, settings, cluster maintenance and the commands for a shard.
         Command::Form { .. }
         | Command::AddMember { .. }
         | Command::RetireMember { .. }

@@ -1,9 +1,6 @@
 //! The results of applying a Raft entry. An entry is a batch of requests from nodes, and a request
 //! is a list of commands, so there is one outcome per request and, within it, one reply per
 //! command.
-//!
-//! A revision is a Raft log index. A node claims a client ID to become its owner, and the claim's
-//! revision is the owner's epoch. A node's incarnation increases whenever it restarts or rejoins.
 
 use rkyv::with::AsBox;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -24,8 +21,7 @@ pub struct Applied {
     pub revision: Revision,
     /// One outcome per request, in batch order.
     pub outcomes: Vec<RequestOutcome>,
-    /// Changes to the view, the part of the cluster state that is streamed to nodes outside Raft,
-    /// in order.
+    /// Changes to the view, in order.
     pub changes: Vec<Change>,
     /// Events that individual nodes must act on, such as a client takeover, in order.
     pub notices: Vec<(NodeId, Notice)>,
@@ -66,8 +62,7 @@ pub enum Reply {
     Subscribed {
         since: Revision,
     },
-    /// The messages were appended to a shard of the message log, which stores them for persistent
-    /// sessions. `end` is an exclusive upper bound on their offsets in that shard.
+    /// `end` is an exclusive upper bound on the offsets of the appended messages in their shard.
     Appended {
         end: Offset,
     },
@@ -94,21 +89,17 @@ pub enum Rejection {
     InvalidFounders,
     #[error("{0}")]
     Join(JoinRefusal),
-    /// A problem with a join token, an expiring credential that admits new nodes.
     #[error("{0}")]
     Token(TokenRefusal),
     #[error("token ID {id} is already in use; choose another")]
     TokenIdInUse { id: TokenId },
     #[error("token lifetime must be between 1 second and 366 days")]
     InvalidTokenLifetime,
-    /// Certificate authorities (CAs) sign the nodes' certificates. The cluster trusts one, or two
-    /// while it rotates from an old CA to a new one.
     #[error(
         "two certificate authorities are trusted already; \
          remove the old one once every node has a certificate from the new one"
     )]
     RotationInProgress,
-    /// The cluster's successive CAs have consecutive serial numbers.
     #[error(
         "the next certificate authority must have serial {expected}; reload the list and retry"
     )]
@@ -136,16 +127,12 @@ pub enum Rejection {
     NoSuchWill,
     #[error("no client with that ID is known to the cluster")]
     NoSuchClient,
-    /// The leader decided to mark a node down because the node's lease (the time for which it may
-    /// serve clients without contacting the leader) had run out, but the command was applied too
-    /// long after that decision.
+    /// The command was applied too long after the leader found the lease expired.
     #[error("the lease expiry is stale: the node may have renewed its lease since")]
     StaleLeaseExpiry,
-    /// The messages to append to the message log could not be decoded.
     #[error("malformed message at byte {position}")]
     MalformedMessage { position: u64 },
-    /// A command for the message log was sent to the cluster state, or the reverse. Each is
-    /// replicated by its own Raft groups.
+    /// A command for the message log was sent to the cluster state, or the reverse.
     #[error("the command was sent to the wrong Raft group")]
     WrongRaftGroup,
     #[error("the client's session belongs to another user")]
@@ -178,7 +165,6 @@ pub enum RequestRejection {
     /// The first command of a new incarnation must be `MemberUp`, which registers it.
     #[error("incarnation {found} of node {node} has not registered yet")]
     NotRegistered { node: NodeId, found: Incarnation },
-    /// Each node numbers its requests in increasing order.
     #[error("request {found} is older than the node's last applied request, {last}")]
     StaleSequence { found: Sequence, last: Sequence },
     #[error("a request of {commands} commands exceeds the limit of {limit}")]

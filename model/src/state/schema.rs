@@ -2,11 +2,6 @@
 //! table's digest, and the row's approximate size in a snapshot. The constants in `row_bytes` are
 //! rough estimates.
 //!
-//! Most tables belong to the cluster state. `Unreleased` and `Publishers` belong to each shard of
-//! the message log, the replicated store of messages for persistent sessions. A *revision* is a
-//! Raft log index. An *epoch* is the revision at which a node became the owner of a client ID, and
-//! an *incarnation* counts a node's restarts and rejoins.
-//!
 //! Replicas compare digests to check that they hold the same state. Changing a *tag* (the number
 //! that identifies a table or an enum variant in the hash) or the order of hashed fields therefore
 //! breaks compatibility.
@@ -30,9 +25,7 @@ use crate::state::reply::{Rejection, Replies, Reply};
 use crate::table::Schema;
 use crate::topic::filter::TopicFilter;
 
-/// The nodes of the cluster.
 pub(crate) struct Members;
-/// The client IDs, users and addresses that may not connect.
 pub(crate) struct Bans;
 pub(crate) struct Settings;
 /// The node that owns each client ID.
@@ -41,22 +34,16 @@ pub(crate) struct Owners;
 pub(crate) struct Tombstones;
 /// The last applied request of each node, to deduplicate retries.
 pub(crate) struct Requests;
-/// Join tokens: expiring credentials that admit a node to the cluster.
 pub(crate) struct Tokens;
 /// Certificate authorities by serial.
 pub(crate) struct Authorities;
-/// The history of membership and credential changes, for operators.
 pub(crate) struct Events;
-/// The will of each client, stored so that another node can publish it if the owner fails.
 pub(crate) struct Wills;
-/// Persistent MQTT sessions.
 pub(crate) struct Sessions;
-/// The subscriptions of the persistent sessions.
 pub(crate) struct Subscriptions;
 /// In a message log shard: the IDs of QoS 2 messages that await PUBREL.
 pub(crate) struct Unreleased;
-/// In a message log shard: the highest epoch seen for each publishing session, used to reject
-/// writes from its former owners.
+/// In a message log shard: the highest epoch seen for each publishing session.
 pub(crate) struct Publishers;
 
 /// The last applied request of a node, with its replies.
@@ -387,7 +374,6 @@ fn hash_event(kind: &EventKind, hasher: &mut RowHasher) {
     }
 }
 
-/// Hashes what a node was admitted with. The cookie is a secret shared by all nodes.
 fn hash_credential(credential: JoinCredential, hasher: &mut RowHasher) {
     let (tag, token) = match credential {
         JoinCredential::Token(id) => (0, id.get()),

@@ -2,11 +2,8 @@
 //! queue, and reference counts for the routes that their subscriptions need. It is not part of
 //! snapshots, and is rebuilt from the tables on restore.
 //!
-//! A *route* pairs a topic filter with a *holder*, normally a node that wants the matching
-//! messages. Persistent sessions instead get their QoS 1 and 2 messages from the *message log*, a
-//! replicated store separate from the cluster state, so their routes have pseudo node IDs as
-//! holders. Several subscriptions can need the same route. A route's presence in the route table,
-//! which is kept elsewhere, counts as its first reference; this index counts only the others.
+//! Several subscriptions can need the same route. A route's presence in the route table counts as
+//! its first reference; this index counts only the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,14 +24,8 @@ pub(super) struct SessionIndex {
     extra_refs: RouteRefCounts,
 }
 
-/// Reference counts by route holder and filter.
-///
-/// A subscription that is served from the message log references two routes. One is held by
-/// `NodeId::LOG` and makes publishers append to the log. The other is held by `NodeId::reader`, the
-/// pseudo ID under which the node that serves the client reads the log.
-///
-/// A shared filter is held by `NodeId::LOG`, with one reference per persistent subscriber and one
-/// for the session in which the cluster stores the state of the shared subscription group.
+/// Reference counts by route holder and filter. `apply::sessions` explains which routes a
+/// subscription needs.
 type RouteRefCounts = BTreeMap<(NodeId, TopicFilter), u32>;
 
 /// Computes the full reference counts, including first references, from the tables in `rows`.
@@ -50,14 +41,11 @@ pub(super) fn count_route_refs(rows: &CoreRows) -> RouteRefCounts {
         }
     }
     for ((client, filter), subscription) in rows.subscriptions.iter() {
-        // A subscription is *logged* if it is served from the message log: for the whole group if
-        // it is shared, and otherwise for this session.
         if is_logged_for_group(filter, subscription.params) {
             add_ref(NodeId::LOG, filter);
         }
         if is_logged(filter, subscription.params) {
             add_ref(NodeId::LOG, filter);
-            // The owner is the node that currently serves the client.
             if let Some(owner) = rows.owners.get(client) {
                 add_ref(owner.node.reader(), filter);
             }
@@ -118,7 +106,6 @@ impl SessionIndex {
         *self.extra_refs.entry((holder, filter.clone())).or_default() += 1;
     }
 
-    /// Whether the route has more than one reference.
     pub(super) fn has_extra_refs(&self, holder: NodeId, filter: &TopicFilter) -> bool {
         self.extra_refs.contains_key(&(holder, filter.clone()))
     }

@@ -1,12 +1,5 @@
-//! Queries that scan all persistent sessions, for the admin API and for *retention*: deciding how
-//! much of the message log is still needed. They run on a point-in-time copy, so they do not block
-//! the state machine.
-//!
-//! The message log stores the messages for persistent sessions and is split into *shards*. A
-//! subscription is *served from the log* (`is_logged`) if it is not shared and its QoS is or was
-//! above 0. A session has one *cursor* per shard: the offset of the next message to consume. The
-//! session's *lag* is the number of stored messages after its cursors, whether or not they match
-//! its subscriptions. *Trimming* a shard deletes its oldest messages.
+//! Queries that scan all persistent sessions, for the admin API and for retention. They run on a
+//! point-in-time copy, so they do not block the state machine.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -28,8 +21,7 @@ pub struct LaggingSession {
     pub epoch: Epoch,
     /// The session's cursor in the shard.
     pub next: Offset,
-    /// The filters served from the log, each with the revision (Raft index) at which it was
-    /// subscribed.
+    /// The filters served from the log, each with the revision at which it was subscribed.
     pub filters: Vec<(TopicFilter, Revision)>,
 }
 
@@ -163,9 +155,7 @@ impl SessionsSnapshot {
             // `expires` is set only while the client is offline.
             session.expires?;
             let mut cursors = session.cursors.iter();
-            // `received` lists the QoS 2 messages for which the client has sent PUBREC.
             let has_qos2_in_progress = cursors.any(|cursor| !cursor.received.is_empty());
-            // A shared subscription group is stored as a session under a reserved client ID.
             let is_lagging =
                 client.to_group().is_none() && lag(session, shard_ranges) > lag_threshold;
             if has_qos2_in_progress || !is_lagging {
@@ -216,7 +206,6 @@ impl SessionsSnapshot {
         slowest
     }
 
-    /// Whether the session has a subscription that is served from the log.
     fn reads_log(&self, client: &ClientId) -> bool {
         let mut subscriptions = self.subscriptions_of(client);
         subscriptions.any(|(filter, subscription)| is_logged(filter, subscription.params))

@@ -1,17 +1,5 @@
 //! The cluster view: members, routes, retained messages, bans and settings. It is the part of the
-//! cluster state that cores stream to replicants (all other nodes).
-//!
-//! A *route* pairs a topic filter with its *holder*, the destination of matching messages. A holder
-//! is identified by a `NodeId`, so the code often calls it `node`. There are three kinds:
-//!
-//! - A real node with subscribers. Messages are forwarded to it directly.
-//! - The *pseudo node* `NodeId::LOG`. It stands for the *message log*, which stores messages for
-//!   persistent sessions.
-//! - The pseudo node `node.reader()`. It stands for the persistent sessions on `node`. They need a
-//!   separate holder because they read logged messages from the log, so only messages that are not
-//!   logged are forwarded to them.
-//!
-//! The route of a shared subscription keeps the `$share/GROUP/` prefix in its filter.
+//! cluster state that cores stream to replicants.
 //!
 //! On cores and replicants alike, only [`ClusterView::apply_change`] modifies the tables, so a
 //! replicant that has applied every change has the same view as its core.
@@ -62,7 +50,6 @@ pub struct ClusterView {
     /// this node.
     excludes_log_routes: bool,
     hash_seed: u64,
-    /// The total size of the retained messages, and an index of their expiry times.
     retained_totals: RetainedTotals,
     /// The number of members that are not cores.
     replicant_count: usize,
@@ -79,7 +66,6 @@ pub(crate) struct ViewTables {
     pub(crate) routes: RouteTable,
     pub(crate) retained: Table<RetainedMessages>,
     pub(crate) bans: Table<Bans>,
-    /// Cluster-wide key-value pairs, such as the alarm that a core raises when its disk is full.
     pub(crate) settings: Table<Settings>,
 }
 
@@ -175,7 +161,6 @@ impl ClusterView {
                 self.replicant_count -=
                     previous.map_or(0, |member| usize::from(!member.roles.is_core()));
             }
-            // `origin` is the route's holder and its incarnation (restart counter).
             Change::RouteAdded { origin, filter } => {
                 let node = origin.node;
                 if let Some(index) = self.route_index.get_mut()
@@ -262,8 +247,7 @@ impl ClusterView {
         self.replicant_count > 0
     }
 
-    /// All routes, ordered by holder and then by filter, each with the incarnation (restart
-    /// counter) that its holder had when the route was added, or 0 for a pseudo node.
+    /// All routes, ordered by holder and then by filter. A pseudo node's incarnation is 0.
     pub fn routes(&self) -> impl Iterator<Item = (NodeId, &TopicFilter, Incarnation)> {
         self.tables
             .routes
@@ -323,8 +307,7 @@ impl ClusterView {
     }
 
     /// Checks whether `message` can be retained within `quota`. On failure, returns the exceeded
-    /// limit and its value. The limits are the size of one message (`RetainedMessage`), the number
-    /// of messages (`RetainedMessages`) and their total size (`RetainedTotal`).
+    /// limit and its value.
     pub fn check_retained(
         &self,
         topic: &TopicName,
@@ -358,7 +341,6 @@ impl ClusterView {
         self.retained_totals.expired_before(cutoff)
     }
 
-    /// The ban on `subject` (such as a client ID), if there is one.
     pub fn ban(&self, subject: &BanSubject) -> Option<&Ban> {
         self.tables.bans.get(subject)
     }

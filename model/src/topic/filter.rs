@@ -16,13 +16,10 @@ use crate::validated_text::validated_text;
 ///
 /// In a pattern, `+` matches exactly one level. `#` must be the last level and matches zero or more
 /// levels.
-///
-/// The `Text` wrapper makes rkyv encode the `Arc` as a plain string.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicFilter(#[rkyv(with = Text)] Arc<str>);
 
-/// Why a string is not a valid topic filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TopicFilterError {
     #[error("a topic filter must not be empty")]
@@ -146,7 +143,6 @@ pub(crate) fn check_pattern(pattern: &str) -> Result<(), TopicFilterError> {
 }
 
 fn check(filter: &str) -> Result<(), TopicFilterError> {
-    // The rules for all MQTT strings: at most 65,535 bytes, and no U+0000.
     text::check(filter)?;
     let Some(shared) = strip_share_prefix(filter) else {
         return check_pattern(filter);

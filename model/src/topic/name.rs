@@ -14,7 +14,6 @@ use crate::validated_text::validated_text;
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicName(#[rkyv(with = Text)] Arc<str>);
 
-/// Why a string is not a valid topic name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TopicNameError {
     #[error("a topic name must not be empty")]

@@ -1,5 +1,4 @@
 //! Autoclean: selects members to remove automatically because they have been down for too long.
-//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use crate::cluster::member::{Liveness, Member};
 use crate::cluster::rules::leave::{VoterHealth, majority};

@@ -16,9 +16,6 @@
 //! With fewer than 2N nodes, two founders can therefore never both collect N promises, whatever the
 //! network does. Larger sets rely on the settle time, which lets the nodes discover each other
 //! before any becomes a founder.
-//!
-//! A probe response carries the node's promise, its own N (`expected_cores`), the `cluster` that it
-//! belongs to, if any, and whether it `is_joining` a cluster that it has found.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +49,6 @@ pub struct ProbeRound {
     pub failures: Vec<String>,
 }
 
-/// What the node should do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BootstrapAction {
     Wait(WaitReason),

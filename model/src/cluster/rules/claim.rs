@@ -2,8 +2,7 @@
 //!
 //! A node becomes the owner of a client ID with a compare-and-set *claim*. The claim's revision
 //! (the index of its Raft entry) is the owner's *epoch*, a fencing token by which commands from
-//! previous owners are recognised and rejected. An `Origin` is a node and its *incarnation*, which
-//! increases whenever the node restarts or rejoins.
+//! previous owners are recognised and rejected.
 
 use crate::ids::{Epoch, Origin, Revision};
 use crate::session::owner::Owner;

@@ -1,5 +1,4 @@
 //! Rules for admitting a node to the member table: identity and name conflicts, and size limits.
-//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -1,5 +1,4 @@
 //! Rules for when a node may leave or be forcibly removed without the Raft group losing its quorum.
-//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! Plans the next Raft membership change, so that the group's voters converge on the cores in the
 //! member table. The leader executes one step at a time.
 //!
-//! The member table lists every node of the cluster: cores, which should vote, and replicants,
-//! which should not. A member that is leaving is marked `retiring`; all others are *staying*.
+//! A member that is leaving is marked `retiring`; all others are *staying*.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +16,7 @@ pub struct RaftMembership {
     pub learners: BTreeSet<NodeId>,
     /// Nodes that responded recently and whose log is close to the leader's.
     pub caught_up: BTreeSet<NodeId>,
-    /// Leaving nodes that must stay in the member table for now, because another Raft group (a
-    /// shard of the log that stores the messages of persistent sessions) still depends on them.
+    /// Leaving nodes that must stay in the member table for now, because a shard depends on them.
     pub deferred_removals: BTreeSet<NodeId>,
     /// Voters that must not be demoted yet, for example until a replacement has been promoted.
     pub deferred_demotions: BTreeSet<NodeId>,

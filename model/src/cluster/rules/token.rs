@@ -1,7 +1,4 @@
-//! Validation of a join token, the expiring credential that admits a node to the cluster.
-//!
-//! A token is valid for one role: core (a Raft member) or replicant (a node that serves clients).
-//! Core tokens are single-use.
+//! Validation of a join token: its role, its expiry, and single use if it admits a core.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

@@ -1,9 +1,6 @@
-//! Checks the sender of a request, a list of commands that one node has proposed through Raft,
-//! before any of them is applied to the cluster state.
-//!
-//! A node's incarnation increases whenever it restarts or rejoins. The sender must be the live,
-//! current incarnation of a member, or a newer incarnation whose first command is `MemberUp`, which
-//! registers that incarnation.
+//! Checks a request before any of its commands is applied. The sender must be the live, current
+//! incarnation of a member, or a newer incarnation whose first command is `MemberUp`, which
+//! registers it.
 
 use std::cmp::Ordering;
 

@@ -1,6 +1,5 @@
-//! Handlers for the Raft commands that add and remove the cluster's certificate authorities, which
-//! sign node certificates. There is normally one; during a rotation both the old and the new one
-//! are trusted. Each is identified by a *serial*, counting from 1.
+//! Command handlers for certificate authorities. There is normally one; during a rotation both the
+//! old and the new one are trusted. Each is identified by a *serial*, counting from 1.
 
 use std::collections::BTreeSet;
 

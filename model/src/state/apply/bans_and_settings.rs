@@ -1,5 +1,4 @@
-//! Applies the commands that change client bans and cluster-wide settings in the replicated state.
-//! Both are limited in size and number.
+//! Command handlers for bans and cluster-wide settings. Both are limited in size and number.
 
 use crate::cluster::ban::{Ban, BanSubject};
 use crate::limits::{
@@ -9,7 +8,6 @@ use crate::state::apply::transaction::{CommandResult, Transaction, check_size, t
 use crate::state::change::Change;
 use crate::state::reply::{CommandLimit, Reply};
 
-/// Adds or replaces the ban on `subject`, which is a client ID, a user or an address.
 pub(super) fn ban(tx: &mut Transaction<'_>, subject: &BanSubject, ban: &Ban) -> CommandResult {
     if !subject.is_within_limits() || ban.reason.len() > MAX_BAN_TEXT_BYTES {
         return Err(too_large(CommandLimit::BanText, MAX_BAN_TEXT_BYTES));

@@ -1,10 +1,8 @@
-//! Applies the commands for client ID ownership and wills to the replicated cluster state.
+//! Command handlers for client ID ownership and wills.
 //!
-//! One node at a time *owns* a client ID. A node *claims* it with a compare-and-swap on the current
-//! owner's *epoch*; the claim's revision (Raft log index) becomes the new epoch. Wills are stored
-//! with the claim, so that another node can publish them if the owner fails. Such a will gets a
-//! *due* time, when its delay ends. It is then *offered* to a live node, which must *take* it out
-//! of the state before publishing it, so that only one node does.
+//! Wills are stored with the claim, so that another node can publish them if the owner fails. Such
+//! a will gets a *due* time, when its delay ends. It is then *offered* to a live node, which must
+//! *take* it out of the state before publishing it, so that only one node does.
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, NodeId};
@@ -17,7 +15,6 @@ use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::notice::Notice;
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
-/// The maximum number of wills that one `OfferWills` command offers.
 const MAX_WILLS_PER_OFFER: usize = 1_000;
 /// An offered will that has not been taken after this delay becomes due again.
 const WILL_REOFFER_DELAY_MS: u64 = 3_000;
@@ -40,8 +37,6 @@ pub(super) fn claim(
     if session.is_some_and(|session| session.user.is_some() && !session.has_expired(tx.time)) {
         return Err(Rejection::UserMismatch);
     }
-    // `touches_subscriptions` is `true`, because deleting the session also deletes its
-    // subscriptions.
     check_claim(tx, client, expected_epoch, will, true)?;
     sessions::delete_session(tx, client);
     Ok(grant_without_session(tx, client, will))
@@ -89,7 +84,6 @@ pub(super) fn check_claim(
         // request.
         return Err(claim_lost(current_owner));
     }
-    // The new will must fit within the limit on the total size of all stored wills.
     if let Some(will) = will
         && tx.core.will_bytes() + StoredWill::new(will, tx.revision).size(client) > MAX_WILL_BYTES
     {
@@ -161,7 +155,6 @@ pub(super) fn take_will(
 /// Notifies node `to` of a bounded number of due wills and schedules them to be offered again.
 pub(super) fn offer_wills(tx: &mut Transaction<'_>, to: NodeId) -> CommandResult {
     let member = tx.view.member(to);
-    // Only a replicant, a node that serves MQTT clients, can publish wills.
     if !member.is_some_and(|member| member.is_up() && member.roles.is_replicant()) {
         return Err(Rejection::NotAMember { node: to });
     }

@@ -15,7 +15,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         return Reply::Rejected(Rejection::NotAMember { node });
     }
     let result = match command {
-        // Creates the cluster, with `founders` as its first members.
         Command::Form { id, name, founders } => membership::form(tx, *id, name, founders),
         Command::AddMember {
             candidate,
@@ -29,7 +28,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::MemberDown { node, incarnation } => {
             membership::member_down(tx, *node, *incarnation)
         }
-        // The node did not renew its lease with the leader in time, so it is marked down.
         Command::ExpireLease {
             node,
             incarnation,
@@ -46,7 +44,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             lifetime_ms,
         } => tokens::create_token(tx, *id, *role, key, *lifetime_ms),
         Command::RevokeToken { id } => tokens::revoke_token(tx, *id),
-        // An authority is a CA that signs node certificates.
         Command::AddAuthority {
             serial,
             certificate,
@@ -57,8 +54,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         }
         Command::AddRoute { filter } => routes_and_retained::add_route(tx, filter),
         Command::RemoveRoute { filter } => routes_and_retained::remove_route(tx, filter),
-        // A claim makes the sender the owner of a client ID. Its epoch is the claim's Raft
-        // index, which later commands carry to prove that they come from the current owner.
         Command::Claim {
             client,
             expected_epoch,
@@ -79,9 +74,7 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
         Command::Unban { subject } => bans_and_settings::unban(tx, subject),
         Command::SetSetting { key, value } => bans_and_settings::set_setting(tx, key, value),
         Command::RemoveSetting { key } => bans_and_settings::remove_setting(tx, key),
-        // Removes a will, so that only the sender may publish or discard it.
         Command::TakeWill { client, epoch } => clients::take_will(tx, client, *epoch),
-        // Notifies the node `to` of wills that are due, so that it takes and publishes them.
         Command::OfferWills { to } => clients::offer_wills(tx, *to),
         Command::Kick { client } => clients::kick(tx, client),
         Command::ClaimSession { client, request } => sessions::claim_session(tx, client, request),
@@ -91,13 +84,11 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             epoch,
             filter,
         } => sessions::unsubscribe(tx, client, *epoch, filter),
-        // A cursor is a persistent session's read position in one shard of the message log.
         Command::CommitCursors {
             client,
             epoch,
             checkpoint,
         } => sessions::commit_cursors(tx, client, *epoch, checkpoint),
-        // The client has disconnected, so its persistent session starts to expire.
         Command::LeaveSession {
             client,
             epoch,
@@ -109,8 +100,6 @@ pub(in crate::state) fn execute(tx: &mut Transaction<'_>, command: &Command) -> 
             sessions,
             drops_messages,
         } => sessions::advance_cursors(tx, *shard, sessions, *drops_messages),
-        // These are for the message log, which stores the messages of persistent sessions and
-        // has Raft groups of its own.
         Command::Append { .. } | Command::ReleaseIds { .. } | Command::Trim { .. } => {
             Err(Rejection::WrongRaftGroup)
         }

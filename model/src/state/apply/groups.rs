@@ -1,12 +1,9 @@
-//! Tracks, in the replicated cluster state, the shared subscriptions (*groups*) that have a member
-//! with a persistent session. Such groups are *served from the log*: their messages are written to
-//! and delivered from the *message log*, the sharded, replicated store for persistent sessions.
+//! Tracks the groups that have a member with a persistent session. Such groups are *served from the
+//! log*: their messages are written to and delivered from the message log.
 //!
-//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node. The
-//! session has one *cursor* (read position) per shard, which the shard's leader advances as members
-//! consume messages. A *route* to the pseudo node `NodeId::LOG` makes publishers write matching
-//! messages to the log. Routes are reference-counted: the group and each of its persistent members
-//! hold one reference to the route for the `$share` filter.
+//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node, whose
+//! cursors the shard leaders advance as members consume messages. The group and each of its
+//! persistent members hold one reference to the `NodeId::LOG` route for the `$share` filter.
 
 use crate::ids::{NodeId, Timestamp};
 use crate::retained::QoS;
@@ -30,7 +27,6 @@ pub(super) fn update_group_membership(
     old: Option<PersistentSubscription>,
     new: Option<PersistentSubscription>,
 ) {
-    // Only shared subscriptions with QoS above 0 count.
     let is_member = |subscription: Option<PersistentSubscription>| {
         subscription.is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
     };
@@ -75,7 +71,6 @@ fn create_group(
     let cursors: Vec<Cursor> = cursors.collect();
     let session = sessions::new_session(tx, &cursors);
     tx.core.set_session(group, session);
-    // The filter without its `$share/NAME/` prefix.
     let topic_filter = filter.unshared();
     let subscription = PersistentSubscription {
         since: tx.revision,
@@ -83,9 +78,7 @@ fn create_group(
             qos: QoS::ExactlyOnce,
             no_local: false,
             retain_as_published: true,
-            // Only set for a subscription that was downgraded to QoS 0.
             was_logged: false,
-            // No MQTT subscription identifier.
             id: 0,
         },
     };
@@ -114,8 +107,7 @@ pub(super) fn postpone_group_expiry_if_active(tx: &mut Transaction<'_>, client: 
         return false;
     };
     let view = &tx.view;
-    // `members` lists the cluster's nodes. A node has the route if the group has a subscriber
-    // there.
+    // A node has the route if the group has a subscriber there.
     let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
     if has_subscribers {
         let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);

@@ -1,8 +1,5 @@
 //! Command handlers for cluster membership: forming the cluster, admitting nodes, marking them up
 //! or down, and removing them.
-//!
-//! Cores are the members that run Raft. A node's incarnation increases whenever it restarts or
-//! rejoins; its routes (subscribed topic filters) and clients last only as long as one incarnation.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +15,6 @@ use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 use crate::timing::MAX_EXPIRY_DECISION_AGE;
 
-/// Creates the cluster, with `founders` as its first members.
 pub(super) fn form(
     tx: &mut Transaction<'_>,
     id: ClusterId,
@@ -57,10 +53,7 @@ pub(super) fn add_member(
     if !is_rejoin {
         tokens::check_credential(tx, candidate, credential)?;
     }
-    // A removed node leaves a tombstone, so that its ID cannot join again.
     let has_tombstone = tx.core.rows.tombstones.contains(&candidate.id);
-    // Nodes other than cores may lose their disks and return with a new ID. Such a node
-    // replaces the member of the same name, if that member has been down long enough.
     let replaced = rules::check_join(tx.view.members(), has_tombstone, candidate, tx.time);
     let replaced = replaced.map_err(Rejection::Join)?;
     let Candidate {
@@ -83,7 +76,6 @@ pub(super) fn add_member(
     if let Some(replaced_node) = replaced {
         remove_member(tx, replaced_node)?;
     }
-    // A join token for a core admits only one node. Other credentials stay usable.
     tokens::consume_credential(tx, id, credential);
     tx.emit(Change::MemberSet(Member {
         id,
@@ -149,9 +141,8 @@ pub(super) fn member_up(
     Ok(Reply::Done)
 }
 
-/// Marks the incarnation down because the leader found at `decided_at` that its lease (the time
-/// for which a node may serve clients without contacting the leader) had expired. Fails if that
-/// decision is so old that another leader may have renewed the lease.
+/// Marks the incarnation down because the leader found at `decided_at` that its lease had expired.
+/// Fails if that decision is so old that another leader may have renewed the lease.
 pub(super) fn expire_lease(
     tx: &mut Transaction<'_>,
     node: NodeId,
@@ -245,8 +236,6 @@ fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
     if tx.view.tables.routes.has_holder(node) {
         tx.emit(Change::RoutesDropped { node });
     }
-    // The node has a separate set of routes for its persistent sessions, which read from the
-    // replicated message log.
     sessions::drop_reader_routes(tx, node);
 }
 
@@ -254,7 +243,6 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
     let ids: BTreeSet<_> = founders.iter().map(|member| member.id).collect();
     let names: BTreeSet<_> = founders.iter().map(|member| &member.name).collect();
     let all_distinct = ids.len() == founders.len() && names.len() == founders.len();
-    // `is_real_node` excludes the IDs that are reserved for internal pseudo nodes.
     let is_valid = |member: &Member| {
         member.id.is_real_node() && member.is_up() && !member.retiring && member.is_within_limits()
     };

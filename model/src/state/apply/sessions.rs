@@ -1,16 +1,10 @@
 //! Command handlers for persistent sessions, which outlive their connection and their node.
 //!
-//! A node *claims* a client ID to become its *owner*. The claim's revision (Raft log index) is the
-//! *epoch*, and only the owner with the current epoch may update the session.
+//! Only the owner with the current epoch may update a session. When a connected client moves to
+//! another node, the claim waits for a handover, in which the previous owner disconnects the client
+//! and commits a final checkpoint.
 //!
-//! QoS 1 and 2 messages for these sessions are stored in the *message log*, which is separate from
-//! the Raft log and split into shards. A session's *cursors* are its read offsets in the shards.
-//! The owner periodically commits a *checkpoint*: the cursors and the state of unfinished QoS 2
-//! exchanges. When a connected client moves to another node, the claim waits for a *handover*, in
-//! which the previous owner disconnects the client and commits a final checkpoint.
-//!
-//! A *route* pairs a topic filter with a *holder* that needs the matching messages. Each
-//! subscription is of exactly one of three kinds, which need different routes:
+//! Each subscription is of exactly one of three kinds, which need different routes:
 //!
 //! - *Logged* (`is_logged`): not shared, and its QoS is or was above 0. It needs two routes, both
 //!   held by pseudo nodes. That of `NodeId::LOG` makes publishers append to the log, and the
@@ -21,9 +15,6 @@
 //!   whole. The group has a session of its own, with its `$share/` filter as the client ID. The
 //!   owner also holds an ordinary route for the filter.
 //! - Any other subscription bypasses the log. It needs an ordinary route, held by the owner itself.
-//!
-//! `core.rows.sessions` is the table of sessions, whereas `core.sessions` is an index derived from
-//! the tables: it tracks total size, expiry order and route reference counts.
 
 use crate::cluster::rules;
 use crate::ids::{Epoch, Incarnation, NodeId, Offset, Origin, SessionId, Timestamp};
@@ -69,8 +60,7 @@ pub(super) fn claim_session(
         return Err(Rejection::UserMismatch);
     }
     let existing_epoch = existing.as_ref().map(|existing| existing.epoch);
-    // `has_local_state` means that the sender still has the session in memory as of the epoch
-    // `request.expected`. That copy is valid only if the epoch has not changed since.
+    // The sender's copy in memory is valid only if the epoch has not changed since.
     let origin_has_session =
         request.has_local_state && existing_epoch.is_some() && existing_epoch == request.expected;
     // A session with an expiry interval of zero ends with its connection, so only a node that
@@ -82,17 +72,12 @@ pub(super) fn claim_session(
     let resumes_in_place = resumed.is_some()
         && origin_has_session
         && tx.core.reader_node(client) == Some(tx.origin.node);
-    // Fails unless `request.expected` is the current owner's epoch. The last argument says
-    // whether this claim has to process the session's subscriptions; if so, their size is
-    // charged to a budget that bounds the work done for one batch of commands from the sender.
     clients::check_claim(tx, client, request.expected, will, !resumes_in_place)?;
     // The subscriptions to return to the sender, which needs them unless it has a valid copy.
     let subscriptions = match resumed.is_some() && !origin_has_session {
         true => tx.core.subscriptions_of(client).collect(),
         false => Vec::new(),
     };
-    // The sender sets `force_takeover` when it does not want to wait for a handover, usually
-    // because it has already waited.
     if let Some(resumed) = &resumed
         && !request.force_takeover
         && request_handover(tx, client, resumed)
@@ -135,7 +120,6 @@ pub(super) fn claim_session(
         ..new_session(tx, &request.cursors)
     });
     // Without a final checkpoint, any message up to now may already have been sent.
-    // `mark_owner_lost` records that in the cursors and in `sent_until`.
     if skipped_handover {
         session.mark_owner_lost(tx.time);
     }
@@ -286,7 +270,6 @@ pub(super) fn subscribe(
         params: *params,
     };
     tx.core.set_subscription(client, filter, subscription);
-    // Maintains the group's session and route if the subscription is or was logged for a group.
     groups::update_group_membership(tx, client, filter, previous, Some(subscription));
     let reader = tx.core.reader_node(client).map(NodeId::reader);
     for holder in [NodeId::LOG].into_iter().chain(reader) {
@@ -371,8 +354,6 @@ pub(super) fn leave_session(
 }
 
 /// Moves the cursors of offline sessions in `shard` forward to the given offsets.
-/// `drops_messages` is set if the skipped range holds messages that these sessions subscribed
-/// to.
 pub(super) fn advance_cursors(
     tx: &mut Transaction<'_>,
     shard: u8,
@@ -399,8 +380,6 @@ pub(super) fn expire_sessions(tx: &mut Transaction<'_>) -> CommandResult {
         && bytes < MAX_EXPIRED_BYTES
         && let Some(client) = tx.core.sessions.oldest_expired(cutoff).cloned()
     {
-        // A group's session expires when its last persistent subscriber leaves, but the expiry
-        // is postponed for as long as the group has non-persistent subscribers.
         if groups::postpone_group_expiry_if_active(tx, &client) {
             rows += 1;
             continue;

@@ -10,8 +10,6 @@ use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 /// Creates a token and removes all expired ones. Repeating an identical command succeeds.
-///
-/// `key` is the token's public key; the cluster does not store the private one.
 pub(super) fn create_token(
     tx: &mut Transaction<'_>,
     id: TokenId,

@@ -13,18 +13,13 @@ use crate::state::view::ClusterView;
 pub(in crate::state) struct Transaction<'a> {
     /// The tables that all nodes replicate. Modified only through `emit`.
     pub(in crate::state) view: &'a mut ClusterView,
-    /// The tables that only cores (the Raft members) hold.
     pub(in crate::state) core: &'a mut CoreTables,
-    /// The changes made to `view`, to be streamed to the nodes outside Raft.
+    /// The changes made to `view`, to be streamed to the replicants.
     pub(in crate::state) changes: &'a mut Vec<Change>,
-    /// Notifications for individual nodes, for example that a client was taken over.
     pub(in crate::state) notices: &'a mut Vec<(NodeId, Notice)>,
-    /// The node that sent the request, and its incarnation (restart counter).
     pub(in crate::state) origin: Origin,
-    /// The Raft log index of the entry being applied.
     pub(in crate::state) revision: Revision,
-    /// The leader's wall clock time, taken from the Raft log so that all replicas use the same
-    /// value.
+    /// The leader's clock, taken from the entry so that all replicas use the same value.
     pub(in crate::state) time: Timestamp,
     /// The size of the wills and subscriptions that this request's claims of client IDs have
     /// returned, moved or deleted so far. Once it reaches a limit, further such claims are

@@ -26,42 +26,29 @@ use crate::state::snapshot::restore::RestoreError;
 use crate::topic::filter::TopicFilter;
 use crate::topic::name::TopicName;
 
-/// The magic bytes and format version of an encoded chunk.
 pub(in crate::state) const CHUNK_FORMAT: Format = Format::new(*b"QSNP", 1);
 
 /// One frame of a snapshot. The variant order is part of the disk and wire format.
 #[derive(Debug, Archive, Serialize, Deserialize)]
 pub(in crate::state) enum Chunk {
     Header {
-        /// The index of the last Raft entry that the snapshot covers.
         revision: Revision,
-        /// A hash chained over all entries up to `revision`.
         chain_hash: Digest,
-        /// The latest time carried by any of those entries.
         time: Timestamp,
         /// `None` if the cluster has not been formed yet.
         cluster: Option<Cluster>,
         voters: Vec<NodeId>,
     },
     Members(Vec<(NodeId, Member)>),
-    /// The topic filters for which each node has subscribers, with the incarnation (run of that
-    /// node) that added each.
     Routes(Vec<(RouteKey, Incarnation)>),
     Retained(Vec<(TopicName, Retained)>),
     Bans(Vec<(BanSubject, Ban)>),
     Settings(Vec<(String, String)>),
-    /// The node that serves each client ID.
     Owners(Vec<(ClientId, Owner)>),
-    /// Removed nodes, with the Raft index of their removal.
     Tombstones(Vec<(NodeId, Revision)>),
-    /// The last applied request of each node, to deduplicate retries.
     Requests(Vec<(NodeId, AppliedRequest)>),
-    /// Join tokens, which admit nodes to the cluster.
     Tokens(Vec<(TokenId, Token)>),
-    /// Certificate authorities by serial number.
     Authorities(Vec<(u32, CertificateAuthority)>),
-    /// The history of membership and credential changes, keyed by Raft index and position within
-    /// that entry.
     Events(Vec<((Revision, u32), Event)>),
     End {
         /// A hash of the state, which the restored state must match.

@@ -1,8 +1,5 @@
-//! Rebuilds the replicated cluster state from the chunks of a snapshot, and verifies the result
-//! against the snapshot's digest (a hash of its rows).
-//!
-//! The state has two parts: the *view*, the tables that all nodes replicate, and the *core* tables,
-//! which only cores hold. Nodes outside Raft restore only the view.
+//! Rebuilds the cluster state, or only its view, from the chunks of a snapshot, and verifies the
+//! result against the snapshot's digest.
 
 use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
@@ -76,9 +73,7 @@ impl RestoringView {
 /// Accumulates the rows of a snapshot.
 #[derive(Default)]
 struct Restorer {
-    /// Checks that the chunks arrive in the right order, and counts them for error messages.
     order: ChunkOrder,
-    /// The revision, chain hash and time of the last applied entry.
     progress: Progress,
     view: ViewTables,
     core: CoreRows,

@@ -1,5 +1,4 @@
-//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`, the structure
-//! that maps MQTT topic filters to values.
+//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,4 @@
-//! The seeded hash function of the filter index, the trie that matches topics against MQTT topic
-//! filters.
+//! The seeded hash function of the filter index.
 //!
 //! The caller supplies the seed: a fixed seed makes runs reproducible, and a secret one prevents
 //! clients from choosing filters that collide.

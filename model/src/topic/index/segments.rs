@@ -78,7 +78,6 @@ impl Segments {
         }
         let hash = table_hash(segment.hash);
         let slots = &self.slots;
-        // The first closure identifies the entry, and the second recomputes the hash of any entry.
         let removed = self.by_text.remove(
             hash,
             |&other| other == id,

@@ -1,10 +1,7 @@
 //! Tests of the index that finds the topic filters matching a topic, and of its match cache,
 //! including property tests against a naive implementation.
 //!
-//! The index is keyed by pattern: a topic filter without any `$share/GROUP/` prefix. It keeps
-//! patterns with wildcards in a trie, `wildcards`. `counts()` returns the trie's numbers of nodes,
-//! literal (not `+`) edges, distinct edge labels and values. The argument of `FilterIndex::new` is
-//! an arbitrary hash seed, and `validate` asserts the index's internal invariants.
+//! `counts()` returns the trie's numbers of nodes, literal edges, distinct edge labels and values.
 
 use std::collections::BTreeMap;
 
@@ -350,7 +347,6 @@ proptest! {
     fn agrees_with_naive_index(
         hashing in prop_oneof![
             any::<u64>().prop_map(Hashing::new),
-            // A hash function with only four values, to force collisions.
             any::<u64>().prop_map(Hashing::colliding),
         ],
         operations in prop::collection::vec(operation(), 0..60),

@@ -31,7 +31,6 @@ const NONE: u32 = u32::MAX;
 type Frontier = SmallVec<[u32; 24]>;
 
 pub(super) struct WildcardTrie<V> {
-    /// The seeded hash functions for edges and segments.
     hashing: Hashing,
     nodes: Slab<Node>,
     /// The literal edges, in a hash table whose shards resize independently to keep pauses short.
@@ -143,7 +142,6 @@ impl<V> WildcardTrie<V> {
         if handle == NONE {
             return None;
         }
-        // `None` is the placeholder left in the freed slot.
         let value = self.values.release(handle, None);
         let (ValueSlot::Exact(node) | ValueSlot::MultiLevel(node)) = slot;
         self.prune(node, path);
