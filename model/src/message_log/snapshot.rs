@@ -11,7 +11,6 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use crate::frame::{self, Format};
 use crate::ids::{Digest, Epoch, NodeId, Offset, Revision, SessionId, Timestamp};
-
 use crate::message_log::{ShardState, UnreleasedId};
 use crate::state::schema::AppliedRequest;
 use crate::state::{ChunkKind, ChunkOrder, PendingChunks, Progress, RestoreError, pages};

@@ -5,7 +5,6 @@
 //! message in an entry consumes an offset, even if it is discarded.
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
-
 use crate::message_log::snapshot;
 use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
 use crate::state::apply::admission::check_command_count;

@@ -99,7 +99,6 @@ fn qos2_message_is_deduplicated_until_released() {
 fn commands_from_former_owner_are_ignored() {
     let mut state = ShardState::default();
     let [old_id, new_id] = [1, 2].map(|epoch| publish_id_at_epoch(epoch, 5));
-
     let commands = vec![append_with_ids(&[Some(new_id)]), release(new_id)];
     assert!(send(&mut state, 2, 1, commands).discarded.is_empty());
     let late = send(&mut state, 1, 1, vec![append_with_ids(&[Some(old_id)])]);

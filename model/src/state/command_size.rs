@@ -47,17 +47,18 @@ fn heap_bytes(command: &Command) -> usize {
             certificate, key, ..
         } => certificate.len() + key.as_bytes().len(),
         Command::AddRoute { filter } | Command::RemoveRoute { filter } => filter.as_str().len(),
-        Command::Claim { client, .. } | Command::Release { client, .. } => client.as_str().len(),
-        Command::Retain { topic, message, .. } => {
-            topic.as_str().len() + message.payload.len() + message.properties.len()
-        }
+        Command::Claim { client, .. }
+        | Command::Release { client, .. }
+        | Command::TakeWill { client, .. }
+        | Command::Kick { client }
+        | Command::LeaveSession { client, .. } => client.as_str().len(),
+        Command::Retain { topic, message, .. } => topic.as_str().len() + message.bytes(),
         Command::ClearRetained { topic } => topic.as_str().len(),
         Command::Ban { subject, ban } => subject_bytes(subject) + ban.reason.len(),
         Command::Unban { subject } => subject_bytes(subject),
         Command::SetSetting { key, value } => key.len() + value.len(),
         Command::RemoveSetting { key } => key.len(),
         Command::ClaimWithWill { client, will, .. } => client.as_str().len() + will.bytes(),
-        Command::TakeWill { client, .. } | Command::Kick { client } => client.as_str().len(),
         Command::Append { messages, .. } => messages.len(),
         Command::ReleaseIds { ids } => size_of_val(ids.as_slice()),
         Command::Trim {
@@ -78,7 +79,6 @@ fn heap_bytes(command: &Command) -> usize {
         Command::CommitCursors {
             client, checkpoint, ..
         } => client.as_str().len() + size_of::<SessionCheckpoint>() + checkpoint.bytes(),
-        Command::LeaveSession { client, .. } => client.as_str().len(),
         Command::AdvanceCursors { sessions, .. } => {
             let id_lengths = sessions.iter().map(|(client, _)| client.as_str().len());
             size_of_val(sessions.as_slice()) + id_lengths.sum::<usize>()

@@ -42,7 +42,6 @@ use crate::cluster::authority::CertificateAuthority;
 use crate::cluster::event::{Event, EventKind};
 use crate::cluster::token::Token;
 use crate::ids::{Digest, NodeId, Origin, Revision, Timestamp, TokenId};
-
 use crate::session::client_id::ClientId;
 use crate::session::owner::Owner;
 use crate::state::apply::admission::{admit, check_command_count};

@@ -181,11 +181,9 @@ fn down_node_loses_routes_and_claims_and_is_fenced() {
         Err(RequestRejection::OldIncarnation { .. })
     ));
     // A delayed `MemberDown` for the first incarnation does not affect the second.
-    let reply = cluster.run(member_down(2, 1));
-    assert!(matches!(
-        reply,
-        Reply::Rejected(Rejection::IncarnationMismatch { .. })
-    ));
+    let current = Incarnation::new(2);
+    let mismatch = Rejection::IncarnationMismatch { node, current };
+    cluster.rejects(member_down(2, 1), &mismatch);
     assert!(cluster.member(2).is_up());
 }
 
@@ -229,10 +227,8 @@ fn removed_node_cannot_rejoin() {
         let outcome = cluster.submit(2, incarnation, vec![member_up(incarnation)]);
         assert_eq!(outcome, Err(RequestRejection::Removed { node }));
     }
-    cluster.rejects(
-        join(core(2)),
-        &Rejection::Join(JoinRefusal::Removed { node }),
-    );
+    let removed = Rejection::Join(JoinRefusal::Removed { node });
+    cluster.rejects(join(core(2)), &removed);
     // The name can be reused under a different node ID.
     cluster.accepts(join(named("core2@h", core(3))));
     assert!(!cluster.member(3).is_up());
@@ -241,7 +237,6 @@ fn removed_node_cannot_rejoin() {
 #[test]
 fn last_core_cannot_be_removed() {
     let mut cluster = TestCluster::formed();
-
     cluster.accepts(remove(2));
     cluster.rejects(remove(1), &Rejection::LastCore);
 }

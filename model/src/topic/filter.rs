@@ -372,8 +372,9 @@ mod tests {
                 let name = TopicName::new(text.as_str());
                 let filter = TopicFilter::new(text.as_str());
                 if let (Ok(name), Ok(filter)) = (&name, &filter) {
-                    // A string that is also a valid topic name has no wildcards. As a plain filter it
-                    // matches itself; as a shared one it does not, because the prefix is stripped.
+                    // A string that is also a valid topic name has no wildcards. As a plain filter
+                    // it matches itself; as a shared one it does not, because the prefix is
+                    // stripped.
                     prop_assert_eq!(filter.matches(name), filter.share_group().is_none());
                 }
                 if let Ok(filter) = filter {

@@ -13,7 +13,6 @@ use quorate_model::cluster::authority::SecretKey;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::cluster::candidate::JoinCredential;
 use quorate_model::cluster::member::Roles;
-
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::{
     ClusterId, Digest, Epoch, Incarnation, NodeId, Revision, Timestamp, TokenId,

@@ -63,7 +63,6 @@ fn can_remove_core(health: &VoterHealth, node: NodeId) -> bool {
 mod tests {
 
     use super::*;
-
     use crate::samples::{core, member, replicant, voter_health};
 
     const POLICY: AutocleanPolicy = AutocleanPolicy {

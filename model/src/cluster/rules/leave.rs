@@ -131,11 +131,8 @@ mod tests {
     #[test]
     fn force_leave_requires_dead_node_and_quorum() {
         let force = |voters, dead: &[u64], node, is_responding| {
-            check_force_leave(
-                &voter_health(voters, dead),
-                NodeId::new(node),
-                is_responding,
-            )
+            let health = voter_health(voters, dead);
+            check_force_leave(&health, NodeId::new(node), is_responding)
         };
         assert_eq!(force(3, &[3], 3, false), Ok(()));
         assert_eq!(force(3, &[], 3, true), Err(LeaveRefusal::StillAlive));

@@ -8,7 +8,6 @@
 use crate::ids::{NodeId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-
 use crate::session::{Cursor, PersistentSubscription, SubscriptionParams, is_logged_for_group};
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::Transaction;

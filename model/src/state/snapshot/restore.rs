@@ -10,7 +10,6 @@ use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
 use crate::state::view::{ClusterView, ViewTables};
-
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

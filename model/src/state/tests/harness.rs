@@ -14,7 +14,7 @@ pub(super) struct TestCluster {
 impl TestCluster {
     pub(super) fn unformed() -> Self {
         let state = ClusterState::new(7);
-        // A lookup builds the lazy route index, so that every later change updates it incrementally.
+        // Build the lazy route index, so that every later change updates it incrementally.
         state.view().for_each_target(&topic("t"), |_| {});
         Self {
             state,

@@ -74,7 +74,7 @@ fn founders_are_limited_and_must_not_be_leaving() {
         (max_cores, founder(99, Roles::Core), &invalid),
         (max_cores, founder(99, Roles::Both), &invalid),
         (1, leaving(founder(99, Roles::Core)), &invalid),
-        (1, leaving(founder(99, Roles::Replicant)), &rejected),
+        (1, leaving(founder(99, Roles::Replicant)), &invalid),
     ] {
         let cores = (1..=others).map(|id| founder(id, Roles::Core));
         let command = form(cores.chain([last]).collect());
@@ -267,7 +267,6 @@ fn events_of_one_entry_keep_their_order() {
 #[test]
 fn stale_lease_expiry_is_rejected() {
     let mut cluster = TestCluster::formed();
-
     let decided_at = cluster.time;
     // A decision may be at most 500 ms old (`MAX_EXPIRY_DECISION_AGE`).
     cluster.time += 501;

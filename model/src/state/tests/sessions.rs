@@ -104,10 +104,8 @@ fn takeover_waits_for_handover_by_the_owner() {
     // A forced takeover does not wait for the owner, so it is unknown how far the owner had sent.
     let forced_request = session(Some(second.epoch), 60);
     let third = cluster.grant(1, "a", forced_request);
-
     assert_eq!(third.checkpoint.cursors[0].sent, Offset::MAX);
     // Once the handover timeout has passed, an unforced claim succeeds too.
-
     let reply = cluster.execute(2, 1, claim_session("a", unforced(third.epoch)));
     assert_eq!(reply, Reply::HandoverPending);
     cluster.time += HANDOVER_TIMEOUT_MS;
@@ -164,7 +162,6 @@ fn session_ends_on_expiry_clean_start_or_plain_claim() {
     let grant = cluster.grant(2, "a", session(Some(grant.epoch), 60));
     assert_eq!((grant.previous_epoch, grant.subscriptions.len()), (None, 0));
     // With expiry 0 and no session to resume, no session is created.
-
     let claimed = cluster.execute(2, 1, claim_session("b", session(None, 0)));
     assert!(matches!(claimed, Reply::Claimed { .. }));
     assert_eq!(cluster.state.session_count(), 1);

@@ -12,7 +12,7 @@ fn take_will(name: &str, epoch: Epoch) -> Command {
 
 fn granted_epoch(reply: &Reply) -> Epoch {
     match reply {
-        Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => epoch,
+        Reply::Claimed { epoch } | Reply::ClaimedWithPreviousWill { epoch, .. } => *epoch,
         other => panic!("{other:?}"),
     }
 }
@@ -133,7 +133,6 @@ fn kick_notifies_the_owner() {
     let mut cluster = TestCluster::formed_by(Roles::Both);
     cluster.rejects(kick("c"), &Rejection::NoSuchClient);
     let claimed = granted_epoch(&cluster.run(claim("c", None)));
-
     let notice = Notice::Kicked {
         client: client("c"),
         epoch: claimed,

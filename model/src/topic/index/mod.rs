@@ -10,8 +10,8 @@
 //! as much and slow down every match.
 //!
 //! `cache`, `exact` and `trie` are the three parts above. The other submodules are their building
-//! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`) and node
-//! storage (`slab`).
+//! blocks: string interning (`segments`), hash tables (`hashing`, `sharded`) and node storage
+//! (`slab`).
 
 mod cache;
 mod exact;

@@ -170,7 +170,6 @@ fn proposal_waits_for_missing_or_conflicting_cores() {
 fn founder_requests_promises_until_it_has_enough() {
     // Core 2 is the founder, and needs two promises besides its own. It requests only as many as it
     // lacks, from cores that hold no promise, starting with the lowest name.
-
     let request = |ids: &[u64]| RequestPromises(ids.iter().copied().map(NodeId::new).collect());
     for (responses, expected) in [
         (
@@ -210,7 +209,6 @@ fn founder_requests_promises_until_it_has_enough() {
 #[test]
 fn promise_is_held_until_founder_drops_it() {
     // Core 2 has given its promise to core 1.
-
     let founder = name(1);
     let wait = Wait(WaitReason::AwaitingFounder {
         founder: founder.clone(),
