@@ -55,7 +55,6 @@ impl Roles {
         matches!(self, Self::Core | Self::Both)
     }
 
-    /// Whether the node serves MQTT clients.
     pub const fn is_replicant(self) -> bool {
         matches!(self, Self::Replicant | Self::Both)
     }
@@ -71,7 +70,6 @@ impl Member {
         self.roles.is_core() && !self.retiring
     }
 
-    /// Whether the addresses and the version string are within their size limits.
     pub fn is_within_limits(&self) -> bool {
         exceeded_attribute_limit(&self.addresses, &self.version).is_none()
     }
@@ -83,18 +81,11 @@ pub(crate) fn exceeded_attribute_limit(
     version: &str,
 ) -> Option<(CommandLimit, usize)> {
     let longest = addresses.iter().map(String::len).max().unwrap_or(0);
+    let (count, version) = (addresses.len(), version.len());
     let checks = [
-        (
-            addresses.len(),
-            CommandLimit::MemberAddresses,
-            MAX_ADDRESSES,
-        ),
+        (count, CommandLimit::MemberAddresses, MAX_ADDRESSES),
         (longest, CommandLimit::MemberAddress, MAX_ADDRESS_BYTES),
-        (
-            version.len(),
-            CommandLimit::MemberVersion,
-            MAX_VERSION_BYTES,
-        ),
+        (version, CommandLimit::MemberVersion, MAX_VERSION_BYTES),
     ];
     let mut exceeded = checks.into_iter().filter(|(size, _, limit)| size > limit);
     exceeded.next().map(|(_, kind, limit)| (kind, limit))

@@ -1,17 +1,13 @@
-//! Binary framing of the MQTT messages in the message log, the Raft-replicated store for persistent
-//! sessions. Within one entry, messages are concatenated; integers are little-endian and sizes are
-//! in bytes.
+//! Binary framing of the messages in the message log. Within one entry, messages are concatenated;
+//! integers are little-endian and sizes are in bytes.
 //!
 //! ```text
 //! flags 1 | topic length 2 | body length 4 |
 //! session 8, epoch 8, packet ID 2 (only with HAS_ID) | topic | body
 //! ```
 //!
-//! The publisher's session ID and the packet ID identify a QoS 2 message until its PUBREL releases
-//! it, hence `UnreleasedId`. The epoch increases whenever a node takes over the publishing client,
-//! so that appends from the client's former node can be discarded; it is stored as the revision
-//! (Raft log index) of that takeover. The body is opaque to the log; only brokers encode and decode
-//! it.
+//! Session, epoch and packet ID form the [`PublishId`] of a QoS 2 message. The body is opaque to
+//! the log; only brokers encode and decode it.
 
 use crate::ids::{Epoch, Revision, SessionId};
 use crate::message_log::{PublishId, UnreleasedId};
@@ -50,15 +46,10 @@ impl MessageWriter {
     /// # Panics
     /// If the length of the topic exceeds `u16::MAX` or that of the body exceeds `u32::MAX`.
     pub fn add(&mut self, message: &StoredMessage<'_>) {
-        let lengths = (
-            u16::try_from(message.topic.len()),
-            u32::try_from(message.body.len()),
-        );
-        let (Ok(topic_len), Ok(body_len)) = lengths else {
-            panic!(
-                "message is too large to encode (topic: {} bytes)",
-                message.topic.len()
-            );
+        let (topic_len, body_len) = (message.topic.len(), message.body.len());
+        let (Ok(topic_len), Ok(body_len)) = (u16::try_from(topic_len), u32::try_from(body_len))
+        else {
+            panic!("message is too large to encode (topic: {topic_len} bytes)");
         };
         self.bytes
             .push(if message.id.is_some() { HAS_ID } else { 0 });

@@ -1,6 +1,5 @@
-//! The encoding of an MQTT message in the *message log*, the replicated store of messages for
-//! persistent sessions. A record holds everything except the topic. Integers are little-endian and
-//! sizes are in bytes.
+//! The encoding of an MQTT message in the message log. A record holds everything except the topic.
+//! Integers are little-endian and sizes are in bytes.
 //!
 //! ```text
 //! flags 1 | publisher 8 (if flagged) | expires 8 (if flagged) | properties length 4 |
@@ -34,18 +33,11 @@ impl<'a> Record<'a> {
         // The fields before the properties take at most 21 bytes.
         let capacity = 24 + self.properties.len() + self.payload.len();
         let mut bytes = Vec::with_capacity(capacity);
-        let mut flags = self.qos as u8;
-        flags |= if self.retain { RETAIN } else { 0 };
-        flags |= if self.publisher.is_some() {
-            HAS_PUBLISHER
-        } else {
-            0
-        };
-        flags |= if self.expires.is_some() {
-            HAS_EXPIRY
-        } else {
-            0
-        };
+        let flag = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
+        let flags = self.qos as u8
+            | flag(RETAIN, self.retain)
+            | flag(HAS_PUBLISHER, self.publisher.is_some())
+            | flag(HAS_EXPIRY, self.expires.is_some());
         bytes.push(flags);
         let optional_fields = [
             self.publisher.map(|hash| hash.0),

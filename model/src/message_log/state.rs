@@ -1,48 +1,32 @@
-//! The replicated state machine of one shard of the message log, which stores MQTT messages for
-//! persistent sessions. Each shard is its own Raft group, and each of its entries is a batch of
-//! requests from nodes.
+//! The replicated state machine of one shard of the message log.
 //!
 //! The state machine gives every message an *offset*, its position in the shard, and deduplicates
 //! requests and QoS 2 messages. The messages themselves stay in the Raft log. Every decodable
 //! message in an entry consumes an offset, even if it is discarded.
 
 use crate::ids::{Digest, NodeId, Offset, Revision, SessionId, Timestamp};
-use crate::limits::MAX_COMMANDS;
 use crate::message_log::snapshot;
 use crate::message_log::{PublishId, ShardSnapshot, UnreleasedId, read_messages};
-use crate::state::RestoreError;
+use crate::state::apply::admission::check_command_count;
 use crate::state::command::{Batch, Command, Request};
 use crate::state::reply::{Rejection, Replies, Reply, RequestOutcome, RequestRejection};
 use crate::state::schema::{AppliedRequest, Publishers, Requests, Unreleased};
+use crate::state::{Progress, RestoreError};
 use crate::table::Table;
 
 /// The metadata of a shard. Cloning takes constant time and yields an independent copy.
 #[derive(Clone, Debug, Default)]
 pub struct ShardState {
     pub(super) progress: Progress,
+    pub(super) next_offset: Offset,
+    pub(super) trim_offset: Offset,
     /// The last request applied for each node, with its replies, to deduplicate retries.
     pub(super) requests: Table<Requests>,
     /// The IDs of QoS 2 messages that were appended and still await PUBREL.
     pub(super) unreleased: Table<Unreleased>,
-    /// The highest *epoch* seen for each session that publishes at QoS 2. A client's epoch
-    /// increases whenever a node becomes its *owner* (the node that serves it), so a lower epoch
-    /// marks a late command from a former owner.
+    /// The highest epoch seen for each session that publishes at QoS 2. A lower epoch marks a late
+    /// command from a former owner.
     pub(super) publishers: Table<Publishers>,
-}
-
-/// How far the shard's Raft log has been applied.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Progress {
-    /// The index of the last applied entry.
-    pub(super) revision: Revision,
-    /// Hash chained over all applied entries.
-    pub(super) chain_hash: Digest,
-    /// The latest leader timestamp of any applied entry.
-    pub(super) time: Timestamp,
-    /// The offset that the next message will get.
-    pub(super) next_offset: Offset,
-    /// Messages below this offset are no longer needed.
-    pub(super) trim_offset: Offset,
 }
 
 /// The result of applying one entry.
@@ -68,11 +52,11 @@ impl ShardState {
 
     /// Applies `batch`, the Raft entry at index `revision`. `entry` is its encoded form.
     pub fn apply(&mut self, revision: Revision, batch: &Batch, entry: &[u8]) -> ShardApplied {
-        self.advance(revision, entry);
+        self.progress.advance(revision, entry);
         self.progress.time = self.progress.time.max(batch.time);
         let mut applied = ShardApplied {
             outcomes: Vec::with_capacity(batch.requests.len()),
-            first_offset: self.progress.next_offset,
+            first_offset: self.next_offset,
             discarded: Vec::new(),
         };
         for request in &batch.requests {
@@ -84,17 +68,7 @@ impl ShardState {
 
     /// Advances past an entry that contains no batch.
     pub fn skip(&mut self, revision: Revision) {
-        self.advance(revision, &[]);
-    }
-
-    fn advance(&mut self, revision: Revision, entry: &[u8]) {
-        let previous = self.progress.revision;
-        assert!(
-            revision > previous,
-            "entry {revision} cannot follow entry {previous}"
-        );
-        self.progress.revision = revision;
-        self.progress.chain_hash = self.progress.chain_hash.chained(revision, entry);
+        self.progress.advance(revision, &[]);
     }
 
     fn apply_request(
@@ -114,11 +88,10 @@ impl ShardState {
             return outcome;
         }
         let commands = request.commands.iter();
+        let replies = commands.map(|command| self.execute(command, discarded));
         let replies = Replies {
             revision,
-            replies: commands
-                .map(|command| self.execute(command, discarded))
-                .collect(),
+            replies: replies.collect(),
         };
         let applied = AppliedRequest {
             incarnation: request.origin.incarnation,
@@ -132,12 +105,7 @@ impl ShardState {
     /// Returns the cached replies if the request is a retry, `None` if it is new, and an error if
     /// it is stale or too large.
     fn check_request(&self, request: &Request) -> Result<Option<Replies>, RequestRejection> {
-        if request.commands.len() > MAX_COMMANDS {
-            return Err(RequestRejection::TooManyCommands {
-                commands: request.commands.len() as u64,
-                limit: MAX_COMMANDS as u64,
-            });
-        }
+        check_command_count(request)?;
         let (node, incarnation) = (request.origin.node, request.origin.incarnation);
         let Some(last) = self.requests.get(&node) else {
             return Ok(None);
@@ -150,8 +118,7 @@ impl ShardState {
                 current,
             });
         }
-        // A node's incarnation increases when it restarts or rejoins. Sequence numbers are
-        // comparable only within one incarnation.
+        // Sequence numbers are comparable only within one incarnation.
         match request.sequence {
             _ if incarnation > current => Ok(None),
             sequence if sequence > last.sequence => Ok(None),
@@ -182,10 +149,8 @@ impl ShardState {
                 removed_nodes,
                 ended_sessions,
             } => {
-                // Mark the messages below `before` as no longer needed, and drop the deduplication
-                // state of the given nodes and sessions.
-                let before = (*before).min(self.progress.next_offset);
-                self.progress.trim_offset = self.progress.trim_offset.max(before);
+                let before = (*before).min(self.next_offset);
+                self.trim_offset = self.trim_offset.max(before);
                 for node in removed_nodes {
                     self.requests.remove(node);
                 }
@@ -194,7 +159,6 @@ impl ShardState {
                     .for_each(|session| self.remove_session(*session));
                 Reply::Done
             }
-            // All other commands are for the Raft group that holds the cluster state.
             _ => Reply::Rejected(Rejection::WrongRaftGroup),
         }
     }
@@ -207,13 +171,12 @@ impl ShardState {
             return Reply::Rejected(Rejection::MalformedMessage { position });
         }
         for message in read_messages(messages).flatten() {
-            // Only QoS 2 messages have an ID.
             let is_discarded = message.id.is_some_and(|id| !self.register_publish(id));
-            discarded.extend(is_discarded.then_some(self.progress.next_offset));
-            self.progress.next_offset = self.progress.next_offset.next();
+            discarded.extend(is_discarded.then_some(self.next_offset));
+            self.next_offset = self.next_offset.next();
         }
         Reply::Appended {
-            end: self.progress.next_offset,
+            end: self.next_offset,
         }
     }
 
@@ -252,8 +215,8 @@ impl ShardState {
     /// Discards `messages`. They are part of the entry, so each still consumes an offset.
     fn discard_all(&mut self, messages: &[u8], discarded: &mut Vec<Offset>) {
         for _ in read_messages(messages).flatten() {
-            discarded.push(self.progress.next_offset);
-            self.progress.next_offset = self.progress.next_offset.next();
+            discarded.push(self.next_offset);
+            self.next_offset = self.next_offset.next();
         }
     }
 
@@ -271,12 +234,12 @@ impl ShardState {
 
     /// The offset that the next message will get.
     pub fn next_offset(&self) -> Offset {
-        self.progress.next_offset
+        self.next_offset
     }
 
     /// Messages below this offset are no longer needed.
     pub fn trim_offset(&self) -> Offset {
-        self.progress.trim_offset
+        self.trim_offset
     }
 
     /// The nodes whose last request is recorded.
@@ -302,7 +265,7 @@ impl ShardState {
     }
 
     pub fn snapshot(&self) -> ShardSnapshot {
-        ShardSnapshot::new(self.clone())
+        ShardSnapshot::new(self)
     }
 
     /// Asserts all invariants of the state.
@@ -310,6 +273,6 @@ impl ShardState {
         self.requests.validate();
         self.unreleased.validate();
         self.publishers.validate();
-        assert!(self.progress.trim_offset <= self.progress.next_offset);
+        assert!(self.trim_offset <= self.next_offset);
     }
 }

@@ -1,7 +1,5 @@
-//! The replicated table of routes. A route pairs a topic filter with its holder, usually a node
-//! with matching subscribers. The value stored for a route is the incarnation (restart count) of
-//! the node that added it. The table is partitioned by holder so that a node's routes can be
-//! dropped in one step.
+//! The replicated table of routes, each with the incarnation of the node that added it. The table
+//! is partitioned by holder so that a node's routes can be dropped in one step.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -70,11 +68,8 @@ impl RouteTable {
             .flat_map(|partition| partition.rows.iter())
     }
 
-    pub(crate) fn held_by(&self, node: NodeId) -> impl Iterator<Item = (&RouteKey, &Incarnation)> {
-        let partition = self.partitions.get(&node);
-        partition
-            .into_iter()
-            .flat_map(|partition| partition.rows.iter())
+    pub(crate) fn has_holder(&self, node: NodeId) -> bool {
+        self.partitions.contains_key(&node)
     }
 
     pub(crate) fn insert(&mut self, key: RouteKey, incarnation: Incarnation) {
@@ -84,10 +79,8 @@ impl RouteTable {
             partition.bytes += size;
             self.bytes += size;
         }
-        self.digest = self
-            .digest
-            .without(old_digest)
-            .with(partition.rows.digest());
+        let new_digest = partition.rows.digest();
+        self.digest = self.digest.without(old_digest).with(new_digest);
     }
 
     pub(crate) fn remove(&mut self, key: &RouteKey) {
@@ -99,10 +92,8 @@ impl RouteTable {
             partition.bytes -= size;
             self.bytes -= size;
         }
-        self.digest = self
-            .digest
-            .without(old_digest)
-            .with(partition.rows.digest());
+        let new_digest = partition.rows.digest();
+        self.digest = self.digest.without(old_digest).with(new_digest);
         // Every route has a non-zero size, so the partition is empty.
         if partition.bytes == 0 {
             self.partitions.remove(&key.node);
@@ -156,7 +147,6 @@ pub(crate) struct RouteKey {
     pub filter: TopicFilter,
 }
 
-/// The schema of the route table.
 pub(crate) struct Routes;
 
 impl Schema for Routes {

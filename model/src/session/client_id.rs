@@ -25,11 +25,6 @@ pub enum ClientIdError {
 }
 
 impl ClientId {
-    pub fn new(id: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, ClientIdError> {
-        check(id.as_ref())?;
-        Ok(Self(id.into()))
-    }
-
     /// The reserved ID under which the cluster stores the state of a shared subscription group: its
     /// whole `$share/` filter. Real clients cannot use such an ID.
     pub fn for_group(filter: &TopicFilter) -> Self {
@@ -53,17 +48,13 @@ fn check(id: &str) -> Result<(), ClientIdError> {
     if id.is_empty() {
         return Err(ClientIdError::Empty);
     }
-    // Apply the rules that hold for every MQTT string, such as the ban on U+0000.
     Ok(text::check(id)?)
 }
 
-// Implements `as_str` and the common string traits, and runs `check` when an ID is decoded.
-validated_text!(ClientId, ArchivedClientId, check);
+validated_text!(ClientId, ArchivedClientId, check, ClientIdError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
 
     use super::*;

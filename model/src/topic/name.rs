@@ -14,7 +14,6 @@ use crate::validated_text::validated_text;
 #[rkyv(bytecheck(verify), derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash))]
 pub struct TopicName(#[rkyv(with = Text)] Arc<str>);
 
-/// Why a string is not a valid topic name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TopicNameError {
     #[error("a topic name must not be empty")]
@@ -26,12 +25,6 @@ pub enum TopicNameError {
 }
 
 impl TopicName {
-    /// Validates `topic`. Allocates only if it is valid.
-    pub fn new(topic: impl AsRef<str> + Into<Arc<str>>) -> Result<Self, TopicNameError> {
-        check(topic.as_ref())?;
-        Ok(Self(topic.into()))
-    }
-
     /// Wraps `text` without validation. Only for the bounds of a range scan over retained
     /// messages, which need not be valid topics.
     pub(crate) fn unchecked(text: &str) -> Self {
@@ -51,13 +44,10 @@ fn check(topic: &str) -> Result<(), TopicNameError> {
     }
 }
 
-// Implements `as_str` and the common traits, and runs `check` again when a name is decoded.
-validated_text!(TopicName, ArchivedTopicName, check);
+validated_text!(TopicName, ArchivedTopicName, check, TopicNameError);
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use rkyv::rancor::Error;
 
     use super::*;

@@ -2,17 +2,10 @@
 //!
 //! A node becomes the owner of a client ID with a compare-and-set *claim*. The claim's revision
 //! (the index of its Raft entry) is the owner's *epoch*, a fencing token by which commands from
-//! previous owners are recognised and rejected. An `Origin` is a node and its *incarnation*, which
-//! increases whenever the node restarts or rejoins.
+//! previous owners are recognised and rejected.
 
 use crate::ids::{Epoch, Origin, Revision};
 use crate::session::owner::Owner;
-
-/// The expected epoch does not match the client's current owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClaimRefusal {
-    pub current: Option<Epoch>,
-}
 
 /// Compare-and-set: succeeds if `expected` is the current owner's epoch, or is `None` and the
 /// client has no owner.
@@ -21,32 +14,14 @@ pub struct ClaimRefusal {
 /// claim cannot replace one from the same entry, because both owners would get the same epoch. Two
 /// owners can still share an epoch if the first one's incarnation ends within that entry, but its
 /// commands are then rejected for their outdated incarnation.
-pub fn check_claim(
-    current_owner: Option<&Owner>,
-    expected: Option<Epoch>,
-    revision: Revision,
-) -> Result<(), ClaimRefusal> {
-    let current = current_owner.map(|owner| owner.epoch);
-    let claimed_in_this_entry = current == Some(Epoch::new(revision));
-    if current == expected && !claimed_in_this_entry {
-        Ok(())
-    } else {
-        Err(ClaimRefusal { current })
-    }
+pub fn may_claim(owner: Option<&Owner>, expected: Option<Epoch>, revision: Revision) -> bool {
+    let current = owner.map(|owner| owner.epoch);
+    current == expected && current != Some(Epoch::new(revision))
 }
 
 /// Only the owning node may release a client, and only under the current epoch.
-pub fn check_release(
-    current_owner: Option<&Owner>,
-    origin: Origin,
-    epoch: Epoch,
-) -> Result<(), ClaimRefusal> {
-    match current_owner {
-        Some(owner) if owner.node == origin.node && owner.epoch == epoch => Ok(()),
-        _ => Err(ClaimRefusal {
-            current: current_owner.map(|owner| owner.epoch),
-        }),
-    }
+pub fn may_release(owner: Option<&Owner>, origin: Origin, epoch: Epoch) -> bool {
+    owner.is_some_and(|owner| owner.node == origin.node && owner.epoch == epoch)
 }
 
 /// Whether a command from `origin` under `epoch` is stale: the client has since been released, or
@@ -60,18 +35,7 @@ pub fn is_fenced(current_owner: Option<&Owner>, origin: Origin, epoch: Epoch) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{Incarnation, NodeId};
-
-    const fn origin(node: u64, incarnation: u64) -> Origin {
-        Origin {
-            node: NodeId::new(node),
-            incarnation: Incarnation::new(incarnation),
-        }
-    }
-
-    const fn epoch(revision: u64) -> Epoch {
-        Epoch::new(Revision::new(revision))
-    }
+    use crate::samples::{epoch, origin};
 
     fn owner(node: u64, incarnation: u64, revision: u64) -> Owner {
         let Origin { node, incarnation } = origin(node, incarnation);
@@ -93,23 +57,20 @@ mod tests {
             (Some(&holder), Some(epoch(4)), false),
             (Some(&holder), Some(epoch(5)), true),
         ] {
-            let refusal = Err(ClaimRefusal {
-                current: current_owner.map(|owner| owner.epoch),
-            });
-            let result = check_claim(current_owner, expected, now);
-            assert_eq!(result, if granted { Ok(()) } else { refusal });
+            let result = may_claim(current_owner, expected, now);
+            assert_eq!(result, granted, "{current_owner:?} {expected:?}");
         }
         // Guessing the revision of the entry being applied does not win the claim.
-        assert!(check_claim(Some(&owner(1, 1, 9)), Some(epoch(9)), now).is_err());
+        assert!(!may_claim(Some(&owner(1, 1, 9)), Some(epoch(9)), now));
     }
 
     #[test]
     fn only_the_owner_can_release() {
         let holder = owner(1, 2, 5);
-        assert!(check_release(Some(&holder), origin(1, 2), epoch(5)).is_ok());
-        assert!(check_release(Some(&holder), origin(2, 2), epoch(5)).is_err());
-        assert!(check_release(Some(&holder), origin(1, 2), epoch(4)).is_err());
-        assert!(check_release(None, origin(1, 2), epoch(5)).is_err());
+        assert!(may_release(Some(&holder), origin(1, 2), epoch(5)));
+        assert!(!may_release(Some(&holder), origin(2, 2), epoch(5)));
+        assert!(!may_release(Some(&holder), origin(1, 2), epoch(4)));
+        assert!(!may_release(None, origin(1, 2), epoch(5)));
     }
 
     #[test]

@@ -1,5 +1,4 @@
 //! Rules for when a node may leave or be forcibly removed without the Raft group losing its quorum.
-//! Cores are the Raft members; replicants only serve MQTT clients.
 
 use std::collections::BTreeSet;
 
@@ -42,54 +41,18 @@ bring a core back or add one first"
 }
 
 impl VoterHealth {
-    fn alive_voters(&self) -> usize {
-        self.voters.intersection(&self.alive).count()
-    }
-
-    fn without(&self, node: NodeId) -> Self {
-        let filtered = |nodes: &BTreeSet<NodeId>| {
-            nodes
-                .iter()
-                .copied()
-                .filter(|other| *other != node)
-                .collect()
-        };
-        Self {
-            voters: filtered(&self.voters),
-            alive: filtered(&self.alive),
-        }
+    /// The numbers of live voters and of all voters, other than `excluded`.
+    pub(super) fn count(&self, excluded: Option<NodeId>) -> (usize, usize) {
+        let voters = self.voters.iter().filter(|node| Some(**node) != excluded);
+        let alive = voters.clone().filter(|node| self.alive.contains(*node));
+        (alive.count(), voters.count())
     }
 }
 
 /// Checks whether a live node may leave voluntarily. A non-voter (replicant or learner) may leave
 /// whenever there is a quorum to commit its removal.
 pub fn check_leave(health: &VoterHealth, node: NodeId) -> Result<(), LeaveRefusal> {
-    check_quorum(health)?;
-    if health.voters.contains(&node) {
-        check_remaining(&health.without(node))?;
-    }
-    Ok(())
-}
-
-/// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether the
-/// node has just answered a status request.
-pub fn check_force_leave(
-    health: &VoterHealth,
-    node: NodeId,
-    is_responding: bool,
-) -> Result<(), LeaveRefusal> {
-    if is_responding {
-        return Err(LeaveRefusal::StillAlive);
-    }
-    check_quorum(health)?;
-    if health.voters.contains(&node) {
-        check_remaining(&health.without(node))?;
-    }
-    Ok(())
-}
-
-fn check_quorum(health: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (health.alive_voters(), health.voters.len());
+    let (alive, voters) = health.count(None);
     let needed = majority(voters);
     if alive < needed {
         return Err(LeaveRefusal::NoQuorum {
@@ -98,11 +61,8 @@ fn check_quorum(health: &VoterHealth) -> Result<(), LeaveRefusal> {
             needed,
         });
     }
-    Ok(())
-}
-
-fn check_remaining(remaining: &VoterHealth) -> Result<(), LeaveRefusal> {
-    let (alive, voters) = (remaining.alive_voters(), remaining.voters.len());
+    // For a non-voter the counts stay the same, so the remaining checks pass.
+    let (alive, voters) = health.count(Some(node));
     let needed = majority(voters);
     if voters == 0 {
         return Err(LeaveRefusal::LastCore);
@@ -117,6 +77,19 @@ fn check_remaining(remaining: &VoterHealth) -> Result<(), LeaveRefusal> {
     Ok(())
 }
 
+/// Checks whether an unreachable node may be forcibly removed. `is_responding` is whether the
+/// node has just answered a status request.
+pub fn check_force_leave(
+    health: &VoterHealth,
+    node: NodeId,
+    is_responding: bool,
+) -> Result<(), LeaveRefusal> {
+    if is_responding {
+        return Err(LeaveRefusal::StillAlive);
+    }
+    check_leave(health, node)
+}
+
 pub(super) const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
@@ -124,28 +97,18 @@ pub(super) const fn majority(voters: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn voter_health(voters: u64, dead: &[u64]) -> VoterHealth {
-        let voters: BTreeSet<_> = (1..=voters).map(NodeId::new).collect();
-        let alive = voters
-            .iter()
-            .copied()
-            .filter(|node| !dead.contains(&node.get()))
-            .collect();
-        VoterHealth { voters, alive }
-    }
+    use crate::samples::voter_health;
 
     #[test]
     fn leave_must_preserve_quorum() {
-        let node = NodeId::new;
-        assert_eq!(check_leave(&voter_health(3, &[]), node(1)), Ok(()));
-        assert_eq!(check_leave(&voter_health(2, &[]), node(1)), Ok(()));
+        let leave = |voters, dead: &[u64], node| {
+            check_leave(&voter_health(voters, dead), NodeId::new(node))
+        };
+        assert_eq!(leave(3, &[], 1), Ok(()));
+        assert_eq!(leave(2, &[], 1), Ok(()));
+        assert_eq!(leave(1, &[], 1), Err(LeaveRefusal::LastCore));
         assert_eq!(
-            check_leave(&voter_health(1, &[]), node(1)),
-            Err(LeaveRefusal::LastCore)
-        );
-        assert_eq!(
-            check_leave(&voter_health(3, &[3]), node(1)),
+            leave(3, &[3], 1),
             Err(LeaveRefusal::WouldLoseQuorum {
                 alive: 1,
                 voters: 2,
@@ -153,7 +116,7 @@ mod tests {
             })
         );
         assert_eq!(
-            check_leave(&voter_health(3, &[2, 3]), node(1)),
+            leave(3, &[2, 3], 1),
             Err(LeaveRefusal::NoQuorum {
                 alive: 1,
                 voters: 3,
@@ -161,31 +124,22 @@ mod tests {
             })
         );
         // A replicant is not a voter, so it may leave whenever there is a quorum.
-        assert_eq!(check_leave(&voter_health(1, &[]), node(9)), Ok(()));
-        assert!(check_leave(&voter_health(3, &[2, 3]), node(9)).is_err());
+        assert_eq!(leave(1, &[], 9), Ok(()));
+        assert!(leave(3, &[2, 3], 9).is_err());
     }
 
     #[test]
     fn force_leave_requires_dead_node_and_quorum() {
-        let node = NodeId::new;
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[3]), node(3), false),
-            Ok(())
-        );
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[]), node(3), true),
-            Err(LeaveRefusal::StillAlive)
-        );
-        assert!(check_force_leave(&voter_health(3, &[2, 3]), node(3), false).is_err());
-        assert_eq!(
-            check_force_leave(&voter_health(5, &[4, 5]), node(5), false),
-            Ok(())
-        );
+        let force = |voters, dead: &[u64], node, is_responding| {
+            let health = voter_health(voters, dead);
+            check_force_leave(&health, NodeId::new(node), is_responding)
+        };
+        assert_eq!(force(3, &[3], 3, false), Ok(()));
+        assert_eq!(force(3, &[], 3, true), Err(LeaveRefusal::StillAlive));
+        assert!(force(3, &[2, 3], 3, false).is_err());
+        assert_eq!(force(5, &[4, 5], 5, false), Ok(()));
         // A replicant, too, can be forced out only if it is not responding.
-        assert!(check_force_leave(&voter_health(3, &[]), node(9), true).is_err());
-        assert_eq!(
-            check_force_leave(&voter_health(3, &[]), node(9), false),
-            Ok(())
-        );
+        assert!(force(3, &[], 9, true).is_err());
+        assert_eq!(force(3, &[], 9, false), Ok(()));
     }
 }

@@ -1,8 +1,7 @@
 //! Plans the next Raft membership change, so that the group's voters converge on the cores in the
 //! member table. The leader executes one step at a time.
 //!
-//! The member table lists every node of the cluster: cores, which should vote, and replicants,
-//! which should not. A member that is leaving is marked `retiring`; all others are *staying*.
+//! A member that is leaving is marked `retiring`; all others are *staying*.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +16,7 @@ pub struct RaftMembership {
     pub learners: BTreeSet<NodeId>,
     /// Nodes that responded recently and whose log is close to the leader's.
     pub caught_up: BTreeSet<NodeId>,
-    /// Leaving nodes that must stay in the member table for now, because another Raft group (a
-    /// shard of the log that stores the messages of persistent sessions) still depends on them.
+    /// Leaving nodes that must stay in the member table for now, because a shard depends on them.
     pub deferred_removals: BTreeSet<NodeId>,
     /// Voters that must not be demoted yet, for example until a replacement has been promoted.
     pub deferred_demotions: BTreeSet<NodeId>,
@@ -124,7 +122,9 @@ mod tests {
     use super::*;
     use crate::cluster::member::{Liveness, Roles};
     use crate::ids::Timestamp;
-    use crate::samples::member;
+    use crate::samples::{core, member};
+
+    type Ids = &'static [u64];
 
     fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
         ids.iter().copied().map(NodeId::new).collect()
@@ -144,9 +144,7 @@ mod tests {
     }
 
     fn cores(ids: &[u64]) -> Vec<Member> {
-        ids.iter()
-            .map(|id| member(*id, &format!("n{id}@h")))
-            .collect()
+        ids.iter().map(|id| member(core(*id))).collect()
     }
 
     fn step(members: &[Member], raft: &RaftMembership) -> Option<ReconcileStep> {
@@ -168,8 +166,7 @@ mod tests {
         let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
         let remove = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
         // Columns: cores in the member table, leader, voters, learners, expected step.
-        type Row<'a> = (&'a [u64], u64, &'a [u64], &'a [u64], Option<ReconcileStep>);
-        let table: [Row<'_>; 16] = [
+        let table: [(Ids, u64, Ids, Ids, _); 16] = [
             (&[1, 2, 3], 1, &[1, 2, 3], &[], None),
             (&[1, 2, 3], 1, &[1], &[], add(2)),
             (&[1, 2, 3], 1, &[1], &[2], promote(&[1, 2])),
@@ -252,15 +249,7 @@ mod tests {
         let remove_learner = |id| Some(ReconcileStep::RemoveLearner(NodeId::new(id)));
         let add = |id| Some(ReconcileStep::AddLearner(NodeId::new(id)));
         // Columns: cores, leaving cores, leader, voters, learners, expected step.
-        type Row<'a> = (
-            &'a [u64],
-            &'a [u64],
-            u64,
-            &'a [u64],
-            &'a [u64],
-            Option<ReconcileStep>,
-        );
-        let table: [Row<'_>; 17] = [
+        let table: [(Ids, Ids, u64, Ids, Ids, _); 17] = [
             // In a group of two, the leaving core helps to commit its own demotion.
             (&[1, 2], &[2], 1, &[1, 2], &[], demote(&[1])),
             (&[1, 2], &[2], 1, &[1], &[2], remove(2)),
@@ -285,14 +274,9 @@ mod tests {
             (&[1], &[1], 1, &[1], &[], None),
         ];
         for (ids, leaving, leader, voters, learners, expected) in table {
-            let actual = step(
-                &cores_with_leaving(ids, leaving),
-                &raft_group(leader, voters, learners),
-            );
-            assert_eq!(
-                actual, expected,
-                "{ids:?} {leaving:?} {leader} {voters:?} {learners:?}"
-            );
+            let raft = raft_group(leader, voters, learners);
+            let actual = step(&cores_with_leaving(ids, leaving), &raft);
+            assert_eq!(actual, expected, "{ids:?} {leaving:?} {raft:?}");
         }
     }
 
@@ -416,7 +400,7 @@ mod tests {
             }
             converge(&mut members, &mut raft);
             prop_assert!(members.iter().any(|member| member.roles.is_core()));
-            members.push(member(9, "n9@h"));
+            members.push(member(core(9)));
             converge(&mut members, &mut raft);
             prop_assert!(!members.iter().any(|member| member.retiring));
             prop_assert_eq!(raft.voters, nodes(&[9]));

@@ -1,21 +1,14 @@
-//! Tracks, in the replicated cluster state, the shared subscriptions (*groups*) that have a member
-//! with a persistent session. Such groups are *served from the log*: their messages are written to
-//! and delivered from the *message log*, the sharded, replicated store for persistent sessions.
+//! Tracks the groups that have a member with a persistent session. Such groups are *served from the
+//! log*: their messages are written to and delivered from the message log.
 //!
-//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node. The
-//! session has one *cursor* (read position) per shard, which the shard's leader advances as members
-//! consume messages. A *route* to the pseudo node `NodeId::LOG` makes publishers write matching
-//! messages to the log. Routes are reference-counted: the group and each of its persistent members
-//! hold one reference to the route for the `$share` filter.
+//! Each group gets a session of its own, keyed by its `$share` filter and owned by no node, whose
+//! cursors the shard leaders advance as members consume messages. The group and each of its
+//! persistent members hold one reference to the `NodeId::LOG` route for the `$share` filter.
 
-use crate::ids::{Epoch, NodeId, SessionId, Timestamp};
+use crate::ids::{NodeId, Timestamp};
 use crate::retained::QoS;
 use crate::session::client_id::ClientId;
-use crate::session::cursors::CompactCursors;
-use crate::session::{
-    Cursor, NEVER_EXPIRES_S, PersistentSession, PersistentSubscription, SubscriptionParams,
-    is_logged_for_group,
-};
+use crate::session::{Cursor, PersistentSubscription, SubscriptionParams, is_logged_for_group};
 use crate::state::apply::sessions;
 use crate::state::apply::transaction::Transaction;
 use crate::topic::filter::TopicFilter;
@@ -30,12 +23,9 @@ pub(super) fn update_group_membership(
     tx: &mut Transaction<'_>,
     client: &ClientId,
     filter: &TopicFilter,
-    (old, new): (
-        Option<PersistentSubscription>,
-        Option<PersistentSubscription>,
-    ),
+    old: Option<PersistentSubscription>,
+    new: Option<PersistentSubscription>,
 ) {
-    // Only shared subscriptions with QoS above 0 count.
     let is_member = |subscription: Option<PersistentSubscription>| {
         subscription.is_some_and(|subscription| is_logged_for_group(filter, subscription.params))
     };
@@ -78,23 +68,8 @@ fn create_group(
         ..cursor
     });
     let cursors: Vec<Cursor> = cursors.collect();
-    // The counter distinguishes the IDs of sessions created at the same revision.
-    *tx.sessions_created += 1;
-    // `epoch`, `sent_until`, `awaiting_rel` and `pending_handover` serve to move a client's
-    // session between nodes, so they only need initial values here.
-    let session = PersistentSession {
-        id: SessionId::from_revision(tx.revision, *tx.sessions_created),
-        epoch: Epoch::new(tx.revision),
-        user: None,
-        expiry_s: NEVER_EXPIRES_S,
-        expires: Some(Timestamp::NEVER),
-        cursors: CompactCursors::new(&cursors),
-        sent_until: tx.time,
-        awaiting_rel: Box::default(),
-        pending_handover: None,
-    };
+    let session = sessions::new_session(tx, &cursors);
     tx.core.set_session(group, session);
-    // The filter without its `$share/NAME/` prefix.
     let topic_filter = filter.unshared();
     let subscription = PersistentSubscription {
         since: tx.revision,
@@ -102,9 +77,7 @@ fn create_group(
             qos: QoS::ExactlyOnce,
             no_local: false,
             retain_as_published: true,
-            // Only set for a subscription that was downgraded to QoS 0.
             was_logged: false,
-            // No MQTT subscription identifier.
             id: 0,
         },
     };
@@ -133,8 +106,7 @@ pub(super) fn postpone_group_expiry_if_active(tx: &mut Transaction<'_>, client: 
         return false;
     };
     let view = &tx.view;
-    // `members` lists the cluster's nodes. A node has the route if the group has a subscriber
-    // there.
+    // A node has the route if the group has a subscriber there.
     let has_subscribers = view.members().any(|node| view.has_route(node.id, &filter));
     if has_subscribers {
         let expires = tx.time.plus_millis(GROUP_RECHECK_INTERVAL_MS);

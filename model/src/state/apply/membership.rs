@@ -1,8 +1,5 @@
 //! Command handlers for cluster membership: forming the cluster, admitting nodes, marking them up
 //! or down, and removing them.
-//!
-//! Cores are the members that run Raft. A node's incarnation increases whenever it restarts or
-//! rejoins; its routes (subscribed topic filters) and clients last only as long as one incarnation.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +15,6 @@ use crate::state::change::Change;
 use crate::state::reply::{Rejection, Reply};
 use crate::timing::MAX_EXPIRY_DECISION_AGE;
 
-/// Creates the cluster, with `founders` as its first members.
 pub(super) fn form(
     tx: &mut Transaction<'_>,
     id: ClusterId,
@@ -57,10 +53,7 @@ pub(super) fn add_member(
     if !is_rejoin {
         tokens::check_credential(tx, candidate, credential)?;
     }
-    // A removed node leaves a tombstone, so that its ID cannot join again.
     let has_tombstone = tx.core.rows.tombstones.contains(&candidate.id);
-    // Nodes other than cores may lose their disks and return with a new ID. Such a node
-    // replaces the member of the same name, if that member has been down long enough.
     let replaced = rules::check_join(tx.view.members(), has_tombstone, candidate, tx.time);
     let replaced = replaced.map_err(Rejection::Join)?;
     let Candidate {
@@ -83,7 +76,6 @@ pub(super) fn add_member(
     if let Some(replaced_node) = replaced {
         remove_member(tx, replaced_node)?;
     }
-    // A join token for a core admits only one node. Other credentials stay usable.
     tokens::consume_credential(tx, id, credential);
     tx.emit(Change::MemberSet(Member {
         id,
@@ -114,16 +106,11 @@ pub(super) fn member_up(
     version: &str,
 ) -> CommandResult {
     let node = tx.origin.node;
-    let Some(member) = tx.view.member(node) else {
-        return Err(Rejection::NotAMember { node });
-    };
+    let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
     let current = member.incarnation;
-    if incarnation != tx.origin.incarnation {
-        return Err(Rejection::IncarnationMismatch { node, current });
-    }
     let is_new_incarnation = incarnation > current;
     let is_current_incarnation = incarnation == current && member.is_up();
-    if !is_new_incarnation && !is_current_incarnation {
+    if incarnation != tx.origin.incarnation || !(is_new_incarnation || is_current_incarnation) {
         return Err(Rejection::IncarnationMismatch { node, current });
     }
     if let Some((kind, limit)) = exceeded_attribute_limit(addresses, version) {
@@ -154,9 +141,8 @@ pub(super) fn member_up(
     Ok(Reply::Done)
 }
 
-/// Marks the incarnation down because the leader found at `decided_at` that its lease (the time
-/// for which a node may serve clients without contacting the leader) had expired. Fails if that
-/// decision is so old that another leader may have renewed the lease.
+/// Marks the incarnation down because the leader found at `decided_at` that its lease had expired.
+/// Fails if that decision is so old that another leader may have renewed the lease.
 pub(super) fn expire_lease(
     tx: &mut Transaction<'_>,
     node: NodeId,
@@ -209,13 +195,7 @@ pub(super) fn retire_member(
     if member.retiring {
         return Ok(Reply::Done);
     }
-    let other_core_remains = tx
-        .view
-        .members()
-        .any(|other| other.id != node && other.is_staying_core());
-    if member.roles.is_core() && !other_core_remains {
-        return Err(Rejection::LastCore);
-    }
+    check_not_last_core(tx, member)?;
     let name = member.name.clone();
     let retiring = Member {
         retiring: true,
@@ -228,11 +208,7 @@ pub(super) fn retire_member(
 
 pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandResult {
     let member = tx.view.member(node).ok_or(Rejection::NotAMember { node })?;
-    // Cores that are leaving do not count as remaining.
-    let is_remaining_core = |other: &Member| other.id != node && other.is_staying_core();
-    if member.roles.is_core() && !tx.view.members().any(is_remaining_core) {
-        return Err(Rejection::LastCore);
-    }
+    check_not_last_core(tx, member)?;
     let name = member.name.clone();
     // Record the event first: if a node removes itself, its name must still be resolvable.
     tx.record_event(EventKind::Removed { node, name });
@@ -244,15 +220,22 @@ pub(super) fn remove_member(tx: &mut Transaction<'_>, node: NodeId) -> CommandRe
     Ok(Reply::Done)
 }
 
+/// Cores that are leaving do not count as remaining.
+fn check_not_last_core(tx: &Transaction<'_>, member: &Member) -> Result<(), Rejection> {
+    let remains = |other: &Member| other.id != member.id && other.is_staying_core();
+    if member.roles.is_core() && !tx.view.members().any(remains) {
+        return Err(Rejection::LastCore);
+    }
+    Ok(())
+}
+
 /// Drops the routes and releases the clients of the node's current incarnation.
 fn end_incarnation(tx: &mut Transaction<'_>, node: NodeId) {
     // The clients lose their owner, which starts their will delays and session expiry.
     tx.core.orphan_clients_of(node, tx.time);
-    if tx.view.tables.routes_of(node).next().is_some() {
+    if tx.view.tables.routes.has_holder(node) {
         tx.emit(Change::RoutesDropped { node });
     }
-    // The node has a separate set of routes for its persistent sessions, which read from the
-    // replicated message log.
     sessions::drop_reader_routes(tx, node);
 }
 
@@ -260,15 +243,11 @@ fn check_founders(founders: &[Member]) -> Result<(), Rejection> {
     let ids: BTreeSet<_> = founders.iter().map(|member| member.id).collect();
     let names: BTreeSet<_> = founders.iter().map(|member| &member.name).collect();
     let all_distinct = ids.len() == founders.len() && names.len() == founders.len();
-    // `is_real_node` excludes the IDs that are reserved for internal pseudo nodes.
     let is_valid = |member: &Member| {
         member.id.is_real_node() && member.is_up() && !member.retiring && member.is_within_limits()
     };
     let all_valid = founders.iter().all(is_valid);
-    let core_count = founders
-        .iter()
-        .filter(|member| member.roles.is_core())
-        .count();
+    let core_count = founders.iter().filter(|m| m.roles.is_core()).count();
     let within_limits = core_count <= MAX_CORES && founders.len() <= MAX_MEMBERS;
     if all_distinct && all_valid && core_count > 0 && within_limits {
         Ok(())

@@ -10,8 +10,6 @@ use crate::state::apply::transaction::{CommandResult, Transaction, too_large};
 use crate::state::reply::{CommandLimit, Rejection, Reply};
 
 /// Creates a token and removes all expired ones. Repeating an identical command succeeds.
-///
-/// `key` is the token's public key; the cluster does not store the private one.
 pub(super) fn create_token(
     tx: &mut Transaction<'_>,
     id: TokenId,
@@ -88,15 +86,10 @@ pub(super) fn consume_credential(
         return;
     };
     let tokens = &mut tx.core.rows.tokens;
-    if let Some(token) = tokens
-        .get(&id)
-        .filter(|token| token.role == TokenRole::Core)
+    if let Some(mut token) = tokens.get(&id).cloned()
+        && token.role == TokenRole::Core
     {
-        let used_by = Some(node);
-        let token = Token {
-            used_by,
-            ..token.clone()
-        };
+        token.used_by = Some(node);
         tokens.insert(id, token);
     }
 }

@@ -1,8 +1,5 @@
-//! Rebuilds the replicated cluster state from the chunks of a snapshot, and verifies the result
-//! against the snapshot's digest (a hash of its rows).
-//!
-//! The state has two parts: the *view*, the tables that all nodes replicate, and the *core* tables,
-//! which only cores hold. Nodes outside Raft restore only the view.
+//! Rebuilds the cluster state, or only its view, from the chunks of a snapshot, and verifies the
+//! result against the snapshot's digest.
 
 use crate::frame::{self, FrameError};
 use crate::ids::{Digest, NodeId, Revision};
@@ -13,7 +10,6 @@ use crate::state::consistency::find_violation;
 use crate::state::core_tables::{CoreRows, CoreTables};
 use crate::state::snapshot::chunk::{CHUNK_FORMAT, Chunk, ChunkOrder};
 use crate::state::view::{ClusterView, ViewTables};
-use crate::table::{Schema, Table};
 use crate::topic::filter::TopicFilter;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,9 +46,7 @@ pub struct RestoredView {
 
 impl RestoringView {
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
-        let chunk = frame::decode(CHUNK_FORMAT, bytes);
-        let chunk = chunk.map_err(|source| self.0.order.decode_error(source))?;
-        self.0.push(chunk)
+        self.0.push(bytes)
     }
 
     /// Checks that the snapshot is complete and matches its digest. `hash_seed` seeds the in-memory
@@ -78,9 +72,7 @@ impl RestoringView {
 /// Accumulates the rows of a snapshot.
 #[derive(Default)]
 struct Restorer {
-    /// Checks that the chunks arrive in the right order, and counts them for error messages.
     order: ChunkOrder,
-    /// The revision, chain hash and time of the last applied entry.
     progress: Progress,
     view: ViewTables,
     core: CoreRows,
@@ -89,7 +81,9 @@ struct Restorer {
 }
 
 impl Restorer {
-    fn push(&mut self, chunk: Chunk) -> Result<(), RestoreError> {
+    fn push(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let chunk = frame::decode::<Chunk>(CHUNK_FORMAT, bytes);
+        let chunk = chunk.map_err(|source| self.order.decode_error(source))?;
         self.order.push(chunk.kind())?;
         match chunk {
             Chunk::Header {
@@ -107,28 +101,27 @@ impl Restorer {
                     time,
                 };
             }
-            Chunk::Members(rows) => insert_rows(&mut self.view.members, rows),
+            Chunk::Members(rows) => self.view.members.extend(rows),
             Chunk::Routes(rows) => {
                 for (key, incarnation) in rows {
                     self.view.routes.insert(key, incarnation);
                 }
             }
-            Chunk::Retained(rows) => insert_rows(&mut self.view.retained, rows),
-            Chunk::Bans(rows) => insert_rows(&mut self.view.bans, rows),
-            Chunk::Settings(rows) => insert_rows(&mut self.view.settings, rows),
-            Chunk::Owners(rows) => insert_rows(&mut self.core.owners, rows),
-            Chunk::Tombstones(rows) => insert_rows(&mut self.core.tombstones, rows),
-            Chunk::Requests(rows) => insert_rows(&mut self.core.requests, rows),
-            Chunk::Tokens(rows) => insert_rows(&mut self.core.tokens, rows),
-            Chunk::Authorities(rows) => insert_rows(&mut self.core.authorities, rows),
-            Chunk::Events(rows) => insert_rows(&mut self.core.events, rows),
-            Chunk::Wills(rows) => insert_rows(&mut self.core.wills, rows),
-            Chunk::Sessions(rows) => insert_rows(&mut self.core.sessions, rows),
+            Chunk::Retained(rows) => self.view.retained.extend(rows),
+            Chunk::Bans(rows) => self.view.bans.extend(rows),
+            Chunk::Settings(rows) => self.view.settings.extend(rows),
+            Chunk::Owners(rows) => self.core.owners.extend(rows),
+            Chunk::Tombstones(rows) => self.core.tombstones.extend(rows),
+            Chunk::Requests(rows) => self.core.requests.extend(rows),
+            Chunk::Tokens(rows) => self.core.tokens.extend(rows),
+            Chunk::Authorities(rows) => self.core.authorities.extend(rows),
+            Chunk::Events(rows) => self.core.events.extend(rows),
+            Chunk::Wills(rows) => self.core.wills.extend(rows),
+            Chunk::Sessions(rows) => self.core.sessions.extend(rows),
             Chunk::Subscriptions(rows) => {
                 for ((client, filter), subscription) in rows {
-                    self.core
-                        .subscriptions
-                        .insert(self.intern_key(client, filter), subscription);
+                    let key = self.intern_key(client, filter);
+                    self.core.subscriptions.insert(key, subscription);
                 }
             }
             Chunk::End { digest } => self.digest = digest,
@@ -166,21 +159,13 @@ impl Restorer {
     }
 }
 
-fn insert_rows<S: Schema>(table: &mut Table<S>, rows: Vec<(S::Key, S::Value)>) {
-    for (key, value) in rows {
-        table.insert(key, value);
-    }
-}
-
 pub(in crate::state) fn restore(
     hash_seed: u64,
     chunks: impl IntoIterator<Item = impl AsRef<[u8]>>,
 ) -> Result<(Progress, ClusterView, CoreTables), RestoreError> {
     let mut restorer = Restorer::default();
     for bytes in chunks {
-        let chunk = frame::decode(CHUNK_FORMAT, bytes.as_ref());
-        let chunk = chunk.map_err(|source| restorer.order.decode_error(source))?;
-        restorer.push(chunk)?;
+        restorer.push(bytes.as_ref())?;
     }
     restorer.finish(hash_seed)
 }
@@ -190,25 +175,14 @@ mod tests {
     use super::*;
     use crate::cluster::authority::{CertificateAuthority, SecretKey};
     use crate::cluster::event::{Event, EventKind};
-    use crate::cluster::member::{Member, Roles};
+    use crate::cluster::member::Roles;
     use crate::cluster::token::{Token, TokenRole};
-    use crate::ids::{Epoch, Incarnation, Origin, Timestamp, TokenId};
+    use crate::ids::{Incarnation, Timestamp, TokenId};
     use crate::limits::{MAX_CORES, MAX_EVENTS, MAX_TOKENS};
-    use crate::samples::member;
+    use crate::samples::{candidate, client, epoch, filter, member, origin, token};
     use crate::session::owner::Owner;
     use crate::state::ClusterState;
     use crate::state::change::Change;
-
-    fn token(role: TokenRole, used_by: Option<u64>) -> Token {
-        Token {
-            role,
-            key: [0; 32],
-            created: Timestamp::new(1),
-            created_by: NodeId::new(1),
-            expires: Timestamp::new(2),
-            used_by: used_by.map(NodeId::new),
-        }
-    }
 
     fn set_token(state: &mut ClusterState, id: u64, token: Token) {
         state.core.rows.tokens.insert(TokenId::new(id), token);
@@ -235,11 +209,8 @@ mod tests {
     }
 
     fn set_member(state: &mut ClusterState, id: u64, roles: Roles) {
-        let name = format!("core{id}@host");
-        state.view.apply_change(&Change::MemberSet(Member {
-            roles,
-            ..member(id, &name)
-        }));
+        let member = member(candidate(id, roles));
+        state.view.apply_change(&Change::MemberSet(member));
     }
 
     /// Each corruption bypasses `apply`, so the digest is valid and only the invariant check can
@@ -257,20 +228,15 @@ mod tests {
                 let owner = Owner {
                     node: NodeId::new(9),
                     incarnation: Incarnation::new(1),
-                    epoch: Epoch::new(Revision::new(1)),
+                    epoch: epoch(1),
                 };
-                state.core.set_owner(&ClientId::new("c").unwrap(), owner);
+                state.core.set_owner(&client("c"), owner);
             },
             // A route added by an incarnation (run) of the node other than its current one.
             |state| {
-                let origin = Origin {
-                    node: NodeId::new(1),
-                    incarnation: Incarnation::new(7),
-                };
-                let filter = TopicFilter::new("a").unwrap();
-                state
-                    .view
-                    .apply_change(&Change::RouteAdded { origin, filter });
+                let (origin, filter) = (origin(1, 7), filter("a"));
+                let change = Change::RouteAdded { origin, filter };
+                state.view.apply_change(&change);
             },
             // Too many cores.
             |state| (1..=MAX_CORES as u64 + 1).for_each(|id| set_member(state, id, Roles::Core)),
@@ -290,7 +256,6 @@ mod tests {
             |state| set_event(state, 0, 1),
             |state| (0..=MAX_EVENTS as u32).for_each(|index| set_event(state, index, 0)),
         ];
-        // The arguments 1 of `restore` and 7 of `new` are arbitrary hash seeds.
         let round_trip = |state: &ClusterState| {
             let mut snapshot = state.snapshot();
             let chunks: Vec<_> = std::iter::from_fn(|| snapshot.next_chunk()).collect();

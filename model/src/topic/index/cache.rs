@@ -1,5 +1,4 @@
-//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`, the structure
-//! that maps MQTT topic filters to values.
+//! A per-reader cache of the filters that recent topics matched in a `FilterIndex`.
 
 use std::sync::Arc;
 
@@ -89,10 +88,10 @@ impl<R> MatchCache<R> {
     /// unrelated.
     fn attach<V>(&mut self, index: &FilterIndex<V>) {
         let current = self.index_identity.as_ref();
-        if current.is_some_and(|current| Arc::ptr_eq(current, index.identity())) {
+        if current.is_some_and(|current| Arc::ptr_eq(current, &index.identity)) {
             return;
         }
-        self.index_identity = Some(Arc::clone(index.identity()));
+        self.index_identity = Some(Arc::clone(&index.identity));
         self.slots.iter_mut().for_each(|slot| *slot = Slot::empty());
     }
 }
