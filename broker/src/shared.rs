@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use parking_lot::RwLock;
+
 use crate::authentication::Authenticator;
 use crate::cluster::{Inbox, Lease, LogClient, Peers, PendingRetained, Proposer};
 use crate::config::BrokerConfig;
@@ -11,7 +13,7 @@ use crate::control_plane::ControlPlane;
 use crate::mailbox::{Mailbox, Mailboxes};
 use crate::metrics::Metrics;
 use crate::proposals::Proposals;
-use crate::routing::{Router, SharedRouter};
+use crate::routing::Router;
 use crate::session::SessionNumbers;
 use crate::util::{Clock, LogThrottle};
 
@@ -25,7 +27,8 @@ pub(crate) struct Shared {
     pub(crate) authenticator: Authenticator,
     pub(crate) partial_packets: PartialPacketTotals,
     pub(crate) session_numbers: SessionNumbers,
-    pub(crate) router: SharedRouter,
+    /// Not reentrant: a second read lock deadlocks if a writer is waiting.
+    pub(crate) router: RwLock<Router>,
     pub(crate) control: Arc<dyn ControlPlane>,
     pub(crate) proposals: Arc<Proposals>,
     pub(crate) proposer: Arc<Proposer>,
@@ -65,7 +68,7 @@ impl Shared {
             authenticator,
             partial_packets: PartialPacketTotals::default(),
             session_numbers: SessionNumbers::default(),
-            router: SharedRouter::new(router),
+            router: RwLock::new(router),
             control,
             proposals,
             proposer: Arc::new(proposer),

@@ -1,9 +1,10 @@
 //! Bounded queue of password checks, from the reactors (event-loop threads) to the password worker
 //! thread.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender};
+use parking_lot::RwLock;
 use quorate_mqtt::time::MonotonicTime;
 
 use super::password::Password;
@@ -42,7 +43,7 @@ impl PasswordQueue {
     }
 
     pub(crate) fn push(&self, job: PasswordJob) -> Result<(), QueueFull> {
-        let sender = self.sender.read().unwrap_or_else(PoisonError::into_inner);
+        let sender = self.sender.read();
         let sender = sender.as_ref().ok_or(QueueFull)?;
         sender.try_send(job).map_err(|_| QueueFull)
     }
@@ -54,7 +55,7 @@ impl PasswordQueue {
 
     /// Drops all queued jobs and wakes the worker so that it exits.
     pub(crate) fn close(&self) {
-        *self.sender.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.sender.write() = None;
         self.receiver.try_iter().for_each(drop);
     }
 }

@@ -2,7 +2,9 @@
 //! can be reloaded atomically while the broker runs.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::error::UserFileError;
 use super::user_file::UserFile;
@@ -26,7 +28,7 @@ impl Users {
     }
 
     pub(super) fn current(&self) -> Arc<UserFile> {
-        Arc::clone(&self.lock())
+        Arc::clone(&self.current.lock())
     }
 
     /// Reads the file again and returns the number of users. On error, the previous users stay in
@@ -34,12 +36,7 @@ impl Users {
     pub(super) fn reload(&self) -> Result<usize, UserFileError> {
         let file = Arc::new(UserFile::load(&self.path)?);
         let user_count = file.len();
-        *self.lock() = file;
+        *self.current.lock() = file;
         Ok(user_count)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<UserFile>> {
-        // Poisoning can be ignored: nothing panics while holding the lock.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

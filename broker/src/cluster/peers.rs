@@ -13,11 +13,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
 use quorate_model::cluster::ban::BanSubject;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::protocol::control::ClientReport;
@@ -80,11 +81,11 @@ impl Peers {
             member.is_up() && member.roles.is_replicant() && Some(member.id) != own_id
         });
         let serving = serving.map(|member| (member.id, member.incarnation));
-        *lock(&self.inner.members) = serving.collect();
+        *self.inner.members.lock() = serving.collect();
         // A staying core is one that is not leaving the cluster.
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
-        *lock(&self.inner.cores) = other_cores.map(|member| member.id).collect();
+        *self.inner.cores.lock() = other_cores.map(|member| member.id).collect();
         // The message log is the cluster's store of messages for persistent sessions. Once it is in
         // use, the broker must check each publish against those sessions' subscriptions.
         if view.is_log_used()
@@ -94,7 +95,10 @@ impl Peers {
         }
         // Drop the receivers of nodes that have been removed from the cluster. A node that is
         // merely down keeps its receiver, so that its link can resume.
-        lock(&self.inner.receivers).retain(|node, _| view.member(*node).is_some());
+        self.inner
+            .receivers
+            .lock()
+            .retain(|node, _| view.member(*node).is_some());
         self.reconcile_links();
     }
 
@@ -147,7 +151,7 @@ impl Peers {
 
     /// Stores the latest lease and passes it on if the broker has started.
     pub fn set_lease(&self, lease: ServingLease) {
-        *lock(&self.inner.lease) = lease;
+        *self.inner.lease.lock() = lease;
         if let Some(broker) = self.inner.broker() {
             broker.lease.set(lease);
         }
@@ -162,7 +166,7 @@ impl Peers {
 
     /// Returns whether the lease has expired, so that this node must not serve clients.
     pub fn is_fenced(&self) -> bool {
-        lock(&self.inner.lease).is_expired()
+        self.inner.lease.lock().is_expired()
     }
 
     /// Connects this handle to the newly started broker, and tells the broker what it has missed:
@@ -176,7 +180,7 @@ impl Peers {
                 broker.log.mark_used();
             }
         });
-        broker.lease.set(*lock(&self.inner.lease));
+        broker.lease.set(*self.inner.lease.lock());
     }
 
     /// Returns whether any other node serves clients.
@@ -192,7 +196,6 @@ impl Peers {
     /// Returns whether the peers have acknowledged all batches queued for them.
     pub(crate) fn is_flushed(&self) -> bool {
         let senders = self.inner.senders.read();
-        let senders = senders.unwrap_or_else(PoisonError::into_inner);
         senders.values().all(|sender| sender.is_empty())
     }
 
@@ -226,13 +229,10 @@ impl Peers {
         let network = inner.network();
         let mut closed = Vec::new();
         {
-            let mut senders = inner
-                .senders
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut senders = inner.senders.write();
             // Read `members` while holding the `senders` lock. Otherwise this call could apply an
             // outdated copy after a concurrent call has applied a newer one.
-            let members = lock(&inner.members).clone();
+            let members = inner.members.lock().clone();
             senders.retain(|node, sender| {
                 let is_current = members.get(node) == Some(&sender.peer.incarnation);
                 if !is_current {
@@ -273,7 +273,7 @@ impl PeersInner {
         let link_id = incarnation.get() << 32 | u64::from(counter);
         let sender = Arc::new(PeerSender::new(peer, link_id));
         // The peer may have sent batches before this link existed; acknowledge them now.
-        if let Some(receiver) = lock(&self.receivers).get(&peer.node) {
+        if let Some(receiver) = self.receivers.lock().get(&peer.node) {
             sender.queue_acks(&receiver.acks());
         }
         sender
@@ -281,7 +281,7 @@ impl PeersInner {
 
     /// Returns whether this incarnation of the node is known to serve clients.
     pub(super) fn is_peer(&self, origin: Origin) -> bool {
-        lock(&self.members).get(&origin.node) == Some(&origin.incarnation)
+        self.members.lock().get(&origin.node) == Some(&origin.incarnation)
     }
 
     pub(super) fn is_own_incarnation(&self, incarnation: Incarnation) -> bool {
@@ -291,20 +291,19 @@ impl PeersInner {
 
     /// Picks a core node through which to reach `peer`, taking the next one on each attempt.
     pub(super) fn pick_relay(&self, peer: NodeId, attempt: usize) -> Option<NodeId> {
-        let cores = lock(&self.cores);
+        let cores = self.cores.lock();
         let mut candidates = cores.iter().copied().filter(|core| *core != peer);
         let count = candidates.clone().count();
         candidates.nth(attempt % count.max(1))
     }
 
     pub(super) fn sender(&self, node: NodeId) -> Option<Arc<PeerSender>> {
-        let senders = self.senders.read().unwrap_or_else(PoisonError::into_inner);
-        senders.get(&node).cloned()
+        self.senders.read().get(&node).cloned()
     }
 
     /// Returns the receiving end of `node`'s link, creating it on first use.
     pub(super) fn receiver(&self, node: NodeId) -> Arc<PeerReceiver> {
-        let mut receivers = lock(&self.receivers);
+        let mut receivers = self.receivers.lock();
         let receiver = receivers
             .entry(node)
             .or_insert_with(|| Arc::new(PeerReceiver::new(node)));
@@ -317,8 +316,7 @@ impl PeersInner {
     }
 
     pub(super) fn network(&self) -> Option<(Transport, Handle)> {
-        let network = self.network.read().unwrap_or_else(PoisonError::into_inner);
-        network.clone()
+        self.network.read().clone()
     }
 
     /// Tells the reactors what has happened on a link: which publishes the peer has acknowledged,
@@ -348,11 +346,7 @@ impl PeersInner {
 // The node-to-node transport calls these methods.
 impl ForwardHandler for Peers {
     fn set_transport(&self, transport: &Transport) {
-        {
-            let network = &self.inner.network;
-            let mut network = network.write().unwrap_or_else(PoisonError::into_inner);
-            *network = Some((transport.clone(), Handle::current()));
-        }
+        *self.inner.network.write() = Some((transport.clone(), Handle::current()));
         self.reconcile_links();
     }
 
@@ -412,11 +406,6 @@ fn wait_until_handled(mut all_done: mpsc::Receiver<()>) -> BoxFuture<'static, ()
         }
     }
     .boxed()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    // No code panics while holding these locks, so poisoning can be ignored.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl fmt::Debug for Peers {

@@ -13,8 +13,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_model::ids::Revision;
 use quorate_model::retained::RetainedQuota;
 use quorate_model::topic::filter::TopicFilter;
@@ -97,7 +97,7 @@ impl PendingRetained {
         let view_entry = read_view_entry(&topic, control);
         // Called only to remove resolved messages.
         self.oldest_pending_seq(control, now);
-        let mut index = self.lock();
+        let mut index = self.index.lock();
         let previous = index.by_topic.get(&topic);
         let is_previous_pending =
             previous.is_some_and(|previous| !previous.is_resolved(view_entry, now));
@@ -157,7 +157,7 @@ impl PendingRetained {
         while self.pending_count.load(Ordering::SeqCst) > 0 {
             // Release the index lock before reading the view. Other threads take the index lock
             // while they hold the view's lock, so holding both here could deadlock.
-            let oldest = self.lock().oldest();
+            let oldest = self.index.lock().oldest();
             let Some((topic, pending)) = oldest else {
                 break;
             };
@@ -165,7 +165,7 @@ impl PendingRetained {
             {
                 return pending.seq;
             }
-            let mut index = self.lock();
+            let mut index = self.index.lock();
             // Another thread may have removed or replaced the message while the index was unlocked.
             if index.by_seq.contains_key(&pending.seq) {
                 index.remove_oldest();
@@ -189,7 +189,7 @@ impl PendingRetained {
         if up_to_seq < self.oldest_pending_seq(control, now) {
             return None;
         }
-        let index = self.lock();
+        let index = self.index.lock();
         let mut candidates = index.by_seq.range(..=up_to_seq);
         let scanned = candidates.by_ref().take(MAX_TOPICS_SCANNED);
         let matching = scanned.filter(|(_, topic)| filter.matches(topic));
@@ -214,7 +214,7 @@ impl PendingRetained {
         control: &dyn ControlPlane,
         now: MonotonicTime,
     ) -> bool {
-        let index = self.lock();
+        let index = self.index.lock();
         let entry = index.by_seq.get(&seq);
         let entry = entry.and_then(|topic| index.by_topic.get_key_value(topic));
         let entry = entry.map(|(topic, pending)| (topic.clone(), *pending));
@@ -232,7 +232,7 @@ impl PendingRetained {
         control: &dyn ControlPlane,
         now: MonotonicTime,
     ) -> bool {
-        let pending = self.lock().by_topic.get(topic).copied();
+        let pending = self.index.lock().by_topic.get(topic).copied();
         pending.is_some_and(|pending| {
             pending.seq > after_seq && !pending.is_resolved(read_view_entry(topic, control), now)
         })
@@ -241,12 +241,8 @@ impl PendingRetained {
     /// Returns whether a message is recorded for `topic`. Does not read the view, so the message
     /// may already be resolved.
     pub(crate) fn contains_topic(&self, topic: &TopicName) -> bool {
-        self.pending_count.load(Ordering::SeqCst) > 0 && self.lock().by_topic.contains_key(topic)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingIndex> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_count.load(Ordering::SeqCst) > 0
+            && self.index.lock().by_topic.contains_key(topic)
     }
 }
 

@@ -11,12 +11,12 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) use ban_set::BanSet;
 pub(crate) use event::{AcceptedSocket, Dispatch, ReactorEvent, Recipient};
 use foldhash::fast::FixedState;
 use mio::Waker;
+use parking_lot::Mutex;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::filter::TopicFilter;
 
@@ -137,7 +137,7 @@ impl Mailbox {
     /// already has.
     pub(crate) fn push_with_size(&self, event: ReactorEvent, bytes: usize) -> bool {
         let (was_empty, is_congested) = {
-            let mut contents = self.lock();
+            let mut contents = self.contents.lock();
             contents.events.push_back(event);
             contents.message_bytes += bytes;
             (contents.events.len() == 1, contents.is_congested())
@@ -150,26 +150,21 @@ impl Mailbox {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().events.is_empty()
+        self.contents.lock().events.is_empty()
     }
 
     /// Returns whether senders of messages should pause.
     fn is_congested(&self) -> bool {
-        self.lock().is_congested()
+        self.contents.lock().is_congested()
     }
 
     /// Removes and returns all queued events.
     pub(crate) fn take(&self) -> MailboxBatch {
-        let contents = std::mem::take(&mut *self.lock());
+        let contents = std::mem::take(&mut *self.contents.lock());
         MailboxBatch {
             was_congested: contents.is_congested(),
             events: contents.events,
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Contents> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -18,8 +18,7 @@
 //! core responds at once. The next fetch is sent only after every reactor has *dispatched* the
 //! batch (delivered the messages to its sessions), so batches cannot pile up.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use quorate_model::ids::{Offset, Revision};
 use quorate_model::message_log::{LogRead, MessageBatch};
 
@@ -118,18 +117,18 @@ impl TailBatch {
 impl Tail {
     /// Returns the last known end offset of the shard.
     pub(crate) fn end(&self) -> Option<Offset> {
-        self.lock().next
+        self.0.lock().next
     }
 
     /// Returns the initial request, for the shard's end offset, unless it has already been sent.
     pub(crate) fn start(&self) -> Option<FetchRequest> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         (state.seq == 0).then(|| state.new_fetch(LogRead::END, false))
     }
 
     /// Returns whether a session at offset `next` is close enough to the end to join the tail.
     pub(crate) fn is_near(&self, next: Offset) -> bool {
-        let end = self.lock().next.unwrap_or_default();
+        let end = self.0.lock().next.unwrap_or_default();
         end.get().saturating_sub(next.get()) <= MAX_JOIN_LAG
     }
 
@@ -137,7 +136,7 @@ impl Tail {
     /// owned since revision `claim_revision`. Returns a fetch to send now, or `None` if the session
     /// has to wait for a later one.
     pub(crate) fn join(&self, next: Offset, claim_revision: Revision) -> Option<FetchRequest> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.request_join_from(next);
         state.min_revision = state.min_revision.max(claim_revision);
         let can_fetch = state.next.is_some() && state.in_flight < MAX_IN_FLIGHT;
@@ -155,7 +154,7 @@ impl Tail {
         batch: Option<MessageBatch>,
         reactors: usize,
     ) -> FetchOutcome {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.in_flight -= 1;
         if request.seq != state.seq {
             // The response is discarded, but it frees a slot for joiners that `join` could not
@@ -190,14 +189,9 @@ impl Tail {
     /// Records that a reactor has dispatched the latest batch. The last reactor to do so gets the
     /// next fetch to send.
     pub(crate) fn finish_dispatch(&self) -> Option<FetchRequest> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.busy_reactors -= 1;
         (state.busy_reactors == 0).then(|| state.next_fetch())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -351,7 +345,7 @@ mod tests {
             ));
             tail.finish_dispatch().unwrap();
         }
-        assert_eq!(tail.lock().in_flight, MAX_IN_FLIGHT);
+        assert_eq!(tail.0.lock().in_flight, MAX_IN_FLIGHT);
         // The freed slot goes to the session that could not get one.
         let outcome = tail.on_response(0, first, response(100), 1);
         assert!(matches!(outcome, FetchOutcome::Refetch(next) if next.from == offset(99)));

@@ -8,8 +8,8 @@
 //! it ignores that session's writes with an older one.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_model::ids::{Epoch, Revision, SessionId};
 use quorate_model::message_log::{MessageWriter, PublishId, StoredMessage};
 use quorate_model::state::command::Command;
@@ -79,7 +79,7 @@ impl LogWriter {
         view_revision: Revision,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if let (Some(id), Some(last)) = (message.id, queue.batches.back_mut()) {
             // A batch's releases are applied after its messages. A message with a newer epoch would
             // make the log ignore the session's releases as outdated, so it needs a new batch.
@@ -104,7 +104,7 @@ impl LogWriter {
         id: PublishId,
         waiter: Option<(ReactorNumber, LogWaiter)>,
     ) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let batch = queue.batch_with_capacity(RELEASE_BYTES);
         batch.released_ids.push(id);
         batch.release_epochs.insert(id.unreleased.session, id.epoch);
@@ -120,7 +120,7 @@ impl LogWriter {
 
     /// Returns the next batch to write, unless one is in flight.
     pub(crate) fn start_write(&self) -> Option<LogBatch> {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         if queue.is_in_flight {
             return None;
         }
@@ -132,7 +132,7 @@ impl LogWriter {
     /// Records that the write in flight has succeeded or failed; `bytes` is the size of its batch.
     /// Returns whether paused publishers can resume.
     pub(crate) fn finish_write(&self, bytes: usize) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.0.lock();
         let was_full = queue.is_full();
         queue.is_in_flight = false;
         queue.bytes -= bytes;
@@ -141,13 +141,8 @@ impl LogWriter {
 
     /// Returns whether no write is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        let queue = self.lock();
+        let queue = self.0.lock();
         queue.batches.is_empty() && !queue.is_in_flight
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,9 +6,10 @@
 //! resumes the same link. It opens a new one when either node has restarted or been marked down.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 
 use super::batch::BatchAcks;
@@ -68,7 +69,7 @@ impl PeerReceiver {
 
     /// Starts or resumes a link. A higher ID resets the state; a lower one is ignored.
     pub(crate) fn open(&self, link_id: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.link_id < link_id {
             *state = State {
                 link_id,
@@ -80,7 +81,7 @@ impl PeerReceiver {
     /// The highest acknowledged sequence number in each lane, which tells the peer what to resend
     /// after a reconnect.
     pub(crate) fn acks(&self) -> BatchAcks {
-        self.lock().acks.clone()
+        self.state.lock().acks.clone()
     }
 
     /// Calls `deliver` if the batch is the next one in its lane. After a reconnect, the old
@@ -93,7 +94,7 @@ impl PeerReceiver {
         seq: u64,
         deliver: impl FnOnce(),
     ) -> BatchStatus {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.link_id != link_id {
             return BatchStatus::StaleLink;
         }
@@ -117,15 +118,10 @@ impl PeerReceiver {
 
     /// Records that the batch's messages have been delivered to the local sessions.
     pub(crate) fn ack(&self, link_id: u64, lane: u8, seq: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.link_id == link_id {
             state.acks.record(link_id, lane, seq);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,9 +9,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::ids::Origin;
 use tokio::sync::Notify;
 
@@ -134,7 +134,7 @@ impl PeerSender {
         waiters: Vec<PendingAckId>,
     ) -> Result<Load, UnackedBatch> {
         let load = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.is_closed {
                 return Err(UnackedBatch::new(batch, waiters));
             }
@@ -157,7 +157,7 @@ impl PeerSender {
     /// Queues an ack for a batch that the peer sent on its own link. `link_id` identifies that
     /// link, not this one.
     pub(crate) fn queue_ack(&self, link_id: u64, lane: u8, seq: u64) {
-        self.lock().outgoing_acks.record(link_id, lane, seq);
+        self.state.lock().outgoing_acks.record(link_id, lane, seq);
         self.changed.notify_one();
     }
 
@@ -171,7 +171,7 @@ impl PeerSender {
     /// Makes the next `take_probe_due` return true. Called when the peer cannot reach this node
     /// directly.
     pub(crate) fn mark_suspect(&self) {
-        self.lock().is_suspect = true;
+        self.state.lock().is_suspect = true;
     }
 
     /// Returns whether to *probe* the peer, that is, to send it a request to check that it is
@@ -179,7 +179,7 @@ impl PeerSender {
     /// has arrived since the previous call. Called periodically; each call clears `is_suspect` and
     /// `made_progress`.
     pub(crate) fn take_probe_due(&self) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let made_progress = mem::take(&mut state.made_progress);
         let mut lanes = state.lanes.values();
         let awaits_ack = lanes.any(|lane| lane.sent > 0);
@@ -188,21 +188,21 @@ impl PeerSender {
 
     /// Marks all unacknowledged batches as unsent, to resend them on a new connection.
     pub(crate) fn rewind(&self) {
-        for lane in self.lock().lanes.values_mut() {
+        for lane in self.state.lock().lanes.values_mut() {
             lane.sent = 0;
         }
     }
 
     /// Returns whether any ack or batch is waiting to be sent.
     pub(crate) fn has_unsent(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut lanes = state.lanes.values();
         !state.outgoing_acks.lanes.is_empty() || lanes.any(|lane| lane.sent < lane.batches.len())
     }
 
     /// Appends the next frames to send, if any, to `frames`.
     pub(crate) fn take_frames(&self, frames: &mut Vec<Bytes>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let acks = mem::take(&mut state.outgoing_acks);
         if !acks.lanes.is_empty() {
             frames.push(Frame::encode_acks(&acks));
@@ -226,7 +226,7 @@ impl PeerSender {
             // The acks are for an earlier link.
             return events;
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.made_progress = true;
         let previous_load = state.load();
         state.is_unreachable = false;
@@ -258,7 +258,7 @@ impl PeerSender {
 
     /// Records that the peer could not be reached directly.
     pub(crate) fn mark_unreachable(&self) -> PeerEvents {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let previous_load = state.load();
         state.is_unreachable = true;
         PeerEvents {
@@ -272,7 +272,7 @@ impl PeerSender {
     pub(crate) fn close(&self) -> PeerEvents {
         let mut events = PeerEvents::default();
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.is_closed = true;
             events.load_changed = state.load() != Load::Normal;
             state.bytes = 0;
@@ -291,16 +291,11 @@ impl PeerSender {
 
     /// Returns whether the peer has acknowledged all batches.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().bytes == 0
+        self.state.lock().bytes == 0
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().is_closed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().is_closed
     }
 }
 

@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use foldhash::fast::RandomState;
+use parking_lot::Mutex;
 
 /// Counts in-flight commands by what they affect, such as a topic or a route.
 #[derive(Debug)]
@@ -27,13 +27,13 @@ impl<K> Default for InFlightCommands<K> {
 
 impl<K: Eq + Hash + Clone> InFlightCommands<K> {
     pub(crate) fn add(&self, key: &K) {
-        *self.lock().entry(key.clone()).or_default() += 1;
+        *self.by_key.lock().entry(key.clone()).or_default() += 1;
         self.total.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records that one command for `key` has completed. Any others for that key remain counted.
     pub(crate) fn remove(&self, key: &K) {
-        let mut by_key = self.lock();
+        let mut by_key = self.by_key.lock();
         if let Some(count) = by_key.get_mut(key) {
             *count -= 1;
             if *count == 0 {
@@ -52,11 +52,6 @@ impl<K: Eq + Hash + Clone> InFlightCommands<K> {
     }
 
     pub(crate) fn contains(&self, key: &K) -> bool {
-        !self.is_empty() && self.lock().contains_key(key)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<K, u32, RandomState>> {
-        // No code panics while holding the lock, so poisoning can be ignored.
-        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
+        !self.is_empty() && self.by_key.lock().contains_key(key)
     }
 }

@@ -9,7 +9,6 @@ mod in_flight;
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub(crate) use continuation::{
     AppendSlot, Continuation, DueWill, FilterSlot, ForwardedTo, ProposalResult, Publisher, Reclaim,
@@ -17,6 +16,7 @@ pub(crate) use continuation::{
 };
 use foldhash::fast::RandomState;
 use in_flight::InFlightCommands;
+use parking_lot::Mutex;
 use quorate_model::state::command::Command;
 use quorate_model::state::command_size::command_bytes;
 use quorate_model::topic::filter::TopicFilter;
@@ -133,7 +133,7 @@ impl Proposals {
             continuation,
             retained_topic,
         };
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.bytes += bytes;
         queue.commands.push_back(QueuedCommand {
             command,
@@ -155,7 +155,7 @@ impl Proposals {
     /// while nothing commits: each paused client has added one more command, and new clients keep
     /// connecting.
     pub(crate) fn is_at_hard_limit(&self) -> bool {
-        self.is_full() && self.lock().bytes >= QUEUE_HARD_LIMIT_BYTES
+        self.is_full() && self.queue.lock().bytes >= QUEUE_HARD_LIMIT_BYTES
     }
 
     pub(crate) fn has_pending_retains(&self) -> bool {
@@ -185,14 +185,14 @@ impl Proposals {
 
     /// Returns whether no command awaits submission. Proposals may still be in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().commands.is_empty()
+        self.queue.lock().commands.is_empty()
     }
 
     /// Passes batches of queued commands to `submit` until the queue is empty or `MAX_IN_FLIGHT` is
     /// reached. The lock is held throughout, which keeps the batches in order. Returns whether the
     /// queue stopped being full, so that paused clients can resume.
     pub(crate) fn submit_ready(&self, mut submit: impl FnMut(Vec<Command>, Vec<Waiter>)) -> bool {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         while !queue.commands.is_empty() && self.in_flight.load(Ordering::Acquire) < MAX_IN_FLIGHT {
             self.in_flight.fetch_add(1, Ordering::Relaxed);
             let (commands, waiters) = queue.take_batch();
@@ -214,11 +214,6 @@ impl Proposals {
             self.pending_retains.remove(topic);
         }
         self.in_flight.fetch_sub(1, Ordering::Release);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        // No panic can leave the queue half updated, so poisoning can be ignored.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,9 +10,10 @@ mod pending_acks;
 mod plan;
 
 use std::mem;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, RwLockReadGuard};
 
+use parking_lot::RwLockReadGuard;
 use pending_acks::PendingAcks;
 use plan::{Plan, Refusal, Retention};
 use quorate_model::retained::QoS;

@@ -7,9 +7,10 @@
 //! module starts those tasks and holds the state that they share.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use quorate_mqtt::codec::frame::MAX_FIXED_HEADER_BYTES;
 use quorate_mqtt::version::Version;
@@ -36,7 +37,7 @@ pub(super) struct Bridge {
     pub(super) uplink: tokio::sync::Mutex<Uplink>,
     /// The outgoing queue of each data stream, and the `Demux` that tracks on which stream each
     /// response or message belongs. Allocated when the first data stream opens.
-    streams: Mutex<LazyStreamQueues>,
+    pub(super) streams: Mutex<LazyStreamQueues>,
     /// The MQTT version, once it has been read from the CONNECT.
     pub(super) version: OnceLock<Version>,
     pub(super) stage: watch::Sender<Stage>,
@@ -177,7 +178,8 @@ impl Bridge {
     /// Registers a data stream and returns its outgoing queue, or `None` if the bridge has closed.
     fn open_stream(&self, key: StreamKey) -> Option<StreamReceiver> {
         let receiver = self
-            .lock_streams()
+            .streams
+            .lock()
             .get_or_init(|| self.new_demux())?
             .open(key);
         self.advance_to(Stage::Switching);
@@ -188,11 +190,6 @@ impl Bridge {
         // Data streams are accepted only after a successful CONNECT, so the version is known.
         let version = self.version.get().copied().unwrap_or(Version::V5);
         Demux::new(version, self.limits.hash_seed)
-    }
-
-    pub(super) fn lock_streams(&self) -> MutexGuard<'_, LazyStreamQueues> {
-        // Poisoning can be ignored: a panic while holding the lock ends the listener thread.
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Forwards the complete packets at the start of `bytes` to the reactor, and returns their
@@ -206,7 +203,7 @@ impl Bridge {
         // The lock is fair, so streams take turns at packet boundaries.
         let mut uplink = self.uplink.lock().await;
         let (consumed, error) = {
-            let mut guard = self.lock_streams();
+            let mut guard = self.streams.lock();
             // `get` returns `None` only if the bridge has closed: packets are forwarded one by one
             // only after the first data stream has allocated the queues.
             let queues = guard.get().ok_or(UplinkClosed)?;
@@ -239,7 +236,7 @@ impl Bridge {
 
     /// Handles the client finishing its sending side of a data stream.
     pub(super) fn on_stream_finished(&self, key: StreamKey) {
-        if let Some(queues) = self.lock_streams().get() {
+        if let Some(queues) = self.streams.lock().get() {
             queues.half_close(key);
         }
     }
@@ -249,7 +246,7 @@ impl Bridge {
     /// them. `has_lost_responses` says that the caller already knows of such a loss.
     pub(super) async fn on_stream_stopped(&self, key: StreamKey, has_lost_responses: bool) {
         // `close` returns whether the stream had unanswered requests or unacknowledged messages.
-        let has_lost_packets = match self.lock_streams().get() {
+        let has_lost_packets = match self.streams.lock().get() {
             Some(queues) => queues.close(key) || has_lost_responses,
             None => false,
         };

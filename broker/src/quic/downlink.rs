@@ -74,7 +74,7 @@ pub(super) async fn run(
     }
     bridge.advance_to(Stage::Closed);
     // Drop the data streams' queues, so that each stream ends once it has written its output.
-    *bridge.lock_streams() = LazyStreamQueues::Closed;
+    *bridge.streams.lock() = LazyStreamQueues::Closed;
     // End the control stream, and wait until the client has received all of it or stopped it.
     if downlink.control.finish().is_ok() {
         let _ = downlink.control.stopped().await;
@@ -197,7 +197,7 @@ impl Downlink<'_> {
         buffer.extend_from_slice(&bytes);
         // Each batch is a run of packets for one stream. `get` returns `None` once the bridge has
         // closed and dropped the data streams' output queues.
-        let (batches, consumed) = match self.bridge.lock_streams().get() {
+        let (batches, consumed) = match self.bridge.streams.lock().get() {
             Some(queues) => queues.route_packets(buffer),
             None => return Ok(()),
         };

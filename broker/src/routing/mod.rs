@@ -27,7 +27,6 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU64;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
@@ -56,23 +55,6 @@ const MAX_REMOVED_GROUPS: usize = 256;
 /// An index into `Router::patterns`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PatternKey(u32);
-
-/// The router behind its lock. Poisoning is ignored, because a reactor panic stops the broker.
-pub(crate) struct SharedRouter(RwLock<Router>);
-
-impl SharedRouter {
-    pub(crate) const fn new(router: Router) -> Self {
-        Self(RwLock::new(router))
-    }
-
-    pub(crate) fn read(&self) -> RwLockReadGuard<'_, Router> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Router> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 pub(crate) struct Router {
     hash_seed: u64,

@@ -1,7 +1,8 @@
 //! A listener's TLS configuration, which can be reloaded from its files while the listener runs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 
 use super::config::TlsConfig;
@@ -30,7 +31,7 @@ impl ReloadableTls {
 
     /// The configuration for new connections. Existing connections keep the one they started with.
     pub(crate) fn current(&self) -> Arc<ServerConfig> {
-        Arc::clone(&self.lock())
+        Arc::clone(&self.current.lock())
     }
 
     /// Reads the files again. The result takes effect only when passed to [`Self::replace`], so the
@@ -40,11 +41,6 @@ impl ReloadableTls {
     }
 
     pub(crate) fn replace(&self, new_config: Arc<ServerConfig>) {
-        *self.lock() = new_config;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Arc<ServerConfig>> {
-        // Poisoning can be ignored: nothing panics while holding the lock.
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.current.lock() = new_config;
     }
 }
