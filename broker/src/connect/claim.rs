@@ -39,7 +39,7 @@ use crate::session::{PersistentSession, Sessions, awaiting_pubrel, received_qos2
 use crate::shared::Shared;
 use crate::turn::{Effect, Timer, Turn};
 use crate::util::handler;
-use crate::{delivery, subscribe};
+use crate::{delivery, publish, subscribe};
 
 /// The connections whose claim cannot be proposed yet.
 #[derive(Debug, Default)]
@@ -121,6 +121,11 @@ impl ClaimHandler<'_> {
             ReasonCode::ServerUnavailable
         } else if pending.user.is_some() && self.is_banned(key, pending) {
             ReasonCode::Banned
+        } else if let Some(will) = &pending.params.will
+            && let Err(reason) = publish::admit(self.shared, will.topic())
+        {
+            tracing::debug!(%reason, "connect refused: will is not allowed");
+            reason
         } else if !self.connack_fits(pending) {
             tracing::debug!("connect refused: CONNACK exceeds client's maximum packet size");
             ReasonCode::ImplementationSpecificError

@@ -1,6 +1,6 @@
 //! Publishes a message in three steps: *admit* decides whether the client may publish it, *plan*
 //! finds where it must go, and *execute* sends it to local subscribers, peers, the message log and
-//! the retained store. Retransmissions take the same steps, and wills the last two.
+//! the retained store. Retransmissions and wills take the same steps.
 //!
 //! A QoS 1 or 2 publish is acknowledged only after the destination peers and the log have
 //! acknowledged it and its retain command, if any, has committed. It is not acknowledged while the
@@ -62,6 +62,15 @@ impl Publishes {
     }
 }
 
+/// The one place that decides whether a client may publish to `topic`, by PUBLISH or by its will.
+#[inline]
+pub(crate) fn admit(shared: &Shared, topic: &str) -> Result<(), ReasonCode> {
+    if shared.config.limits.has_too_many_levels(topic) {
+        return Err(ReasonCode::TopicNameInvalid);
+    }
+    Ok(())
+}
+
 /// Where a message comes from. The default describes a will.
 #[derive(Clone, Copy, Default)]
 struct Origin {
@@ -90,7 +99,7 @@ impl PublishHandler<'_> {
     }
 
     pub(crate) fn on_publish(&mut self, session: SessionKey, inbound: &InboundPublish<'_>) {
-        if let Err(reason) = self.admit(inbound) {
+        if let Err(reason) = admit(self.shared, inbound.topic()) {
             return self.reject(session, inbound, reason);
         }
         let publish = &inbound.publish;
@@ -135,15 +144,6 @@ impl PublishHandler<'_> {
     /// Publishes a will. It was admitted with its CONNECT, when the client could still be refused.
     pub(crate) fn publish_will(&mut self, will: &Arc<Message>) {
         self.publish(&MessageRef::from_shared(will), &Origin::default());
-    }
-
-    /// The one place that decides whether a client's PUBLISH is allowed.
-    fn admit(&self, inbound: &InboundPublish<'_>) -> Result<(), ReasonCode> {
-        let limits = &self.shared.config.limits;
-        if limits.has_too_many_levels(inbound.topic()) {
-            return Err(ReasonCode::TopicNameInvalid);
-        }
-        Ok(())
     }
 
     /// Sends an error ack. QoS 0 has no ack, so the client is disconnected instead.
