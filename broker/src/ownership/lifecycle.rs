@@ -187,3 +187,58 @@ impl LifecycleHandler<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_model::state::command::Command;
+
+    use super::*;
+    use crate::fixture::{Fixture, epoch};
+    use crate::proposals::Continuation;
+
+    fn run(fixture: &mut Fixture, operation: impl FnOnce(&mut LifecycleHandler<'_>)) {
+        operation(&mut LifecycleHandler {
+            shared: &fixture.shared,
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            log_reader: &mut LogReader::default(),
+            releases: &mut Releases::default(),
+        });
+    }
+
+    #[test]
+    fn offline_session_is_released_when_it_expires() {
+        let mut fixture = Fixture::new();
+        let session = fixture.session("a");
+        let client = fixture.sessions[session].session.client_id().clone();
+        run(&mut fixture, |lifecycle| lifecycle.tick(session));
+        assert!(fixture.proposed().is_empty());
+
+        fixture.turn.set_now(fixture.turn.next_deadline().unwrap());
+        run(&mut fixture, |lifecycle| lifecycle.tick(session));
+        assert!(fixture.sessions.find(&client).is_none());
+        let epoch = epoch(1);
+        assert_eq!(fixture.proposed(), [Command::Release { client, epoch }]);
+    }
+
+    #[test]
+    fn session_that_ends_during_a_reclaim_abandons_its_deferred_commands() {
+        let mut fixture = Fixture::new();
+        let session = fixture.persistent_session("a");
+        let entry = &mut fixture.sessions[session];
+        entry.is_reclaiming = true;
+        let leave = Command::LeaveSession {
+            client: entry.session.client_id().clone(),
+            epoch: entry.epoch,
+            expiry_s: None,
+        };
+        entry.propose(leave, Continuation::Nothing, &mut fixture.turn);
+        run(&mut fixture, |lifecycle| {
+            lifecycle.end_taken_over_session(session)
+        });
+        assert!(fixture.proposed().is_empty());
+        let effects = fixture.turn.take_effects();
+        assert!(matches!(effects.as_deref(), Some([Effect::Abandon(_)])));
+    }
+}

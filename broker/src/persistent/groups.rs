@@ -259,3 +259,51 @@ impl GroupHandler<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[test]
+    fn timer_is_armed_once_and_stops_when_no_group_is_left() {
+        let mut fixture = Fixture::new();
+        let mut handler = GroupHandler {
+            shared: &fixture.shared,
+            delivery: &mut LocalDelivery::new(fixture.turn.reactor(), 1),
+            turn: &mut fixture.turn,
+            connections: &mut fixture.connections,
+            sessions: &mut fixture.sessions,
+            groups: &mut GroupConsumers::default(),
+        };
+        let group = TopicFilter::new("$share/g/t").unwrap();
+        for _ in 0..2 {
+            handler.on_member_connected(&group);
+            handler.on_member_connected(&group);
+            let deadline = handler.turn.next_deadline().unwrap();
+            handler.turn.set_now(deadline);
+            assert_eq!(
+                handler.turn.take_expired_timers(),
+                Some(vec![Timer::GroupFetch])
+            );
+            handler.on_timer();
+            assert_eq!(handler.turn.next_deadline(), None);
+        }
+    }
+
+    #[test]
+    fn failed_fetch_is_reported_unless_the_log_has_dropped_the_group() {
+        let (mut groups, group) = (
+            GroupConsumers::default(),
+            TopicFilter::new("$share/g/t").unwrap(),
+        );
+        assert!(!groups.on_response(&group, 0, None));
+        groups
+            .consumers
+            .insert(group.clone(), vec![GroupConsumer::default()]);
+        assert!(groups.on_response(&group, 0, None));
+        assert!(!groups.consumers[&group][0].is_idle());
+        assert!(!groups.on_response(&group, 0, Some(&None)));
+        assert!(groups.consumers[&group][0].is_idle());
+    }
+}
