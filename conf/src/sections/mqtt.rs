@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
+use quorate_model::routing::affinity::Affinity;
 use quorate_model::topic::name::TopicName;
 use toml::Value;
 
@@ -183,6 +184,26 @@ keywords! {
         /// By hash of the publisher's client ID.
         HashClientId = "hash_clientid",
         HashTopic = "hash_topic",
+    }
+}
+
+impl SharedStrategy {
+    /// Returns whether the strategy ties a message to a particular member.
+    #[inline]
+    pub const fn has_affinity(self) -> bool {
+        self.affinity().is_some()
+    }
+
+    /// Returns which messages must go to the same member: those of one publisher, those on one
+    /// topic, or all messages of the group. `None` if any member may receive any message.
+    #[inline]
+    pub const fn affinity(self) -> Option<Affinity> {
+        match self {
+            Self::HashClientId => Some(Affinity::Publisher),
+            Self::HashTopic => Some(Affinity::Topic),
+            Self::Sticky => Some(Affinity::Group),
+            Self::Random | Self::RoundRobin | Self::Local => None,
+        }
     }
 }
 

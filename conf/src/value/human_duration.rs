@@ -39,6 +39,15 @@ const MAX_MS: u64 = MAX_DAYS * UNITS[0].0;
 const MAX_DIGITS: usize = MAX_MS.ilog10() as usize + 1;
 
 impl HumanDuration {
+    /// # Panics
+    ///
+    /// Panics if `duration` is zero, too long or not in whole milliseconds.
+    pub const fn new(duration: Duration) -> Self {
+        let is_in_range = !duration.is_zero() && duration.as_millis() <= MAX_MS as u128;
+        assert!(is_in_range && duration.subsec_nanos().is_multiple_of(1_000_000));
+        Self(duration)
+    }
+
     pub const fn get(self) -> Duration {
         self.0
     }
