@@ -1,113 +1,128 @@
-//! Broker configuration: listeners, authentication, limits and the shared subscription strategy.
+//! The configuration sections that the broker reads, and the values that it derives from them.
 
-mod transport;
-
-use std::net::SocketAddr;
-use std::num::{NonZeroU32, NonZeroU64};
-use std::path::PathBuf;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
+use quorate_conf::{AuthConfig, Config, Listener, MqttConfig, SessionsConfig, SubscribeConfig};
 use quorate_model::retained::RetainedQuota;
-use quorate_model::routing::affinity::Affinity;
 use quorate_mqtt::limits::Limits;
-pub use transport::{ListenerTransport, WebSocketConfig};
 
-#[derive(Clone, Debug)]
+/// The default has no listeners and a predictable hash seed.
+#[derive(Clone, Debug, Default)]
 pub struct BrokerConfig {
-    pub listeners: Vec<ListenerConfig>,
-    pub authentication: AuthenticationConfig,
-    /// The MQTT limits for each client, such as packet and queue sizes.
-    pub limits: Limits,
-    /// The total memory for partially received packets of all connected clients. Above this limit,
-    /// the client that buffers the most is disconnected.
-    pub max_partial_packet_bytes: usize,
-    /// The maximum number of sessions on this node, online or offline. At the limit, a client that
-    /// needs a new session with a non-zero expiry interval is refused.
-    pub max_sessions: usize,
-    /// The cluster-wide limit on retained messages.
-    pub retained_quota: RetainedQuota,
-    pub shared_strategy: SharedStrategy,
-    /// Whether QoS 0 messages for persistent sessions are also stored in the replicated message
-    /// log. Must be the same on all nodes.
-    pub keep_qos_0: bool,
-    /// The number of reactor (event loop) threads that serve clients.
-    pub threads: usize,
-    /// The Server Reference sent to MQTT 5 clients that are disconnected because this broker is
-    /// stopping.
-    pub server_reference: Option<Box<str>>,
+    pub broker: quorate_conf::BrokerConfig,
+    /// The enabled listeners.
+    pub listeners: Vec<Listener>,
+    pub mqtt: MqttConfig,
+    pub subscribe: SubscribeConfig,
+    pub sessions: SessionsConfig,
+    pub auth: AuthConfig,
     /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
     pub hash_seed: u64,
-    /// How long clients get to receive their remaining packets when the broker stops.
-    pub drain_timeout: Duration,
 }
 
-#[derive(Clone, Debug)]
-pub struct ListenerConfig {
-    /// The name in the configuration, such as `tcp.default`.
-    pub name: String,
-    pub bind: SocketAddr,
-    pub max_connections: usize,
-    /// New connections per second; the excess waits in the accept queue. `None` is unlimited.
-    pub max_connect_rate: Option<NonZeroU32>,
-    /// The time allowed from accepting a socket to a complete CONNECT. It includes the PROXY
-    /// header, the TLS and WebSocket handshakes, and any authentication exchange after CONNECT.
-    pub first_packet_timeout: Duration,
-    /// Bytes per second read from one connection; the excess stays unread. `None` is unlimited.
-    pub max_bytes_rate: Option<NonZeroU64>,
-    /// PUBLISH packets per second from one connection; the excess is delayed. `None` is unlimited.
-    pub max_messages_rate: Option<NonZeroU32>,
-    pub transport: ListenerTransport,
-}
-
-/// How clients are authenticated.
-#[derive(Clone, Debug)]
-pub struct AuthenticationConfig {
-    /// Whether clients may connect without credentials.
-    pub allow_anonymous: bool,
-    /// The user file for SCRAM-SHA-256 and plain password authentication, in the format of
-    /// [`user_line`](crate::user_line). Without it no password can be verified, and user names are
-    /// ignored.
-    pub scram_users: Option<PathBuf>,
-}
-
-impl Default for AuthenticationConfig {
-    fn default() -> Self {
+impl BrokerConfig {
+    pub fn new(config: &Config, hash_seed: u64) -> Self {
         Self {
-            allow_anonymous: true,
-            scram_users: None,
+            broker: config.broker.clone(),
+            listeners: config.listeners.enabled.clone(),
+            mqtt: config.mqtt.clone(),
+            subscribe: config.subscribe.clone(),
+            sessions: config.sessions.clone(),
+            auth: config.auth.clone(),
+            hash_seed,
+        }
+    }
+
+    /// Resolves `broker.threads = "auto"` to the number of CPUs available to this process.
+    pub(crate) fn threads(&self) -> usize {
+        match self.broker.threads {
+            Some(threads) => usize::from(threads.get()),
+            None => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+        }
+    }
+
+    pub(crate) const fn retained_quota(&self) -> RetainedQuota {
+        RetainedQuota {
+            messages: self.mqtt.max_retained_messages,
+            bytes: self.mqtt.max_retained_bytes.bytes(),
+        }
+    }
+
+    /// The limits for the `mqtt` crate, which cannot depend on `conf`. This allocates, so read
+    /// `Shared::limits` instead.
+    pub(crate) fn limits(&self) -> Limits {
+        let mqtt = &self.mqtt;
+        let seconds = |duration: Duration| u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
+        Limits {
+            max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
+            max_inflight: mqtt.max_inflight,
+            receive_maximum: mqtt.receive_maximum,
+            max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
+            max_queue_messages: mqtt.max_queue_messages as usize,
+            session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
+            session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
+            keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
+            server_keep_alive_s: mqtt.server_keepalive,
+            topic_alias_maximum: mqtt.max_topic_alias,
+            max_client_id_bytes: usize::from(mqtt.max_client_id_bytes),
+            max_topic_levels: usize::from(mqtt.max_topic_levels),
+            max_subscriptions: mqtt.max_subscriptions as usize,
+            max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
+            response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
+            max_qos: mqtt.max_qos,
+            retain_available: mqtt.retain_available,
+            wildcard_subscriptions: mqtt.wildcard_subscription,
+            shared_subscriptions: mqtt.shared_subscription,
+            ..Limits::default()
         }
     }
 }
 
-/// How to choose which member of a shared subscription receives a message.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SharedStrategy {
-    Random,
-    #[default]
-    RoundRobin,
-    /// The same member for as long as it stays connected.
-    Sticky,
-    /// Prefers members on the publisher's node, round-robin among them.
-    Local,
-    /// Chooses by a hash of the publisher's client ID.
-    HashClientId,
-    HashTopic,
-}
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
 
-impl SharedStrategy {
-    /// Returns whether the strategy ties a message to a particular member.
-    pub(crate) const fn has_affinity(self) -> bool {
-        self.affinity().is_some()
+    use quorate_model::retained::QoS;
+
+    use super::*;
+
+    #[test]
+    fn default_limits_match_those_of_the_mqtt_crate() {
+        assert_eq!(BrokerConfig::default().limits(), Limits::default());
     }
 
-    /// Returns which messages must go to the same member: those of one publisher, those on one
-    /// topic, or all messages of the group. `None` if any member may receive any message.
-    pub(crate) const fn affinity(self) -> Option<Affinity> {
-        match self {
-            Self::HashClientId => Some(Affinity::Publisher),
-            Self::HashTopic => Some(Affinity::Topic),
-            Self::Sticky => Some(Affinity::Group),
-            Self::Random | Self::RoundRobin | Self::Local => None,
-        }
+    #[test]
+    fn limits_and_quota_follow_the_mqtt_section() {
+        let config = BrokerConfig {
+            mqtt: MqttConfig {
+                max_inflight: NonZeroU16::MIN,
+                keepalive_multiplier: 2.0,
+                session_expiry_max: "1h".parse().unwrap(),
+                session_expiry_v3: "1m".parse().unwrap(),
+                retain_available: false,
+                max_qos: QoS::AtLeastOnce,
+                max_subscription_bytes: "4KB".parse().unwrap(),
+                response_prefix: Some("r/".to_owned()),
+                max_retained_messages: 9,
+                max_retained_bytes: "2KB".parse().unwrap(),
+                ..MqttConfig::default()
+            },
+            ..BrokerConfig::default()
+        };
+        let limits = Limits {
+            max_inflight: NonZeroU16::MIN,
+            keep_alive_percent: 200,
+            session_expiry_max_s: 3_600,
+            session_expiry_v3_s: 60,
+            retain_available: false,
+            max_qos: QoS::AtLeastOnce,
+            max_subscription_bytes: 4_096,
+            response_prefix: Some("r/".into()),
+            ..Limits::default()
+        };
+        assert_eq!(config.limits(), limits);
+        let quota = config.retained_quota();
+        assert_eq!((quota.messages, quota.bytes), (9, 2_048));
     }
 }

@@ -1,15 +1,16 @@
 //! The lower layers of a reactor without sockets or a cluster, for the components' unit tests.
 
+use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::Arc;
 use std::time::Duration;
 
 use mio::{Poll, Token, Waker};
+use quorate_conf::{ByteSize, HumanDuration, ListenerConfig, MqttConfig};
 use quorate_model::ids::{Epoch, Revision, SessionId, Timestamp};
-use quorate_model::retained::{QoS, RetainedQuota};
+use quorate_model::retained::QoS;
 use quorate_model::session::SessionCheckpoint;
 use quorate_model::state::command::Command;
 use quorate_model::state::view::ClusterView;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::message::{MessageMeta, MessageRef};
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::session::{ConnectParams, Input, Session};
@@ -18,9 +19,7 @@ use quorate_mqtt::version::Version;
 
 use crate::authentication::Authenticator;
 use crate::cluster::Peers;
-use crate::config::{
-    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
-};
+use crate::config::BrokerConfig;
 use crate::connection::{Connections, Listener};
 use crate::control_plane::{ControlPlane, ProposalCallback, VisibilityWait};
 use crate::ids::{ReactorNumber, SessionKey};
@@ -48,35 +47,32 @@ impl ControlPlane for NoCluster {
 /// A broker with one reactor and one listener. A session queues one message and has two filters at
 /// most.
 pub(crate) fn shared() -> Shared {
-    let listener = ListenerConfig {
-        name: "test".to_owned(),
-        bind: ([127, 0, 0, 1], 0).into(),
-        max_connections: 1,
-        max_connect_rate: None,
-        first_packet_timeout: Duration::from_secs(20),
-        max_bytes_rate: None,
-        max_messages_rate: None,
-        transport: ListenerTransport::TCP,
+    let listener = quorate_conf::Listener {
+        common: ListenerConfig {
+            bind: ([127, 0, 0, 1], 0).into(),
+            max_connections: NonZeroU32::MIN,
+            first_packet_timeout: HumanDuration::new(Duration::from_secs(20)),
+            ..ListenerConfig::default()
+        },
+        ..quorate_conf::Listener::default()
     };
-    let config = BrokerConfig {
+    let mut config = BrokerConfig {
         listeners: vec![listener.clone()],
-        authentication: AuthenticationConfig::default(),
-        limits: Limits {
+        mqtt: MqttConfig {
             max_queue_messages: 1,
             max_subscriptions: 2,
-            ..Limits::default()
+            max_partial_packet_bytes: ByteSize::new(1 << 20),
+            max_sessions: 100,
+            max_retained_messages: u32::MAX,
+            max_retained_bytes: ByteSize::new(u64::MAX),
+            drain_timeout: HumanDuration::new(Duration::from_secs(5)),
+            ..MqttConfig::default()
         },
-        max_partial_packet_bytes: 1 << 20,
-        max_sessions: 100,
-        retained_quota: RetainedQuota::UNLIMITED,
-        shared_strategy: SharedStrategy::RoundRobin,
-        keep_qos_0: false,
-        threads: 1,
-        server_reference: None,
         hash_seed: 7,
-        drain_timeout: Duration::from_secs(5),
+        ..BrokerConfig::default()
     };
-    let authenticator = Authenticator::new(&config.authentication).unwrap();
+    config.broker.threads = NonZeroU16::new(1);
+    let authenticator = Authenticator::new(&config.auth).unwrap();
     let waker = Waker::new(Poll::new().unwrap().registry(), Token(0)).unwrap();
     Shared::new(
         config,
@@ -102,7 +98,7 @@ impl Fixture {
         let now = MonotonicTime::from_millis(1);
         Self {
             turn: Turn::new(ReactorNumber::new(0), now, Arc::clone(&shared.proposals)),
-            sessions: Sessions::new(7, shared.config.limits.clone()),
+            sessions: Sessions::new(7, shared.limits.clone()),
             connections: Connections::new(
                 Poll::new().unwrap().registry().try_clone().unwrap(),
                 &shared.config,
@@ -118,7 +114,7 @@ impl Fixture {
     pub(crate) fn session(&mut self, client: &str) -> SessionKey {
         let mut connect = Connect::new(Version::V5, client);
         connect.session_expiry_s = Some(60);
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         let params = ConnectParams::negotiate(&connect, limits, || panic!("no client ID"));
         let (number, now) = (self.shared.session_numbers.allocate(), self.turn.now());
         let session = Session::open(params.unwrap(), number, now);

@@ -63,14 +63,11 @@ pub mod websocket;
 pub use authentication::{GenerateLineError, ParseLineError, TextError, UserFileError, user_line};
 pub use broker::{Broker, StartError, SteppedBroker};
 pub use cluster::{Peers, ServingLease};
-pub use config::{
-    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
-    WebSocketConfig,
-};
+pub use config::BrokerConfig;
 pub use connection::ListenerError;
 pub use control_plane::{
     AssignmentCallback, Committed, ControlPlane, ProposalCallback, ReadCallback, Unavailable,
     VisibilityWait,
 };
 pub use metrics::Metrics;
-pub use tls::{CertificateError, ClientCertificates, TlsConfig, TlsVersion};
+pub use tls::CertificateError;

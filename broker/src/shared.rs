@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use quorate_mqtt::limits::Limits;
+
 use crate::authentication::Authenticator;
 use crate::cluster::{Inbox, Lease, LogClient, Peers, PendingRetained, Proposer};
 use crate::config::BrokerConfig;
@@ -17,6 +19,8 @@ use crate::util::{Clock, LogThrottle};
 
 pub(crate) struct Shared {
     pub(crate) config: BrokerConfig,
+    /// Derived from `config.mqtt`.
+    pub(crate) limits: Limits,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) mailboxes: Arc<Mailboxes>,
@@ -55,8 +59,10 @@ impl Shared {
         let log = Arc::new(LogClient::new(&control, &mailboxes));
         let lease = Arc::new(Lease::new(clock, &mailboxes));
         let inbox = Inbox::new(&mailboxes, &lease, &log, &metrics, clock);
-        let router = Router::new(config.hash_seed, config.shared_strategy, config.keep_qos_0);
+        let strategy = config.mqtt.shared_subscription_strategy;
+        let router = Router::new(config.hash_seed, strategy, config.mqtt.keep_qos_0);
         Self {
+            limits: config.limits(),
             config,
             clock,
             metrics,

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use quorate_conf::AuthConfig;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::time::MonotonicTime;
@@ -16,7 +17,6 @@ use super::password_queue::{PasswordJob, PasswordQueue, QueueFull};
 use super::password_worker;
 use super::scram::Scram;
 use super::users::Users;
-use crate::config::AuthenticationConfig;
 
 /// The authentication policy and user database, shared by all reactors (event-loop threads).
 pub(crate) struct Authenticator {
@@ -47,7 +47,7 @@ pub(crate) enum AuthDecision<'a> {
 }
 
 impl Authenticator {
-    pub(crate) fn new(config: &AuthenticationConfig) -> Result<Self, UserFileError> {
+    pub(crate) fn new(config: &AuthConfig) -> Result<Self, UserFileError> {
         let path = config.scram_users.clone();
         let users = path.map(Users::load).transpose()?.map(Arc::new);
         let mut methods = Methods::default();

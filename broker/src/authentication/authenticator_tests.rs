@@ -16,7 +16,7 @@ use super::super::user_line::user_line;
 use super::*;
 
 fn new_authenticator(has_users: bool, allow_anonymous: bool) -> Authenticator {
-    let config = AuthenticationConfig {
+    let config = AuthConfig {
         allow_anonymous,
         scram_users: None,
     };

@@ -12,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use mio::net::TcpListener;
 use mio::{Poll, Waker};
+use quorate_conf::ListenerKind;
 use socket2::SockRef;
 pub use stepped::SteppedBroker;
 use thiserror::Error;
 
 use crate::authentication::{Authenticator, UserFileError};
 use crate::cluster::Peers;
-use crate::config::{BrokerConfig, ListenerConfig};
+use crate::config::BrokerConfig;
 use crate::connection::{Listener, ListenerError};
 use crate::control_plane::ControlPlane;
 use crate::ids::{MAX_REACTORS, ReactorNumber};
@@ -65,7 +66,7 @@ pub enum StartError {
 impl Broker {
     /// Checks that the user file and certificates named in `config` can be loaded. Binds nothing.
     pub fn validate_config(config: &BrokerConfig) -> Result<(), StartError> {
-        Authenticator::new(&config.authentication)?;
+        Authenticator::new(&config.auth)?;
         for listener in &config.listeners {
             Listener::new(listener.clone())?;
         }
@@ -84,7 +85,7 @@ impl Broker {
         control: Arc<dyn ControlPlane>,
         peers: Peers,
     ) -> Result<Self, StartError> {
-        let authenticator = Authenticator::new(&config.authentication)?;
+        let authenticator = Authenticator::new(&config.auth)?;
         let mut listeners = Vec::new();
         let mut sockets = Vec::new();
         for (listener_index, listener) in config.listeners.iter().enumerate() {
@@ -95,7 +96,7 @@ impl Broker {
             .iter()
             .map(|(_, socket)| socket.local_addr())
             .collect::<io::Result<_>>()?;
-        let (polls, mailboxes) = create_polls(config.threads)?;
+        let (polls, mailboxes) = create_polls(config.threads())?;
         let clock = Clock::start();
         let shared = Shared::new(
             config,
@@ -111,7 +112,8 @@ impl Broker {
         let mut tcp_listeners = Vec::new();
         let mut udp_sockets = Vec::new();
         for (listener_index, socket) in sockets {
-            let rate = shared.listeners[listener_index].config.max_connect_rate;
+            let config = &shared.listeners[listener_index].config.common;
+            let rate = config.max_connect_rate;
             match socket {
                 BoundSocket::Tcp(socket) => {
                     tcp_listeners.push(ListenerSocket::new(socket, listener_index, rate, now));
@@ -247,7 +249,7 @@ impl Broker {
 /// Waits a bounded time for the work that the reactors left queued when they exited.
 fn flush(shared: &Shared) {
     // The commands that matter most are those that store retained messages.
-    let is_proposed = wait_until(shared.config.drain_timeout, || {
+    let is_proposed = wait_until(shared.config.mqtt.drain_timeout.get(), || {
         shared.proposer.submit();
         shared.proposals.is_empty()
     });
@@ -289,14 +291,15 @@ fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
 }
 
 impl BoundSocket {
-    fn bind(listener: &ListenerConfig) -> Result<Self, ListenerError> {
-        let bound = match listener.transport.is_quic() {
-            true => UdpSocket::bind(listener.bind).map(Self::Udp),
-            false => bind_tcp(listener.bind).map(Self::Tcp),
+    fn bind(listener: &quorate_conf::Listener) -> Result<Self, ListenerError> {
+        let address = listener.common.bind;
+        let bound = match listener.id.kind == ListenerKind::Quic {
+            true => UdpSocket::bind(address).map(Self::Udp),
+            false => bind_tcp(address).map(Self::Tcp),
         };
         bound.map_err(|source| ListenerError::Bind {
-            name: listener.name.clone(),
-            address: listener.bind,
+            name: listener.id.to_string(),
+            address,
             source,
         })
     }

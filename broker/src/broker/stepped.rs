@@ -46,10 +46,10 @@ impl SteppedBroker {
         peers: Peers,
         wall_clock: fn() -> Timestamp,
     ) -> Result<Self, StartError> {
-        let authenticator = Authenticator::new(&config.authentication)?;
+        let authenticator = Authenticator::new(&config.auth)?;
         let listeners = config.listeners.iter().cloned().map(Listener::new);
         let listeners = listeners.collect::<Result<_, _>>()?;
-        let (polls, mailboxes) = create_polls(config.threads)?;
+        let (polls, mailboxes) = create_polls(config.threads())?;
         let clock = Clock::with_wall_clock(wall_clock);
         let shared = Arc::new(Shared::new(
             config,
@@ -81,7 +81,8 @@ impl SteppedBroker {
         // `Socket::Bridge` normally connects a reactor to a task that relays a QUIC connection.
         // There is no such task here, so nothing waits for the guard to be dropped.
         let (drop_guard, _) = oneshot::channel();
-        let timeout = self.shared.listeners[0].config.first_packet_timeout;
+        let config = &self.shared.listeners[0].config.common;
+        let timeout = config.first_packet_timeout.get();
         let now = self.shared.clock.now();
         // Hand the socket to the first reactor through its event queue.
         self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {

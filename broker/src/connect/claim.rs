@@ -149,7 +149,7 @@ impl ClaimHandler<'_> {
     /// Whether a successful CONNACK fits the client's Maximum Packet Size.
     fn connack_fits(&self, pending: &PendingConnect) -> bool {
         let params = &pending.params;
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         // The Session Present flag (`false` here) does not affect the size.
         let connack = params.connack(false, pending.final_auth_data.as_deref(), limits);
         params.negotiated.fits_packet(&Packet::ConnAck(connack))
@@ -185,7 +185,7 @@ impl ClaimHandler<'_> {
     /// refused. Pending connects are not counted, so the limit can be exceeded, but by no more than
     /// the connection limit.
     fn is_session_limit_reached(&self) -> bool {
-        let max_sessions = self.shared.config.max_sessions;
+        let max_sessions = self.shared.config.mqtt.max_sessions as usize;
         if self.shared.metrics.sessions.load(Ordering::Relaxed) < max_sessions {
             return false;
         }
@@ -584,7 +584,7 @@ impl ClaimHandler<'_> {
         let mut is_will_due = previous_will
             .as_ref()
             .is_some_and(|will| !is_cancelled(will));
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         let connack = params.connack(session_present, final_auth_data.as_deref(), limits);
         self.connections
             .send(key, &params.negotiated, &Packet::ConnAck(connack));

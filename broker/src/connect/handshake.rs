@@ -91,11 +91,7 @@ impl HandshakeHandler<'_> {
             // This node's lease may have expired, so it cannot own clients. Another node can.
             return self.refuse(key, connect.version, ReasonCode::ServerUnavailable);
         }
-        match ConnectParams::negotiate(
-            &effective_connect,
-            &shared.config.limits,
-            generate_client_id,
-        ) {
+        match ConnectParams::negotiate(&effective_connect, &shared.limits, generate_client_id) {
             // The user is not known yet, so the claim checks the bans again.
             Ok(params)
                 if bans::is_banned(

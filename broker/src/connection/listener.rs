@@ -3,19 +3,20 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_conf::{ListenerKind, WebSocketConfig};
 use quorate_mqtt::time::MonotonicTime;
 use thiserror::Error;
 
 use super::layers::{LayersBuilder, RateLimiter};
-use crate::config::{ListenerConfig, WebSocketConfig};
 use crate::tls::{CertificateError, ReloadableTls};
 
 #[derive(Debug)]
 pub(crate) struct Listener {
-    pub(crate) config: ListenerConfig,
+    pub(crate) config: quorate_conf::Listener,
     tls: Option<ReloadableTls>,
     websocket: Option<Arc<WebSocketConfig>>,
     connections: AtomicUsize,
@@ -38,18 +39,18 @@ pub enum ListenerError {
 }
 
 impl ListenerError {
-    pub(crate) fn certificates(config: &ListenerConfig, source: CertificateError) -> Self {
+    pub(crate) fn certificates(config: &quorate_conf::Listener, source: CertificateError) -> Self {
         Self::Certificates {
-            name: config.name.clone(),
+            name: config.id.to_string(),
             source: Box::new(source),
         }
     }
 }
 
 impl Listener {
-    pub(crate) fn new(config: ListenerConfig) -> Result<Self, ListenerError> {
-        let websocket = config.transport.websocket();
-        let tls = config.transport.tls();
+    pub(crate) fn new(config: quorate_conf::Listener) -> Result<Self, ListenerError> {
+        let websocket = config.websocket.as_ref();
+        let tls = config.tls.as_ref();
         // For a WebSocket listener, TLS also offers HTTP/1.1 through ALPN.
         let tls = tls.map(|tls| ReloadableTls::load(tls, websocket.is_some()));
         let tls = tls.transpose();
@@ -69,25 +70,28 @@ impl Listener {
     /// Returns whether the broker's event loop has to handle TLS itself. QUIC has TLS built in and
     /// passes on plaintext.
     pub(crate) fn needs_tls_handshake(&self) -> bool {
-        self.tls.is_some() && !self.config.transport.is_quic()
+        self.tls.is_some() && self.config.id.kind != ListenerKind::Quic
     }
 
     /// Returns the protocol layers and rate limits for a new connection.
     pub(crate) fn layers_builder(&self, now: MonotonicTime) -> LayersBuilder {
-        let config = &self.config;
+        let config = &self.config.common;
+        let byte_rate = config
+            .max_bytes_rate
+            .and_then(|rate| NonZeroU64::new(rate.bytes()));
         let tls = self.tls.as_ref().filter(|_| self.needs_tls_handshake());
         LayersBuilder {
-            has_proxy_protocol: config.transport.has_proxy_protocol(),
+            has_proxy_protocol: config.proxy_protocol,
             tls: tls.map(ReloadableTls::current),
             websocket: self.websocket.clone(),
-            rate_limiter: RateLimiter::new(config.max_bytes_rate, config.max_messages_rate, now),
+            rate_limiter: RateLimiter::new(byte_rate, config.max_messages_rate, now),
         }
     }
 
     /// Counts a new connection. Returns `false`, without counting it, if `max_connections` is
     /// reached.
     pub(crate) fn try_add_connection(&self) -> bool {
-        let max = self.config.max_connections;
+        let max = self.config.common.max_connections.get() as usize;
         let previous = self.connections.fetch_add(1, Ordering::Relaxed);
         if previous >= max {
             self.remove_connection();

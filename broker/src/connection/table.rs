@@ -145,6 +145,7 @@ impl Connections {
         totals: &PartialPacketTotals,
         metrics: Arc<Metrics>,
     ) -> Self {
+        let connected_limit = config.mqtt.max_partial_packet_bytes.bytes() as usize;
         let budget = |limit, total| PartialPacketBudget::new(limit, Arc::clone(total));
         Self {
             slots: Slab::new(),
@@ -152,7 +153,7 @@ impl Connections {
             registry,
             listeners,
             metrics,
-            drain_timeout_ms: config.drain_timeout.as_millis() as u64,
+            drain_timeout_ms: config.mqtt.drain_timeout.get().as_millis() as u64,
             dirty: Vec::new(),
             needs_early_flush: false,
             readable: Vec::new(),
@@ -161,7 +162,7 @@ impl Connections {
             migrating: Vec::new(),
             queue_budget: PacketQueueBudget::default(),
             pre_connect_budget: budget(PRE_CONNECT_LIMIT_BYTES, &totals.pre_connect),
-            connected_budget: budget(config.max_partial_packet_bytes, &totals.connected),
+            connected_budget: budget(connected_limit, &totals.connected),
             eviction_warning: Arc::clone(&totals.eviction_warning),
             read_buffers: None,
             outputs: OutputPool::default(),

@@ -340,7 +340,7 @@ impl ForwardHandler<'_> {
     /// limit for clients is not applied: the publisher gets its ack regardless, so dropping a large
     /// message here would lose it silently.
     fn validation_error(&self, message: &MessageRef<'_>) -> Option<&'static str> {
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         let topic = message.topic;
         let bytes = topic.len() + message.properties.len() + message.payload.len();
         if topic.bytes().any(|byte| matches!(byte, 0 | b'+' | b'#')) {
@@ -379,7 +379,7 @@ impl ForwardHandler<'_> {
             // replicated cluster state. Until replication catches up, new subscribers must not get
             // the older message.
             let shared = self.shared;
-            let quota = shared.config.retained_quota;
+            let quota = shared.config.retained_quota();
             let control = &*shared.control;
             shared
                 .pending_retained

@@ -5,6 +5,7 @@
 
 use std::mem;
 
+use quorate_conf::SharedStrategy;
 use quorate_model::Target;
 use quorate_model::ids::{NodeId, Revision};
 use quorate_model::message_log::FullDisk;
@@ -16,7 +17,6 @@ use quorate_model::topic::index::MatchCache;
 use quorate_mqtt::message::MessageRef;
 use quorate_mqtt::session::GroupNumber;
 
-use crate::config::SharedStrategy;
 use crate::proposals::ForwardedTo;
 use crate::routing::Router;
 use crate::shared::Shared;
@@ -169,7 +169,7 @@ impl Routes {
         } = self;
         let (topic, qos, publisher) = (message.topic, message.meta.qos, message.meta.publisher);
         let selector = GroupNodeSelector {
-            strategy: shared.config.shared_strategy,
+            strategy: shared.config.mqtt.shared_subscription_strategy,
             topic,
             publisher,
         };

@@ -143,7 +143,8 @@ impl AcceptHandler<'_> {
             tracing::debug!(%peer, "connection refused: listener is at its connection limit");
             return;
         }
-        let timeout_ms = listener.config.first_packet_timeout.as_millis() as u64;
+        let timeout = listener.config.common.first_packet_timeout.get();
+        let timeout_ms = timeout.as_millis() as u64;
         let connect_deadline = self.turn.now().plus_millis(timeout_ms);
         if !self.add_connection(config_index, Socket::Tcp(socket), peer, connect_deadline) {
             self.shared.listeners[config_index].remove_connection();

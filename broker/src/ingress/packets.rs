@@ -74,7 +74,7 @@ impl PacketHandler<'_> {
         let Some(connection) = self.connections.get(key) else {
             return Next::Skip(bytes.len());
         };
-        let mut max_packet_bytes = self.shared.config.limits.max_packet_bytes as usize;
+        let mut max_packet_bytes = self.shared.limits.max_packet_bytes as usize;
         match connection.phase {
             _ if connection.is_input_blocked() => return Next::Wait,
             Phase::Closing { .. } => return Next::Skip(bytes.len()),
@@ -174,7 +174,7 @@ impl PacketHandler<'_> {
             // state. Otherwise a reconnect to any node would publish it while the packet is queued.
             let state = &mut self.sessions[session].session;
             if let Ok(Packet::Disconnect(disconnect)) = decode(state.negotiated().version, frame) {
-                state.preview_disconnect(&disconnect, &self.shared.config.limits);
+                state.preview_disconnect(&disconnect, &self.shared.limits);
             }
             self.sessions[session].drop_cancelled_will(self.turn);
             self.sessions.defer_close(key, self.connections, self.turn);

@@ -181,7 +181,7 @@ impl AppendHandler<'_> {
         session: Option<SessionKey>,
         ack_token: Option<AckToken>,
     ) -> Option<AppendSource> {
-        if message.meta.qos == QoS::AtMostOnce && !self.shared.config.keep_qos_0 {
+        if message.meta.qos == QoS::AtMostOnce && !self.shared.config.mqtt.keep_qos_0 {
             return None;
         }
         let qos2_token = ack_token.filter(|ack_token| ack_token.qos() == QoS::ExactlyOnce);

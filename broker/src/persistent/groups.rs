@@ -190,9 +190,10 @@ impl GroupHandler<'_> {
     fn fetch_for_group(&mut self, group: &TopicFilter) {
         let log_revision = self.group_log_revision(group);
         let member_status = self.group_member_status(group, log_revision);
-        // `shared_strategy` is the configured way of choosing a member. `affinity` is `Some` if
+        // `strategy` is the configured way of choosing a member. `affinity` is `Some` if
         // related messages, such as those of one publisher, must go to the same member.
-        let affinity = self.shared.config.shared_strategy.affinity();
+        let strategy = self.shared.config.mqtt.shared_subscription_strategy;
+        let affinity = strategy.affinity();
         let Some(consumers) = self.groups.consumers.get_mut(group) else {
             return;
         };
@@ -242,7 +243,8 @@ impl GroupHandler<'_> {
     pub(crate) fn fetch_again(&mut self, group: &TopicFilter, shard: u8) {
         let log_revision = self.group_log_revision(group);
         let member_status = self.group_member_status(group, log_revision);
-        let affinity = self.shared.config.shared_strategy.affinity();
+        let strategy = self.shared.config.mqtt.shared_subscription_strategy;
+        let affinity = strategy.affinity();
         let Some(consumer) = self.groups.consumer_mut(group, shard) else {
             return;
         };

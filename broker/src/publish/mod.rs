@@ -138,7 +138,7 @@ impl PublishHandler<'_> {
 
     /// The one place that decides whether a client's PUBLISH is allowed.
     fn admit(&self, inbound: &InboundPublish<'_>) -> Result<(), ReasonCode> {
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         if limits.has_too_many_levels(inbound.topic()) {
             return Err(ReasonCode::TopicNameInvalid);
         }
@@ -319,7 +319,7 @@ impl PublishHandler<'_> {
         if plan.is_live {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
-            let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
+            let (quota, control) = (self.shared.config.retained_quota(), &*self.shared.control);
             self.shared
                 .pending_retained
                 .record_local(message, control, quota, self.turn.now());

@@ -109,7 +109,7 @@ pub(super) async fn serve(
     let state = Arc::clone(&permit.0);
     let peer = incoming.remote_address();
     let config = &state.shared.listeners[state.listener].config;
-    let first_packet_timeout = config.first_packet_timeout;
+    let first_packet_timeout = config.common.first_packet_timeout.get();
     let now = state.shared.clock.now();
     let deadline = now.plus_millis(first_packet_timeout.as_millis() as u64);
     state.handshakes.fetch_add(1, Ordering::Relaxed);
@@ -139,7 +139,7 @@ pub(super) async fn serve(
     let reactor_released =
         state.dispatch_to_reactor(reactor_socket, &connection, names.is_some(), deadline);
     let limits = BridgeLimits {
-        max_packet_bytes: state.shared.config.limits.max_packet_bytes as usize,
+        max_packet_bytes: state.shared.limits.max_packet_bytes as usize,
         // Seeds the hash tables that decide on which stream each outgoing packet is sent.
         hash_seed: state.shared.config.hash_seed,
     };

@@ -120,6 +120,7 @@ impl Acceptor {
     ) -> Self {
         let rate = state.shared.listeners[state.listener]
             .config
+            .common
             .max_connect_rate;
         let now = state.shared.clock.now();
         Self {

@@ -114,7 +114,7 @@ impl Reactor {
                 &shared.partial_packets,
                 Arc::clone(&shared.metrics),
             ),
-            sessions: Sessions::new(config.hash_seed, config.limits.clone()),
+            sessions: Sessions::new(config.hash_seed, shared.limits.clone()),
             delivery: LocalDelivery::new(number, shared.mailboxes.len()),
             forwarder: Forwarder::new(),
             replays: Replays::default(),
@@ -910,7 +910,7 @@ impl Reactor {
     fn disconnect_all(&mut self, reason: ReasonCode) {
         let shared = Arc::clone(&self.shared);
         let disconnect = DisconnectReason {
-            server_reference: shared.config.server_reference.as_deref(),
+            server_reference: shared.config.mqtt.server_reference.as_deref(),
             ..DisconnectReason::new(reason)
         };
         for session in self.sessions.handles() {

@@ -29,7 +29,7 @@ pub(crate) fn retain_command(
                 properties: message.properties.to_vec(),
                 expires: shared.clock.wall_expiry(message.meta.expires, now),
             },
-            quota: shared.config.retained_quota,
+            quota: shared.config.retained_quota(),
         },
     }
 }

@@ -10,6 +10,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
+use quorate_conf::SharedStrategy;
 use quorate_model::routing::affinity::RoutingKey;
 use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::SessionNumber;
@@ -17,7 +18,6 @@ use quorate_mqtt::session::GroupNumber;
 
 use super::redispatch::RedispatchReason;
 use super::subscriber::Subscriber;
-use crate::config::SharedStrategy;
 use crate::ids::SessionAddr;
 
 #[derive(Debug)]

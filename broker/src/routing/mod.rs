@@ -31,6 +31,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
+use quorate_conf::SharedStrategy;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -43,7 +44,6 @@ pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
 
-use crate::config::SharedStrategy;
 use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
 use crate::session::Sessions;
 use crate::util::Slab;

@@ -74,10 +74,7 @@ mod tests {
     fn full_session_may_only_replace_or_restore_subscriptions() {
         let mut fixture = Fixture::new();
         let session = fixture.session("a");
-        let (entry, limits) = (
-            &mut fixture.sessions[session],
-            &fixture.shared.config.limits,
-        );
+        let (entry, limits) = (&mut fixture.sessions[session], &fixture.shared.limits);
         let [first, second, third] = ["1", "2", "3"].map(|name| TopicFilter::new(name).unwrap());
         let packet = |is_overloaded| Source::Packet { is_overloaded };
         let refused = Err(ReasonCode::QuotaExceeded);

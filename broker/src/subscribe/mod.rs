@@ -116,7 +116,7 @@ impl SubscribeHandler<'_> {
             options.no_local = filter.share_group().is_none();
             options.retain_as_published = true;
         }
-        options.qos = options.qos.min(self.shared.config.limits.max_qos);
+        options.qos = options.qos.min(self.shared.limits.max_qos);
         let is_persistent = self.sessions[session].persistent.is_some();
         if is_persistent && filter.share_group().is_some() {
             // Cap at QoS 1: a QoS 2 message could not go to another member if this client
@@ -126,7 +126,7 @@ impl SubscribeHandler<'_> {
         let source = Source::Packet {
             is_overloaded: self.subscriptions.subscribes.is_full(),
         };
-        let limits = &self.shared.config.limits;
+        let limits = &self.shared.limits;
         if let Err(reason) = admission::admit(&self.sessions[session], &filter, source, limits) {
             return PendingFilter {
                 filter,

@@ -33,7 +33,7 @@ pub(crate) fn restore_subscription(
         since,
         params,
     } = subscription;
-    if admission::admit(entry, &filter, Source::Stored, &shared.config.limits).is_err() {
+    if admission::admit(entry, &filter, Source::Stored, &shared.limits).is_err() {
         return;
     }
     let subscriber = Subscriber {

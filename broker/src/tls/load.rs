@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_conf::{ListenerTls, TlsVersion, Verify};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::server::danger::ClientCertVerifier;
@@ -13,7 +14,6 @@ use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVer
 use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::config::{ClientCertificates, TlsConfig, TlsVersion};
 use super::error::CertificateError;
 
 /// The ALPN protocol name for MQTT (RFC 7301). Clients that do not use ALPN are served too.
@@ -27,7 +27,7 @@ const TLS_1_3_ONLY: &[&SupportedProtocolVersion] = &[&TLS13];
 /// Reads a listener's certificate, key and CA files. `has_websocket` adds HTTP/1.1 to the ALPN
 /// protocols.
 pub(crate) fn load(
-    config: &TlsConfig,
+    config: &ListenerTls,
     has_websocket: bool,
 ) -> Result<Arc<ServerConfig>, CertificateError> {
     let chain = read_certificates(&config.cert)?;
@@ -39,8 +39,8 @@ pub(crate) fn load(
     };
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)?;
-    let verifies_clients = config.client_certificates.ca().is_some();
-    let builder = match client_verifier(&config.client_certificates, provider)? {
+    let verifies_clients = config.verify != Verify::None;
+    let builder = match client_verifier(config, provider)? {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
@@ -65,7 +65,7 @@ pub(crate) fn load(
     Ok(Arc::new(tls))
 }
 
-fn key_pair_error(config: &TlsConfig, cause: rustls::Error) -> CertificateError {
+fn key_pair_error(config: &ListenerTls, cause: rustls::Error) -> CertificateError {
     let (cert, key) = (config.cert.clone(), config.key.clone());
     match cause {
         rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
@@ -76,12 +76,14 @@ fn key_pair_error(config: &TlsConfig, cause: rustls::Error) -> CertificateError 
 }
 
 fn client_verifier(
-    policy: &ClientCertificates,
+    config: &ListenerTls,
     provider: Arc<CryptoProvider>,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, CertificateError> {
-    let Some(ca) = policy.ca() else {
+    if config.verify == Verify::None {
         return Ok(None);
-    };
+    }
+    // Validation guarantees a CA. Without one, fail on the empty path instead of admitting anyone.
+    let ca = config.client_ca.as_deref().unwrap_or(Path::new(""));
     let invalid_ca = |cause: String| CertificateError::InvalidCa {
         file: ca.to_owned(),
         cause,
@@ -93,9 +95,9 @@ fn client_verifier(
             .map_err(|error| invalid_ca(error.to_string()))?;
     }
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    let builder = match policy {
-        ClientCertificates::Optional { .. } => builder.allow_unauthenticated(),
-        ClientCertificates::NotRequested | ClientCertificates::Required { .. } => builder,
+    let builder = match config.verify {
+        Verify::Optional => builder.allow_unauthenticated(),
+        Verify::None | Verify::Required => builder,
     };
     let verifier = builder
         .build()

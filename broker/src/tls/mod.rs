@@ -1,16 +1,14 @@
 //! TLS for client listeners: server certificates and client certificate verification.
 //!
-//! `config` holds the settings, `load` turns them into a rustls configuration, `reloadable`
-//! replaces it at run time, and `client_names` extracts the names from a client's certificate.
+//! `load` turns a listener's settings into a rustls configuration, `reloadable` replaces it at run
+//! time, and `client_names` extracts the names from a client's certificate.
 
 mod client_names;
-mod config;
 mod error;
 mod load;
 mod reloadable;
 
 pub(crate) use client_names::ClientNames;
-pub use config::{ClientCertificates, TlsConfig, TlsVersion};
 pub use error::CertificateError;
 pub(crate) use reloadable::ReloadableTls;
 

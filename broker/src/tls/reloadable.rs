@@ -2,16 +2,16 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_conf::ListenerTls;
 use rustls::ServerConfig;
 
-use super::config::TlsConfig;
 use super::error::CertificateError;
 use super::load::load;
 
 #[derive(Debug)]
 pub(crate) struct ReloadableTls {
     /// The listener's TLS settings, including the paths of the certificate and key files.
-    config: TlsConfig,
+    config: ListenerTls,
     /// Whether the listener speaks WebSocket, and so also offers HTTP/1.1 in ALPN.
     has_websocket: bool,
     /// The rustls configuration built from `config` and the contents of those files.
@@ -19,7 +19,10 @@ pub(crate) struct ReloadableTls {
 }
 
 impl ReloadableTls {
-    pub(crate) fn load(config: &TlsConfig, has_websocket: bool) -> Result<Self, CertificateError> {
+    pub(crate) fn load(
+        config: &ListenerTls,
+        has_websocket: bool,
+    ) -> Result<Self, CertificateError> {
         let current = Mutex::new(load(config, has_websocket)?);
         Ok(Self {
             config: config.clone(),

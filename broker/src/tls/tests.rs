@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use quorate_conf::{ListenerTls, Verify};
 use rcgen::{CertificateParams, KeyPair};
 use tempfile::TempDir;
 
 use super::load::load;
-use super::*;
 
 struct TlsFiles {
     dir: TempDir,
-    config: TlsConfig,
+    config: ListenerTls,
 }
 
 impl TlsFiles {
@@ -19,11 +19,10 @@ impl TlsFiles {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec!["broker".to_owned()]).unwrap();
         let certificate = params.self_signed(&key).unwrap();
-        let config = TlsConfig {
+        let config = ListenerTls {
             cert: dir.path().join("server.pem"),
             key: dir.path().join("server.key"),
-            min_version: TlsVersion::V1_2,
-            client_certificates: ClientCertificates::NotRequested,
+            ..ListenerTls::default()
         };
         std::fs::write(&config.cert, certificate.pem()).unwrap();
         std::fs::write(&config.key, key.serialize_pem()).unwrap();
@@ -48,9 +47,8 @@ fn valid_files_set_alpn_and_session_tickets() {
     let tls = load(&files.config, false).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec()]);
     assert!(tls.ticketer.enabled());
-    files.config.client_certificates = ClientCertificates::Optional {
-        ca: files.config.cert.clone(),
-    };
+    files.config.verify = Verify::Optional;
+    files.config.client_ca = Some(files.config.cert.clone());
     let tls = load(&files.config, true).unwrap();
     assert_eq!(tls.alpn_protocols, [b"mqtt".to_vec(), b"http/1.1".to_vec()]);
     // With client certificates, resumption is off: a resumed session would skip their verification.
@@ -99,7 +97,8 @@ fn errors_name_the_invalid_file() {
 
     let mut files = TlsFiles::valid();
     let ca = files.write("ca.pem", "");
-    files.config.client_certificates = ClientCertificates::Required { ca };
+    files.config.verify = Verify::Required;
+    files.config.client_ca = Some(ca);
     assert!(
         files
             .load_error()

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use quorate_broker::ControlPlane;
+use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -122,8 +123,8 @@ fn unexpected_packet_during_authentication_is_refused() {
 fn unanswered_challenge_times_out() {
     let users = UserFile::new();
     let broker = TestBroker::with_config(|config| {
-        config.authentication = users.auth_config(false);
-        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
+        config.auth = users.auth_config(false);
+        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
     });
     let (mut client, _) = start_auth(&broker, "id", &alice());
     client.expect_closed();

@@ -4,9 +4,10 @@
 use std::sync::atomic::Ordering;
 
 use quorate_broker::ControlPlane;
+use quorate_conf::ByteSize;
 use quorate_model::cluster::ban::{Ban, BanSubject};
 use quorate_model::ids::Timestamp;
-use quorate_model::retained::{QoS, RetainedQuota};
+use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 use quorate_model::state::command::Command;
 use quorate_mqtt::packet::{Connect, Packet};
@@ -17,7 +18,10 @@ use crate::support::users::{broker_with_users, connect_as};
 use crate::support::{TestBroker, VERSIONS, retained_message, to_packet_id};
 
 fn broker_with_retained_quota(messages: u32, bytes: u64) -> TestBroker {
-    TestBroker::with_config(|config| config.retained_quota = RetainedQuota { messages, bytes })
+    TestBroker::with_mqtt(|mqtt| {
+        mqtt.max_retained_messages = messages;
+        mqtt.max_retained_bytes = ByteSize::new(bytes);
+    })
 }
 
 fn retained_count(broker: &TestBroker) -> usize {
@@ -99,7 +103,7 @@ fn retained_quota_holds_for_pipelined_publishes() {
 #[test]
 fn shutdown_disconnect_carries_server_reference() {
     let mut broker =
-        TestBroker::with_config(|config| config.server_reference = Some("other.example".into()));
+        TestBroker::with_mqtt(|mqtt| mqtt.server_reference = Some("other.example".into()));
     let mut client = broker.client(Version::V5, "client");
     let mut v3_client = broker.client(Version::V3_1_1, "old");
     broker.drain();

@@ -5,20 +5,20 @@
 //! then publishes to `request`, and a responder, which subscribes to `request`.
 
 use std::net::Shutdown;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU16, NonZeroU32};
 use std::thread;
 use std::time::Duration;
 
 use quinn::TransportConfig;
-use quorate_broker::ListenerTransport;
+use quorate_conf::Listener;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Disconnect, Packet, Publish, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, EVERY_QOS, QuicClient, TestBroker, TestCa, encode_all, last_will, listener,
-    message, numbered_message, open_client, quic_transport, retained_message, server_config,
+    Client, Connector, EVERY_QOS, QuicClient, TestBroker, TestCa, encode_all, last_will, message,
+    numbered_message, open_client, quic_listener, retained_message, server_config, tcp_listener,
 };
 
 /// Distinct from the packet IDs of the publishes.
@@ -27,20 +27,20 @@ const SUBSCRIBE_PACKET_ID: u16 = 9;
 /// of any size overflow it.
 const BACKLOG_PACKETS: u16 = 1_024;
 
-/// Starts a broker that supports persistent sessions, with `transport` as its second listener. The
+/// Starts a broker that supports persistent sessions, with `listener` as its second listener. The
 /// broker uses one event-loop thread, so `expect_nothing_pending` (a ping round trip) proves that
 /// nothing is in transit.
-fn broker_on(transport: ListenerTransport) -> TestBroker {
+fn broker_on(listener: Listener) -> TestBroker {
     let broker = TestBroker::with_config(|config| {
-        config.threads = 1;
-        config.listeners.push(listener(transport));
+        config.broker.threads = NonZeroU16::new(1);
+        config.listeners.push(listener);
     });
     broker.control_plane.enable_message_log();
     broker
 }
 
 fn broker() -> TestBroker {
-    broker_on(ListenerTransport::TCP)
+    broker_on(tcp_listener())
 }
 
 /// The requester's CONNECT. Its will goes to `request`, so the responder sees whether the will is
@@ -182,8 +182,8 @@ fn check_disconnect(broker: &TestBroker, mut client: Client) {
 #[test]
 fn disconnect_keeps_waiting_publish_and_discards_will() {
     let ca = TestCa::generate();
-    for (transport, connector) in Connector::all(&ca) {
-        let broker = broker_on(transport);
+    for (listener, connector) in Connector::all(&ca) {
+        let broker = broker_on(listener);
         let client = connector.connect(broker.broker().addresses()[1], &requester_connect(true));
         check_disconnect(&broker, client);
     }
@@ -192,7 +192,7 @@ fn disconnect_keeps_waiting_publish_and_discards_will() {
 #[test]
 fn disconnect_keeps_waiting_publish_over_quic() {
     let ca = TestCa::generate();
-    let broker = broker_on(quic_transport(server_config(&ca)));
+    let broker = broker_on(quic_listener(server_config(&ca)));
     let tls = ca.client_config_with(&[&rustls::version::TLS13], None, &["mqtt"]);
     let address = broker.broker().addresses()[1];
     let quic = QuicClient::open(address, &tls, TransportConfig::default()).unwrap();
@@ -317,8 +317,8 @@ fn connection_reset_with_a_full_backlog_loses_nothing() {
 fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
     let ca = TestCa::generate();
     let payload = vec![0; 64 * 1024];
-    for (transport, connector) in Connector::all(&ca) {
-        let broker = broker_on(transport);
+    for (listener, connector) in Connector::all(&ca) {
+        let broker = broker_on(listener);
         let mut responder = connect_responder(&broker);
         let address = broker.broker().addresses()[1];
         let mut client = connector.connect(address, &requester_connect(false));
@@ -341,9 +341,9 @@ fn slow_subscriber_that_disconnects_and_resets_loses_nothing() {
 
 #[test]
 fn reset_connection_does_not_outlive_its_client_on_a_rate_limited_listener() {
-    let mut limited = listener(ListenerTransport::TCP);
-    limited.max_messages_rate = NonZeroU32::new(10);
-    let broker = TestBroker::with_listeners(vec![listener(ListenerTransport::TCP), limited]);
+    let mut limited = tcp_listener();
+    limited.common.max_messages_rate = NonZeroU32::new(10);
+    let broker = TestBroker::with_listeners(vec![tcp_listener(), limited]);
     let mut responder = connect_responder(&broker);
     let mut client = open_client(broker.broker().addresses()[1], Version::V5);
     client.connect(&requester_connect(false));

@@ -1,10 +1,12 @@
 //! Tests of user name and password authentication over real sockets, and of the rule that a session
 //! belongs to the user that created it.
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_broker::{Broker, BrokerConfig, StartError, UserFileError, user_line};
+use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -58,7 +60,7 @@ fn only_the_correct_password_is_accepted() {
 #[test]
 fn without_a_user_file_only_allow_anonymous_matters() {
     let permissive = TestBroker::start();
-    let strict = TestBroker::with_config(|config| config.authentication.allow_anonymous = false);
+    let strict = TestBroker::with_config(|config| config.auth.allow_anonymous = false);
     for version in VERSIONS {
         let alice = connect_as(version, "id", "alice", "anything");
         permissive.connect(&alice).expect_nothing_pending();
@@ -149,10 +151,11 @@ fn session_cannot_be_taken_over_by_another_user() {
 fn password_checks_do_not_block_clients_and_overflow_is_refused() {
     let users = UserFile::with_iterations(SLOW_ITERATIONS);
     let broker = TestBroker::with_config(|config| {
-        config.authentication = users.auth_config(true);
+        config.auth = users.auth_config(true);
         // With one event-loop thread, password checks are queued in arrival order.
-        config.threads = 1;
-        config.listeners[0].first_packet_timeout = Duration::from_secs(60);
+        config.broker.threads = NonZeroU16::new(1);
+        config.listeners[0].common.first_packet_timeout =
+            HumanDuration::new(Duration::from_secs(60));
     });
     let mut bystander = broker.client(Version::V5, "bystander");
     let late_connect = |version| connect_as(version, "late", "alice", "pencil");
@@ -190,9 +193,9 @@ fn password_checks_do_not_block_clients_and_overflow_is_refused() {
 fn queued_password_check_times_out() {
     let users = UserFile::with_iterations(SLOW_ITERATIONS);
     let broker = TestBroker::with_config(|config| {
-        config.authentication = users.auth_config(true);
-        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
-        config.threads = 1;
+        config.auth = users.auth_config(true);
+        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
+        config.broker.threads = NonZeroU16::new(1);
     });
     // The `late` sockets are opened first, so they time out first. Their checks queue behind a
     // backlog that fits into the queue but takes longer than the timeout.
@@ -259,7 +262,7 @@ fn invalid_user_file_prevents_startup() {
     let users = UserFile::new();
     users.write("# nothing\nalice:pencil\n");
     let config = BrokerConfig {
-        authentication: users.auth_config(true),
+        auth: users.auth_config(true),
         ..TestBroker::default_config()
     };
     let result = Broker::start(config, Arc::new(support::LocalControlPlane::new()));

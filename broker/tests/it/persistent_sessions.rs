@@ -210,7 +210,7 @@ fn pubrel_for_unknown_packet_id_succeeds() {
 #[test]
 fn qos_0_messages_are_logged_only_if_configured() {
     for logs_qos_0 in [false, true] {
-        let broker = TestBroker::with_config(|config| config.keep_qos_0 = logs_qos_0);
+        let broker = TestBroker::with_mqtt(|mqtt| mqtt.keep_qos_0 = logs_qos_0);
         broker.control_plane.enable_message_log();
         let mut subscriber = subscribe(&broker, "t");
         let mut publisher = broker.client(Version::V5, "publisher");

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use quorate_broker::SharedStrategy;
+use quorate_conf::{ByteSize, HumanDuration, SharedStrategy};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, LastWill, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
@@ -25,7 +25,7 @@ use crate::support::{
 const CLIENTS: usize = 24;
 
 fn broker() -> TestBroker {
-    TestBroker::with_config(|config| config.threads = 4)
+    TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(4))
 }
 
 /// Connects `CLIENTS` clients and subscribes them to `filters`.
@@ -239,7 +239,7 @@ fn failed_route_proposal_is_not_shared_with_later_subscribers() {
 #[test]
 fn connect_times_out_while_commits_are_paused() {
     let broker = TestBroker::with_config(|config| {
-        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
+        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
     });
     broker.control_plane.pause_commits();
     let connect = Connect::new(Version::V5, "early");
@@ -266,7 +266,7 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
         (AfterConnect::StayConnected, 1),
     ] {
         // With one reactor, the close is seen before the result of the claim.
-        let broker = TestBroker::with_config(|config| config.threads = 1);
+        let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
         let control_plane = &broker.control_plane;
         control_plane.pause_commits();
         let mut client = broker.send_connect(&persistent_connect(Version::V5, "client"));
@@ -296,8 +296,8 @@ fn lost_claim_is_not_retried_for_a_closed_connection() {
 fn backpressure_suspends_keep_alive() {
     const PACKETS: u16 = 60;
     let broker = TestBroker::with_config(|config| {
-        config.limits.max_subscriptions = usize::MAX;
-        config.limits.max_subscription_bytes = usize::MAX;
+        config.mqtt.max_subscriptions = u32::MAX;
+        config.mqtt.max_subscription_bytes = ByteSize::new(u64::MAX);
     });
     // These clients propose nothing, so the broker must keep serving them.
     let mut others = [(); 2].map(|()| broker.client(Version::V5, ""));
@@ -332,10 +332,10 @@ fn backpressure_suspends_keep_alive() {
 fn fan_in_to_one_subscriber_delivers_every_message() {
     const MESSAGES: u16 = 400;
     let broker = TestBroker::with_config(|config| {
-        config.threads = 4;
+        config.broker.threads = NonZeroU16::new(4);
         // Unlimited queues, so the subscriber is not disconnected for being slow.
-        config.limits.max_queue_bytes = usize::MAX;
-        config.limits.max_queue_messages = usize::MAX;
+        config.mqtt.max_queue_bytes = ByteSize::new(u64::MAX);
+        config.mqtt.max_queue_messages = u32::MAX;
     });
     let payload = vec![7; 20_000];
     let mut subscriber = broker.subscriber(Version::V5, "subscriber", "flood/#", QoS::AtLeastOnce);
@@ -369,11 +369,11 @@ fn fan_in_to_one_subscriber_delivers_every_message() {
 fn shared_message_skips_member_with_full_queue() {
     const MESSAGES: usize = 40;
     let broker = TestBroker::with_config(|config| {
-        config.threads = 4;
+        config.broker.threads = NonZeroU16::new(4);
         // Keep choosing the same member for as long as it stays connected.
-        config.shared_strategy = SharedStrategy::Sticky;
-        config.limits.max_inflight = NonZeroU16::MIN;
-        config.limits.max_queue_messages = 2;
+        config.mqtt.shared_subscription_strategy = SharedStrategy::Sticky;
+        config.mqtt.max_inflight = NonZeroU16::MIN;
+        config.mqtt.max_queue_messages = 2;
     });
     // No member acknowledges anything.
     let mut members = connect_clients(&broker, &[("$share/g/t", QoS::AtLeastOnce)]);
@@ -397,8 +397,8 @@ fn shared_message_skips_member_with_full_queue() {
 #[test]
 fn rate_limited_client_resumes_after_migration() {
     let broker = TestBroker::with_config(|config| {
-        config.threads = 4;
-        config.listeners[0].max_messages_rate = NonZeroU32::new(2);
+        config.broker.threads = NonZeroU16::new(4);
+        config.listeners[0].common.max_messages_rate = NonZeroU32::new(2);
     });
     // Most of these connections are accepted by a reactor other than their owner.
     let clients = (0..CLIENTS).map(|number| {
@@ -419,7 +419,7 @@ fn rate_limited_client_resumes_after_migration() {
 /// The stopped node can no longer publish the wills, so the cluster must keep them.
 #[test]
 fn shutdown_leaves_wills_to_the_cluster() {
-    let mut broker = TestBroker::with_config(|config| config.threads = 4);
+    let mut broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(4));
     let ids: Vec<String> = (0..CLIENTS).map(|number| number.to_string()).collect();
     let clients = ids.iter().map(|id| {
         let will = LastWill {

@@ -3,6 +3,7 @@
 //! Both take effect when they commit to the cluster state, whereas live delivery to subscribers
 //! does not wait.
 
+use std::num::NonZeroU16;
 use std::thread;
 
 use quorate_model::retained::QoS;
@@ -66,7 +67,7 @@ fn stale_retained_message_is_not_sent_after_newer_live_one() {
 /// A client that subscribes during the publish must get the message either live or as retained.
 #[test]
 fn retained_message_reaches_concurrent_subscribers() {
-    let broker = TestBroker::with_config(|config| config.threads = 4);
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(4));
     let mut publisher = broker.client(Version::V5, "publisher");
     let mut subscribers: Vec<_> = (0..4)
         .map(|number| broker.client(Version::V5, &format!("subscriber {number}")))

@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
+use quorate_conf::{ByteSize, HumanDuration};
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Packet, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -62,7 +62,7 @@ fn offline_session_queues_qos_1_and_2_messages() {
 
 #[test]
 fn max_sessions_limits_persistent_sessions() {
-    let broker = TestBroker::with_config(|config| config.max_sessions = 2);
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_sessions = 2);
     for id in ["one", "two"] {
         let connect = clean_start_connect(Version::V5, id);
         broker.connect(&connect).disconnect();
@@ -113,10 +113,7 @@ fn unacked_shared_message_goes_to_another_member() {
 
 #[test]
 fn subscriber_that_does_not_read_is_disconnected() {
-    let broker = TestBroker::with_limits(Limits {
-        max_queue_bytes: 64 * 1024,
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_queue_bytes = ByteSize::new(64 * 1024));
     let mut idle = broker.subscriber(Version::V5, "idle", "flood", QoS::AtLeastOnce);
     let mut publisher = broker.client(Version::V5, "publisher");
     let payload = vec![7; 100_000];
@@ -157,10 +154,7 @@ fn slowly_sent_packet_keeps_connection_alive() {
 
 #[test]
 fn max_subscription_bytes_is_enforced() {
-    let broker = TestBroker::with_limits(Limits {
-        max_subscription_bytes: 10,
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_subscription_bytes = ByteSize::new(10));
     let mut client = broker.client(Version::V5, "client");
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     // The limit is on the total length of a client's filters. Repeating a filter adds nothing.
@@ -189,12 +183,11 @@ fn shared_subscriptions_have_their_own_size_limit() {
 
 #[test]
 fn suback_gives_a_reason_for_each_rejected_filter() {
-    let broker = TestBroker::with_limits(Limits {
-        max_subscriptions: 1,
-        max_topic_levels: 3,
-        wildcard_subscriptions: false,
-        shared_subscriptions: false,
-        ..Limits::default()
+    let broker = TestBroker::with_mqtt(|mqtt| {
+        mqtt.max_subscriptions = 1;
+        mqtt.max_topic_levels = 3;
+        mqtt.wildcard_subscription = false;
+        mqtt.shared_subscription = false;
     });
     let mut client = broker.client(Version::V5, "client");
     let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
@@ -225,8 +218,8 @@ fn suback_gives_a_reason_for_each_rejected_filter() {
 #[test]
 fn drain_waits_for_client_to_read_disconnect() {
     let broker = TestBroker::with_config(|config| {
-        config.listeners[0].first_packet_timeout = SHORT_TIMEOUT;
-        config.drain_timeout = Duration::from_secs(60);
+        config.listeners[0].common.first_packet_timeout = HumanDuration::new(SHORT_TIMEOUT);
+        config.mqtt.drain_timeout = HumanDuration::new(Duration::from_secs(60));
     });
     let mut client = broker.client(Version::V5, "client");
     // Dropping the broker drains it: it disconnects its clients and waits for them to close.

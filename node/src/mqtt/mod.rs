@@ -1,18 +1,17 @@
 //! Runs the node's MQTT broker: starts it once the node holds a lease (the cluster's time-limited
 //! permission to serve clients), and drains it on shutdown.
 //!
-//! `config` translates the node's configuration, `file_reload` reloads certificates and users, and
-//! `broker_metrics` exposes the broker's counters to the admin API.
+//! `file_reload` reloads certificates and users, and `broker_metrics` exposes the broker's counters
+//! to the admin API.
 
 mod broker_metrics;
-mod config;
 mod file_reload;
 
 use std::time::Duration;
 
 pub(crate) use broker_metrics::BrokerMetricsHandle;
 use quorate_admin::api::{Code, Problem};
-use quorate_broker::{Broker, ListenerError, Peers, StartError};
+use quorate_broker::{Broker, BrokerConfig, ListenerError, Peers, StartError};
 use quorate_conf::Config;
 use quorate_wiring::{ClusterControlPlane, ClusterHandle};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -50,7 +49,7 @@ pub(crate) async fn serve(
             () = tokio::time::sleep(FENCE_POLL_INTERVAL) => {}
         }
     }
-    let broker_config = config::broker_config(&config, hash_seed()?);
+    let broker_config = BrokerConfig::new(&config, hash_seed()?);
     // How long a SUBACK may wait for the other nodes to learn of the subscription.
     let visibility_wait = config.subscribe.visibility_wait.get();
     // The broker changes the cluster state through the control plane, which queues proposals for
@@ -115,7 +114,7 @@ fn start_problem(error: &StartError) -> Problem {
 /// Validates the certificate and user files that the configuration refers to.
 pub(crate) fn check_files(config: &Config) -> Result<(), Problem> {
     // No broker is started, so the hash seed does not matter.
-    let broker_config = config::broker_config(config, 0);
+    let broker_config = BrokerConfig::new(config, 0);
     Broker::validate_config(&broker_config).map_err(|error| start_problem(&error))
 }
 

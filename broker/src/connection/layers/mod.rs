@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 pub(crate) use close_reason::LayerCloseReason;
 use preamble::PreambleBuffer;
+use quorate_conf::WebSocketConfig;
 use quorate_mqtt::time::MonotonicTime;
 pub(crate) use rate_limiter::RateLimiter;
 use rustls::ServerConfig;
@@ -32,7 +33,6 @@ use tls::TlsLayer;
 use websocket::WebSocketLayer;
 
 use super::output::{Output, WriteStatus};
-use crate::config::WebSocketConfig;
 use crate::proxy_protocol;
 use crate::tls::ClientNames;
 

@@ -3,6 +3,7 @@
 
 use std::num::NonZeroU32;
 
+use quorate_conf::ByteSize;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -28,7 +29,7 @@ fn local_addr() -> SocketAddr {
 fn websocket_config() -> Option<Arc<WebSocketConfig>> {
     Some(Arc::new(WebSocketConfig {
         path: "/mqtt".to_owned(),
-        max_message_bytes: 1000,
+        max_message_size: ByteSize::new(1000),
     }))
 }
 

@@ -4,10 +4,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use quorate_conf::WebSocketConfig;
+
 use super::close_reason::LayerCloseReason;
 use super::frame_writer::FrameWriter;
 use super::preamble::PreambleBuffer;
-use crate::config::WebSocketConfig;
 use crate::websocket::frame::Role;
 use crate::websocket::handshake::{self, Handshake, HandshakeError};
 use crate::websocket::reader::{Event, Reader};
@@ -98,7 +99,7 @@ impl WebSocketLayer {
             Ok(None) => Ok(bytes.len()),
             Ok(Some((response, request_len))) => {
                 self.writer.queue_response(response);
-                let reader = Reader::new(Role::Server, config.max_message_bytes);
+                let reader = Reader::new(Role::Server, config.max_message_size.bytes());
                 self.state = State::Open(Box::new(reader));
                 Ok(request_len)
             }

@@ -2,7 +2,6 @@
 //! advertises.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, LastWill};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -135,10 +134,7 @@ fn connect_with_retained_will(version: Version) -> Connect<'static> {
 }
 
 fn start_broker_without_retain() -> TestBroker {
-    TestBroker::with_limits(Limits {
-        retain_available: false,
-        ..Limits::default()
-    })
+    TestBroker::with_mqtt(|mqtt| mqtt.retain_available = false)
 }
 
 /// MQTT 3 has no return code for Retain Not Supported.
@@ -167,10 +163,7 @@ fn retained_will_is_refused_if_retain_is_unavailable() {
 
 fn maximum_qos_is_advertised_and_enforced() {
     for max_qos in [QoS::AtMostOnce, QoS::AtLeastOnce] {
-        let broker = TestBroker::with_limits(Limits {
-            max_qos,
-            ..Limits::default()
-        });
+        let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_qos = max_qos);
         let mut watcher = broker.open_socket(Version::V5);
         let received = watcher.connect(&Connect::new(Version::V5, "watcher"));
         assert_eq!(received.as_connack().capabilities.maximum_qos, max_qos);
@@ -263,10 +256,7 @@ fn client_is_refused_if_connack_cannot_fit() {
 }
 
 fn response_information_is_sent_only_on_request() {
-    let broker = TestBroker::with_limits(Limits {
-        response_prefix: Some("responses/".into()),
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.response_prefix = Some("responses/".into()));
     // Property 0x19 is Request Response Information.
     for (property, expected) in [
         (&[][..], None),

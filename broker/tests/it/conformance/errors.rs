@@ -1,8 +1,8 @@
 //! Conformance tests for error handling: a malformed packet or protocol error closes the offending
 //! connection and affects no other.
 
+use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
@@ -87,10 +87,7 @@ fn server_only_packet_closes_connection() {
 }
 
 fn oversized_packet_closes_connection() {
-    let broker = TestBroker::with_limits(Limits {
-        max_packet_bytes: 100,
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_packet_size = ByteSize::new(100));
     for version in VERSIONS {
         let mut client = broker.open_socket(version);
         let connack = client.connect(&clean_start_connect(version, "client"));

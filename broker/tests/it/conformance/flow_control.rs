@@ -5,7 +5,6 @@
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -152,10 +151,7 @@ fn resent_messages_count_against_window() {
 }
 
 fn start_broker_with_receive_maximum(receive_maximum: u16) -> TestBroker {
-    TestBroker::with_limits(Limits {
-        receive_maximum: NonZeroU16::new(receive_maximum).unwrap(),
-        ..Limits::default()
-    })
+    TestBroker::with_mqtt(|mqtt| mqtt.receive_maximum = NonZeroU16::new(receive_maximum).unwrap())
 }
 
 fn qos2_publish(id: u16) -> Vec<u8> {

@@ -5,7 +5,6 @@ use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -140,10 +139,7 @@ fn any_client_packet_extends_keep_alive() {
 }
 
 fn server_keep_alive_overrides_client_value() {
-    let broker = TestBroker::with_limits(Limits {
-        server_keep_alive_s: Some(KEEP_ALIVE_S),
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.server_keepalive = Some(KEEP_ALIVE_S));
     let mut clients = ["never", "seldom"].map(|id| {
         let mut connect = connect_with_keep_alive(Version::V5, id);
         connect.keep_alive_s = if id == "never" { 0 } else { 600 };

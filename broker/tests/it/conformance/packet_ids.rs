@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -94,12 +93,10 @@ fn ids_in_use_are_skipped_on_wraparound() {
     /// The broker wraps around after this ID. It reserves higher ones for the messages that the
     /// cluster stores for persistent sessions.
     const MAX_SEQUENTIAL_ID: u32 = 32_767;
-    let limits = Limits {
-        max_inflight: NonZeroU16::new(1000).unwrap(),
-        receive_maximum: NonZeroU16::MAX,
-        ..Limits::default()
-    };
-    let broker = TestBroker::with_limits(limits);
+    let broker = TestBroker::with_mqtt(|mqtt| {
+        mqtt.max_inflight = NonZeroU16::new(1000).unwrap();
+        mqtt.receive_maximum = NonZeroU16::MAX;
+    });
     for version in [Version::V3_1_1, Version::V5] {
         let mut subscriber = broker.subscriber(version, "subscriber", "t", QoS::ExactlyOnce);
         let mut publisher = broker.client(Version::V3_1_1, "publisher");

@@ -2,7 +2,6 @@
 //! deliveries.
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::SubscriptionOptions;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -202,10 +201,7 @@ fn overlapping_subscriptions_use_highest_qos() {
 /// MQTT 3 has no negative acknowledgement, so the broker rejects a PUBLISH by closing the
 /// connection.
 fn rejected_v3_publish_closes_connection() {
-    let broker = TestBroker::with_limits(Limits {
-        retain_available: false,
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.retain_available = false);
     let mut watcher = broker.watcher("#");
     for version in [Version::V3_1, Version::V3_1_1] {
         for (flags, id) in [(0b0001, None), (0b0011, Some(1)), (0b0101, Some(1))] {

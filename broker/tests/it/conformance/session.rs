@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, Disconnect, LastWill, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -109,10 +109,8 @@ fn session_without_expiry_ends_with_connection() {
 }
 
 fn session_does_not_expire_while_connected() {
-    let broker = TestBroker::with_limits(Limits {
-        session_expiry_v3_s: SHORT_TIMEOUT_S,
-        ..Limits::default()
-    });
+    let broker =
+        TestBroker::with_mqtt(|mqtt| mqtt.session_expiry_v3 = HumanDuration::new(SHORT_TIMEOUT));
     let mut clients = VERSIONS.map(|version| {
         let id = version.to_string();
         let mut connect = persistent_connect(version, &id);

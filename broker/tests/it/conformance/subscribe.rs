@@ -7,7 +7,6 @@
 use std::thread;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::packet::{Connect, SubscriptionOptions};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -308,10 +307,9 @@ fn unsupported_filters_are_refused() {
     let options = SubscriptionOptions::from_qos(QoS::AtMostOnce);
     let filters = ["a", "a/+", "#", "$share/g/a", "$share/g/#"].map(|filter| (filter, options));
     for (allow_wildcards, allow_shared) in [(false, true), (true, false), (false, false)] {
-        let broker = TestBroker::with_limits(Limits {
-            wildcard_subscriptions: allow_wildcards,
-            shared_subscriptions: allow_shared,
-            ..Limits::default()
+        let broker = TestBroker::with_mqtt(|mqtt| {
+            mqtt.wildcard_subscription = allow_wildcards;
+            mqtt.shared_subscription = allow_shared;
         });
         for version in [Version::V3_1_1, Version::V5] {
             let mut client = broker.client(version, "client");

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
@@ -66,10 +65,7 @@ fn alias_above_maximum_closes_connection() {
         broker.expect_violation(Version::V5, &bytes, ReasonCode::TopicAliasInvalid);
     }
     // With aliases disabled, the CONNACK advertises a maximum of 0 and any alias is invalid.
-    let broker = TestBroker::with_limits(Limits {
-        topic_alias_maximum: 0,
-        ..Limits::default()
-    });
+    let broker = TestBroker::with_mqtt(|mqtt| mqtt.max_topic_alias = 0);
     let (mut client, maximum) = connect_for_maximum(&broker);
     assert_eq!(maximum, 0);
     client.send_bytes(&publish_with_alias(0, "t", 1, b"x"));

@@ -4,8 +4,8 @@
 use std::thread::{sleep, spawn};
 use std::time::Duration;
 
+use quorate_conf::ByteSize;
 use quorate_model::retained::QoS;
-use quorate_mqtt::limits::Limits;
 use quorate_mqtt::version::Version;
 
 use super::raw_packets::{CONNACK, PINGREQ, PUBACK, RawConnect, join, publish, subscribe};
@@ -74,10 +74,7 @@ fn packets_may_be_pipelined() {
 /// Starts a broker whose per-client queue holds everything that a test sends. A full queue would
 /// close a slow subscriber's connection.
 fn start_broker_with_large_queues() -> TestBroker {
-    TestBroker::with_limits(Limits {
-        max_queue_bytes: 64 * 1024 * 1024,
-        ..Limits::default()
-    })
+    TestBroker::with_mqtt(|mqtt| mqtt.max_queue_bytes = ByteSize::new(64 * 1024 * 1024))
 }
 
 /// Returns a deterministic payload. Sizes cycle from empty to larger than one socket read by the

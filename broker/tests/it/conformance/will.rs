@@ -1,5 +1,6 @@
 //! Conformance tests for will messages: when they are published, delayed or discarded.
 
+use std::num::NonZeroU16;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -134,7 +135,7 @@ fn normal_disconnect_discards_will() {
 /// A DISCONNECT on the old connection and a CONNECT on the new one are readable at the same time.
 /// The will must be discarded whichever the broker reads first.
 fn reconnect_racing_disconnect_discards_will() {
-    let broker = TestBroker::with_config(|config| config.threads = 1);
+    let broker = TestBroker::with_config(|config| config.broker.threads = NonZeroU16::new(1));
     let control_plane = &broker.control_plane;
     let mut watcher = watch_wills(&broker);
     for version in VERSIONS {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quinn::{TransportConfig, VarInt};
+use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
@@ -18,8 +19,9 @@ use crate::support::{Client, SHORT_TIMEOUT, message, wait_until};
 #[test]
 fn connection_without_connect_times_out() {
     let timeout = SHORT_TIMEOUT;
-    let fixture =
-        QuicFixture::with_listener_config(|listener| listener.first_packet_timeout = timeout);
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.first_packet_timeout = HumanDuration::new(timeout);
+    });
     let start = Instant::now();
     // Three connections: without a stream, with an empty stream, and with a partial CONNECT.
     let silent = fixture.open();
@@ -59,7 +61,9 @@ fn idle_connections_do_not_block_new_clients() {
 
 #[test]
 fn max_connections_is_enforced() {
-    let fixture = QuicFixture::with_listener_config(|listener| listener.max_connections = 2);
+    let fixture = QuicFixture::with_listener_config(|listener| {
+        listener.max_connections = NonZeroU32::new(2).unwrap();
+    });
     let first = fixture.client(Version::V5, "one");
     let second = fixture.client(Version::V5, "two");
     let refusal = fixture.try_open(&["mqtt"], TransportConfig::default());

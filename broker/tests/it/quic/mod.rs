@@ -16,14 +16,14 @@ mod protocol_errors;
 mod single_stream;
 
 use quinn::TransportConfig;
-use quorate_broker::{ListenerConfig, ListenerTransport};
+use quorate_conf::ListenerConfig;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, QuicClient, QuicStream, TestBroker, TestCa, connect_client, listener, quic_transport,
-    server_config,
+    Client, QuicClient, QuicStream, TestBroker, TestCa, connect_client, quic_listener,
+    server_config, tcp_listener,
 };
 
 /// A broker with a QUIC listener and a TCP listener, and the CA that issued its certificate.
@@ -39,13 +39,10 @@ impl QuicFixture {
 
     fn with_listener_config(configure: impl FnOnce(&mut ListenerConfig)) -> Self {
         let ca = TestCa::generate();
-        let mut quic_listener = listener(quic_transport(server_config(&ca)));
-        configure(&mut quic_listener);
+        let mut listener = quic_listener(server_config(&ca));
+        configure(&mut listener.common);
         Self {
-            broker: TestBroker::with_listeners(vec![
-                quic_listener,
-                listener(ListenerTransport::TCP),
-            ]),
+            broker: TestBroker::with_listeners(vec![listener, tcp_listener()]),
             ca,
         }
     }

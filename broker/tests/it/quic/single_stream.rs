@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use quinn::TransportConfig;
-use quorate_broker::ClientCertificates;
+use quorate_conf::Verify;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
@@ -12,7 +12,7 @@ use quorate_mqtt::version::Version;
 use super::QuicFixture;
 use crate::support::{
     Client, EVERY_QOS, QuicClient, TestBroker, TestCa, VERSIONS, encode_all, encode_packet,
-    listener, message, server_config,
+    message, quic_listener, server_config,
 };
 
 #[test]
@@ -121,12 +121,12 @@ fn required_client_certificate_is_enforced() {
     let ca = TestCa::generate();
     let ca_path = ca.file_path("ca.pem");
     let mut tls = server_config(&ca);
-    tls.min_version = quorate_broker::TlsVersion::V1_3;
-    tls.client_certificates = ClientCertificates::Required { ca: ca_path };
+    tls.verify = Verify::Required;
+    tls.client_ca = Some(ca_path);
     let broker = TestBroker::with_config(|config| {
-        config.listeners = vec![listener(quorate_broker::ListenerTransport::Quic { tls })];
+        config.listeners = vec![quic_listener(tls)];
         // The certificate alone authenticates a client; no user name is needed.
-        config.authentication.allow_anonymous = false;
+        config.auth.allow_anonymous = false;
     });
     let fixture = QuicFixture { ca, broker };
     let identity = fixture.ca.issue_client_identity("sensor");

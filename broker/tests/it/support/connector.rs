@@ -3,11 +3,12 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_broker::{
-    ClientCertificates, ListenerTransport, TlsConfig, TlsVersion, WebSocketConfig,
+use quorate_conf::{
+    ByteSize, HumanDuration, Listener, ListenerKind, ListenerTls, TlsVersion, WebSocketConfig,
 };
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
@@ -32,27 +33,25 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Returns every combination of layers, each with the matching listener transport. The first
+    /// Returns every combination of layers, each with the matching listener. The first
     /// four use no PROXY header. `ca` is the certificate authority that provides the TLS
     /// configurations of both sides.
-    pub(crate) fn all(ca: &TestCa) -> Vec<(ListenerTransport, Self)> {
+    pub(crate) fn all(ca: &TestCa) -> Vec<(Listener, Self)> {
         let mut combinations = Vec::new();
         for proxy_header in [None, Some(proxy_v1_header()), Some(proxy_v2_header())] {
             for (has_tls, has_websocket) in
                 [(false, false), (true, false), (false, true), (true, true)]
             {
-                let transport = ListenerTransport::Stream {
-                    proxy_protocol: proxy_header.is_some(),
-                    tls: has_tls.then(|| server_config(ca)),
-                    websocket: has_websocket.then(websocket_config),
-                };
+                let tls = has_tls.then(|| server_config(ca));
+                let mut listener = stream_listener(tls, has_websocket.then(websocket_config));
+                listener.common.proxy_protocol = proxy_header.is_some();
                 let connector = Self {
                     proxy_header: proxy_header.clone(),
                     tls: has_tls.then(|| ca.client_config()),
                     has_websocket,
                     byte_by_byte: false,
                 };
-                combinations.push((transport, connector));
+                combinations.push((listener, connector));
             }
         }
         combinations
@@ -89,23 +88,52 @@ impl Connector {
 pub(crate) fn websocket_config() -> WebSocketConfig {
     WebSocketConfig {
         path: WEBSOCKET_PATH.to_owned(),
-        max_message_bytes: 1_100_000,
+        max_message_size: ByteSize::new(1_100_000),
     }
 }
 
-pub(crate) fn server_config(ca: &TestCa) -> TlsConfig {
+pub(crate) fn server_config(ca: &TestCa) -> ListenerTls {
     let [_, cert, key] = ca.files();
-    TlsConfig {
+    ListenerTls {
         cert,
         key,
-        min_version: TlsVersion::V1_2,
-        client_certificates: ClientCertificates::NotRequested,
+        ..ListenerTls::default()
     }
 }
 
-pub(crate) fn quic_transport(mut tls: TlsConfig) -> ListenerTransport {
+/// A listener on a free loopback port, without rate limits.
+pub(crate) fn tcp_listener() -> Listener {
+    let mut listener = Listener::default();
+    listener.common.bind = ([127, 0, 0, 1], 0).into();
+    listener.common.max_connections = NonZeroU32::new(10_000).unwrap();
+    // Longer than any test waits, so this timeout is never mistaken for an expected close.
+    listener.common.first_packet_timeout = HumanDuration::new(TEST_TIMEOUT * 3);
+    listener
+}
+
+pub(crate) fn stream_listener(
+    tls: Option<ListenerTls>,
+    websocket: Option<WebSocketConfig>,
+) -> Listener {
+    let mut listener = tcp_listener();
+    listener.id.kind = match (&tls, &websocket) {
+        (None, None) => ListenerKind::Tcp,
+        (Some(_), None) => ListenerKind::Tls,
+        (None, Some(_)) => ListenerKind::Ws,
+        (Some(_), Some(_)) => ListenerKind::Wss,
+    };
+    Listener {
+        tls,
+        websocket,
+        ..listener
+    }
+}
+
+pub(crate) fn quic_listener(mut tls: ListenerTls) -> Listener {
     tls.min_version = TlsVersion::V1_3;
-    ListenerTransport::Quic { tls }
+    let mut listener = stream_listener(Some(tls), None);
+    listener.id.kind = ListenerKind::Quic;
+    listener
 }
 
 /// Reads time out after `TEST_TIMEOUT`, so that a broker's own timeout is not mistaken for an

@@ -3,7 +3,7 @@
 //! `TestBroker` runs a real broker on a free loopback port, backed by an in-memory cluster. The
 //! submodules provide:
 //!
-//! - `connector`, `web_socket`: the client side of each TCP-based listener transport.
+//! - `connector`, `web_socket`: test listeners, and the client side of each TCP-based one.
 //! - `local_control_plane`: an in-memory stand-in for the replicated cluster state.
 //! - `local_log`: an in-memory stand-in for the log of messages for persistent sessions.
 //! - `packets`: builders for common packets.
@@ -20,6 +20,7 @@ pub(crate) mod users;
 mod web_socket;
 
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,18 +28,16 @@ use std::time::Duration;
 
 pub(crate) use connector::{
     Connector, TEST_TIMEOUT, WEBSOCKET_PATH, connect, connect_client, open_client, proxy_v1_header,
-    quic_transport, server_config, websocket_config, wrap_tls,
+    quic_listener, server_config, stream_listener, tcp_listener, websocket_config, wrap_tls,
 };
 pub(crate) use local_control_plane::LocalControlPlane;
 pub(crate) use packets::{
     clean_start_connect, encode_all, last_will, numbered_message, persistent_connect,
     retained_message,
 };
-use quorate_broker::{
-    AuthenticationConfig, Broker, BrokerConfig, ListenerConfig, ListenerTransport, SharedStrategy,
-};
-use quorate_model::retained::{QoS, RetainedQuota};
-use quorate_mqtt::limits::Limits;
+use quorate_broker::{Broker, BrokerConfig};
+use quorate_conf::{AuthConfig, ByteSize, HumanDuration, Listener, MqttConfig};
+use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
@@ -86,19 +85,19 @@ pub(crate) struct TestBroker {
 
 impl TestBroker {
     pub(crate) fn start() -> Self {
-        Self::with_limits(Limits::default())
+        Self::with_config(|_| {})
     }
 
-    pub(crate) fn with_limits(limits: Limits) -> Self {
-        Self::with_config(|config| config.limits = limits)
+    pub(crate) fn with_mqtt(configure: impl FnOnce(&mut MqttConfig)) -> Self {
+        Self::with_config(|config| configure(&mut config.mqtt))
     }
 
-    pub(crate) fn with_listeners(listeners: Vec<ListenerConfig>) -> Self {
+    pub(crate) fn with_listeners(listeners: Vec<Listener>) -> Self {
         Self::with_config(|config| config.listeners = listeners)
     }
 
-    pub(crate) fn with_authentication(authentication: AuthenticationConfig) -> Self {
-        Self::with_config(|config| config.authentication = authentication)
+    pub(crate) fn with_authentication(auth: AuthConfig) -> Self {
+        Self::with_config(|config| config.auth = auth)
     }
 
     /// Starts a broker with the default test configuration, as modified by `configure`.
@@ -118,22 +117,20 @@ impl TestBroker {
     pub(crate) fn default_config() -> BrokerConfig {
         // Several concurrent tests open hundreds of sockets each.
         quorate_faults::files::raise_open_file_limit().unwrap();
-        BrokerConfig {
-            listeners: vec![listener(ListenerTransport::TCP)],
-            authentication: AuthenticationConfig::default(),
-            limits: Limits::default(),
-            max_partial_packet_bytes: 1 << 30,
-            max_sessions: 1_000,
-            retained_quota: RetainedQuota::UNLIMITED,
-            // How a shared subscription picks the member that receives a message.
-            shared_strategy: SharedStrategy::RoundRobin,
-            // QoS 0 messages are not stored for persistent sessions.
-            keep_qos_0: false,
-            threads: 3,
-            server_reference: None,
+        let mut config = BrokerConfig {
+            listeners: vec![tcp_listener()],
+            mqtt: MqttConfig {
+                max_sessions: 1_000,
+                max_retained_messages: u32::MAX,
+                max_retained_bytes: ByteSize::new(u64::MAX),
+                drain_timeout: HumanDuration::new(Duration::from_secs(5)),
+                ..MqttConfig::default()
+            },
             hash_seed: 7,
-            drain_timeout: Duration::from_secs(5),
-        }
+            ..BrokerConfig::default()
+        };
+        config.broker.threads = NonZeroU16::new(3);
+        config
     }
 
     /// Shuts the broker down gracefully, disconnecting its clients.
@@ -260,26 +257,7 @@ impl TestBroker {
 }
 
 pub(crate) fn websocket_broker() -> TestBroker {
-    TestBroker::with_listeners(vec![listener(ListenerTransport::Stream {
-        proxy_protocol: false,
-        tls: None,
-        websocket: Some(websocket_config()),
-    })])
-}
-
-/// Returns the configuration of a listener on a free loopback port, without rate limits.
-pub(crate) fn listener(transport: ListenerTransport) -> ListenerConfig {
-    ListenerConfig {
-        name: "some.name".to_owned(),
-        bind: ([127, 0, 0, 1], 0).into(),
-        max_connections: 10_000,
-        max_connect_rate: None,
-        // Longer than any test waits, so this timeout is never mistaken for an expected close.
-        first_packet_timeout: TEST_TIMEOUT * 3,
-        max_bytes_rate: None,
-        max_messages_rate: None,
-        transport,
-    }
+    TestBroker::with_listeners(vec![stream_listener(None, Some(websocket_config()))])
 }
 
 impl Drop for TestBroker {

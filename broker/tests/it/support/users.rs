@@ -1,6 +1,7 @@
 //! A temporary SCRAM user file for authentication tests, deleted on drop.
 
-use quorate_broker::{AuthenticationConfig, user_line};
+use quorate_broker::user_line;
+use quorate_conf::AuthConfig;
 use quorate_mqtt::packet::Connect;
 use quorate_mqtt::version::Version;
 use tempfile::{NamedTempFile, TempPath};
@@ -58,8 +59,8 @@ impl UserFile {
         std::fs::write(&self.path, contents).unwrap();
     }
 
-    pub(crate) fn auth_config(&self, allow_anonymous: bool) -> AuthenticationConfig {
-        AuthenticationConfig {
+    pub(crate) fn auth_config(&self, allow_anonymous: bool) -> AuthConfig {
+        AuthConfig {
             allow_anonymous,
             scram_users: Some(self.path.to_path_buf()),
         }

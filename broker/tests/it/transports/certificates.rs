@@ -3,34 +3,27 @@
 use std::fs;
 use std::io::{Read, Write};
 
-use quorate_broker::{ClientCertificates, ListenerTransport, TlsConfig, TlsVersion};
+use quorate_conf::{ListenerTls, TlsVersion, Verify};
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 use rustls::version::{TLS12, TLS13};
 
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect, listener, server_config, wait_until, wrap_tls,
+    Client, Connector, TestBroker, TestCa, connect, server_config, stream_listener, wait_until,
+    wrap_tls,
 };
 
-fn tls_broker(tls: TlsConfig) -> TestBroker {
-    TestBroker::with_listeners(vec![listener(tls_transport(tls))])
+fn tls_broker(tls: ListenerTls) -> TestBroker {
+    TestBroker::with_listeners(vec![stream_listener(Some(tls), None)])
 }
 
 /// Starts a TLS broker that refuses anonymous clients.
-fn tls_broker_without_anonymous(tls: TlsConfig) -> TestBroker {
+fn tls_broker_without_anonymous(tls: ListenerTls) -> TestBroker {
     TestBroker::with_config(|config| {
-        config.listeners = vec![listener(tls_transport(tls))];
-        config.authentication.allow_anonymous = false;
+        config.listeners = vec![stream_listener(Some(tls), None)];
+        config.auth.allow_anonymous = false;
     })
-}
-
-fn tls_transport(tls: TlsConfig) -> ListenerTransport {
-    ListenerTransport::Stream {
-        proxy_protocol: false,
-        tls: Some(tls),
-        websocket: None,
-    }
 }
 
 fn tls_connector(tls: std::sync::Arc<rustls::ClientConfig>) -> Connector {
@@ -87,9 +80,8 @@ fn client_certificates_are_verified_as_configured() {
     let untrusted = || connector_with(Some(untrusted_ca.issue_client_identity("sensor")));
     for version in [&TLS12, &TLS13] {
         let mut tls = server_config(&ca);
-        tls.client_certificates = ClientCertificates::Required {
-            ca: ca_path.clone(),
-        };
+        tls.verify = Verify::Required;
+        tls.client_ca = Some(ca_path.clone());
         // The certificate alone authenticates a client; no user name is needed.
         let broker = tls_broker_without_anonymous(tls.clone());
         let trusted =
@@ -107,9 +99,7 @@ fn client_certificates_are_verified_as_configured() {
         );
         // With optional certificates, a client that has none is anonymous. An untrusted certificate
         // still fails the handshake.
-        tls.client_certificates = ClientCertificates::Optional {
-            ca: ca_path.clone(),
-        };
+        tls.verify = Verify::Optional;
         let broker = tls_broker(tls.clone());
         for connector in [&trusted, &connector_with(None)] {
             expect_served(&broker, connector);
@@ -153,7 +143,7 @@ fn certificate_reload_affects_only_new_connections() {
     fs::write(ca.file_path("server.pem"), certificate).unwrap();
     let error = reload().unwrap_err().to_string();
     assert!(error.contains("server.key does not match"), "{error}");
-    assert!(error.starts_with("listener some.name: "), "{error}");
+    assert!(error.starts_with("listener tls.default: "), "{error}");
     assert_eq!(server_certificate(&broker), second);
     fs::remove_file(ca.file_path("server.key")).unwrap();
     let error = reload().unwrap_err().to_string();

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use quorate_broker::ListenerTransport;
+use quorate_conf::HumanDuration;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::reason::ReasonCode;
@@ -13,15 +13,15 @@ use quorate_mqtt::version::Version;
 
 use crate::support::{
     Client, Connector, EVERY_QOS, SHORT_TIMEOUT, TestBroker, TestCa, connect, encode_all,
-    last_will, listener, message, open_client, proxy_v1_header, server_config, wait_until,
-    websocket_config, wrap_tls,
+    last_will, message, open_client, proxy_v1_header, server_config, stream_listener, tcp_listener,
+    wait_until, websocket_config, wrap_tls,
 };
 
 /// Starts a broker with one listener per transport. Also returns each listener's address and
 /// connector, which opens client streams with the matching layers.
 fn broker_with_all_transports(ca: &TestCa) -> (TestBroker, Vec<(Connector, SocketAddr)>) {
-    let (transports, connectors): (Vec<_>, Vec<_>) = Connector::all(ca).into_iter().unzip();
-    let broker = TestBroker::with_listeners(transports.into_iter().map(listener).collect());
+    let (listeners, connectors): (Vec<_>, Vec<_>) = Connector::all(ca).into_iter().unzip();
+    let broker = TestBroker::with_listeners(listeners);
     let addresses = broker.broker().addresses().to_vec();
     (broker, connectors.into_iter().zip(addresses).collect())
 }
@@ -109,15 +109,12 @@ fn takeover_closes_every_transport_cleanly() {
 fn stalled_handshake_times_out() {
     let ca = TestCa::generate();
     let timeout = SHORT_TIMEOUT;
-    let short_timeout_listener = |transport: ListenerTransport| {
-        let mut listener = listener(transport);
-        listener.first_packet_timeout = timeout;
-        listener
-    };
     let transports = Connector::all(&ca);
-    let listeners = transports
-        .iter()
-        .map(|(transport, _)| short_timeout_listener(transport.clone()));
+    let listeners = transports.iter().map(|(listener, _)| {
+        let mut listener = listener.clone();
+        listener.common.first_packet_timeout = HumanDuration::new(timeout);
+        listener
+    });
     let broker = TestBroker::with_listeners(listeners.collect());
     let start = Instant::now();
     let mut stalled = Vec::new();
@@ -147,12 +144,9 @@ fn stalled_handshake_times_out() {
 
 #[test]
 fn connection_without_required_proxy_header_is_closed() {
-    let transport = ListenerTransport::Stream {
-        proxy_protocol: true,
-        tls: None,
-        websocket: None,
-    };
-    let broker = TestBroker::with_listeners(vec![listener(transport)]);
+    let mut listener = tcp_listener();
+    listener.common.proxy_protocol = true;
+    let broker = TestBroker::with_listeners(vec![listener]);
     let mut client = broker.send_connect(&Connect::new(Version::V5, "direct"));
     client.expect_closed();
     let mut other = broker.open_and_send(Version::V5, &proxy_v1_header());
@@ -191,12 +185,11 @@ fn pipelined_publish_is_delivered_if_client_closes_before_connack() {
 #[test]
 fn wrong_protocol_is_rejected_immediately() {
     let ca = TestCa::generate();
-    let tls = |has_websocket: bool| ListenerTransport::Stream {
-        proxy_protocol: false,
-        tls: Some(server_config(&ca)),
-        websocket: has_websocket.then(websocket_config),
+    let tls = |has_websocket: bool| {
+        let websocket = has_websocket.then(websocket_config);
+        stream_listener(Some(server_config(&ca)), websocket)
     };
-    let broker = TestBroker::with_listeners(vec![listener(tls(false)), listener(tls(true))]);
+    let broker = TestBroker::with_listeners(vec![tls(false), tls(true)]);
     let addresses = broker.broker().addresses();
     // MQTT without TLS gets a TLS alert (record type 21). On the WebSocket listener, an ordinary
     // HTTPS request for `/` gets a 404.

@@ -1,17 +1,17 @@
 //! Tests of per-listener rate and connection limits. Traffic above a rate limit is delayed, never
 //! dropped.
 
-use std::num::{NonZeroU32, NonZeroU64};
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use quorate_broker::{ListenerConfig, ListenerTransport};
+use quorate_conf::{ByteSize, ListenerConfig};
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use crate::support::{
-    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, listener, message,
-    open_client, wait_until,
+    Client, Connector, TestBroker, TestCa, connect_client, encode_packet, message, open_client,
+    tcp_listener, wait_until,
 };
 
 /// Runs one client per transport, in parallel. Each publishes a burst of `messages` to a topic to
@@ -25,9 +25,9 @@ fn fastest_burst(
     let mut fastest = Duration::MAX;
     // Plain TCP, TLS, WebSocket, WebSocket over TLS, and TCP with a PROXY header.
     let transports: Vec<_> = Connector::all(&ca).into_iter().take(5).collect();
-    let listeners = transports.iter().map(|(transport, _)| {
-        let mut listener = listener(transport.clone());
-        configure(&mut listener);
+    let listeners = transports.iter().map(|(listener, _)| {
+        let mut listener = listener.clone();
+        configure(&mut listener.common);
         listener
     });
     let broker = TestBroker::with_listeners(listeners.collect());
@@ -83,7 +83,7 @@ fn message_rate_is_limited() {
 
 #[test]
 fn byte_rate_is_limited() {
-    let rate = NonZeroU64::new(50_000);
+    let rate = Some(ByteSize::new(50_000));
     // Of the 150 kB, the first 50 kB pass as a burst and the rest take about two seconds. The
     // threshold allows for one message (0.2 seconds) passing early.
     let elapsed = fastest_burst(|listener| listener.max_bytes_rate = rate, 15, 10_000);
@@ -94,7 +94,7 @@ fn byte_rate_is_limited() {
 fn message_and_byte_limits_apply_together() {
     let elapsed = fastest_burst(
         |listener| {
-            listener.max_bytes_rate = NonZeroU64::new(20_000);
+            listener.max_bytes_rate = Some(ByteSize::new(20_000));
             listener.max_messages_rate = NonZeroU32::new(30);
         },
         60,
@@ -107,8 +107,8 @@ fn message_and_byte_limits_apply_together() {
 
 #[test]
 fn connect_rate_is_limited() {
-    let mut limited = listener(ListenerTransport::TCP);
-    limited.max_connect_rate = NonZeroU32::new(10);
+    let mut limited = tcp_listener();
+    limited.common.max_connect_rate = NonZeroU32::new(10);
     let broker = TestBroker::with_listeners(vec![limited]);
     let start = Instant::now();
     let mut clients: Vec<_> = (0..25).map(|_| broker.open_socket(Version::V5)).collect();
@@ -125,9 +125,9 @@ fn connect_rate_is_limited() {
 
 #[test]
 fn max_connections_applies_per_listener() {
-    let mut limited = listener(ListenerTransport::TCP);
-    limited.max_connections = 2;
-    let broker = TestBroker::with_listeners(vec![limited, listener(ListenerTransport::TCP)]);
+    let mut limited = tcp_listener();
+    limited.common.max_connections = NonZeroU32::new(2).unwrap();
+    let broker = TestBroker::with_listeners(vec![limited, tcp_listener()]);
     let addresses = broker.broker().addresses();
     let open = |listener_index: usize, id: &str| connect_client(addresses[listener_index], id);
     let _first = open(0, "one");

@@ -1,17 +1,14 @@
 //! Configuration of the cores, replicants and brokers of the full-cluster scenario.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::num::{NonZeroU16, NonZeroU32};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use quorate_broker::{
-    AuthenticationConfig, BrokerConfig, ListenerConfig, ListenerTransport, Peers, SharedStrategy,
-};
+use quorate_broker::{BrokerConfig, Peers};
+use quorate_conf::{ByteSize, HumanDuration, Listener, MqttConfig};
 use quorate_core::{BootstrapMode, NodeSettings};
 use quorate_model::cluster::ClusterName;
-use quorate_model::retained::RetainedQuota;
 use quorate_model::timing::Timing;
-use quorate_mqtt::limits::Limits;
 use quorate_replicant::ReplicantSettings;
 use quorate_transport::CookieKey;
 use quorate_wiring::BrokerObserver;
@@ -70,30 +67,24 @@ pub fn replicant(process: &Process, peers: &Peers) -> ReplicantSettings {
 }
 
 pub fn broker(process: &Process) -> BrokerConfig {
-    BrokerConfig {
-        listeners: vec![ListenerConfig {
-            name: String::from("simulated"),
-            bind: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            max_connections: 1_000,
-            max_connect_rate: None,
-            first_packet_timeout: Duration::from_secs(5),
-            max_bytes_rate: None,
-            max_messages_rate: None,
-            transport: ListenerTransport::TCP,
-        }],
-        authentication: AuthenticationConfig::default(),
-        limits: Limits::default(),
-        max_partial_packet_bytes: 1 << 20,
-        max_sessions: 1_000,
-        retained_quota: RetainedQuota {
-            messages: 1_000,
-            bytes: 1 << 20,
+    const MAX_CONNECTIONS: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
+    // A stepped broker binds no socket, so the address is unused.
+    let mut listener = Listener::default();
+    listener.common.max_connections = MAX_CONNECTIONS;
+    listener.common.first_packet_timeout = HumanDuration::new(Duration::from_secs(5));
+    let mut config = BrokerConfig {
+        listeners: vec![listener],
+        mqtt: MqttConfig {
+            max_partial_packet_bytes: ByteSize::new(1 << 20),
+            max_sessions: 1_000,
+            max_retained_messages: 1_000,
+            max_retained_bytes: ByteSize::new(1 << 20),
+            drain_timeout: HumanDuration::new(Duration::from_secs(1)),
+            ..MqttConfig::default()
         },
-        shared_strategy: SharedStrategy::RoundRobin,
-        keep_qos_0: false,
-        threads: process.world.plan.reactors,
-        server_reference: None,
         hash_seed: NodeContext::current().with_rng(Rng::next_u64),
-        drain_timeout: Duration::from_secs(1),
-    }
+        ..BrokerConfig::default()
+    };
+    config.broker.threads = NonZeroU16::new(process.world.plan.reactors as u16);
+    config
 }
