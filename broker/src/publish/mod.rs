@@ -65,7 +65,7 @@ impl Publishes {
 /// The one place that decides whether a client may publish to `topic`, by PUBLISH or by its will.
 #[inline]
 pub(crate) fn admit(shared: &Shared, topic: &str) -> Result<(), ReasonCode> {
-    if shared.config.limits.has_too_many_levels(topic) {
+    if shared.limits.has_too_many_levels(topic) {
         return Err(ReasonCode::TopicNameInvalid);
     }
     Ok(())
@@ -320,7 +320,7 @@ impl PublishHandler<'_> {
         if plan.is_live {
             // Supersede any retained message for this topic that a peer has forwarded but that the
             // view does not show yet.
-            let (quota, control) = (self.shared.config.retained_quota, &*self.shared.control);
+            let (quota, control) = (self.shared.config.retained_quota(), &*self.shared.control);
             self.shared
                 .pending_retained
                 .record_local(message, control, quota, self.turn.now());

@@ -30,6 +30,7 @@ use std::num::NonZeroU64;
 
 use group::{Group, Member, SelectionContext};
 use pattern::Pattern;
+use quorate_conf::SharedStrategy;
 use quorate_model::ids::Revision;
 use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
@@ -42,7 +43,6 @@ pub(crate) use recipients::{Recipients, RemoteMember};
 pub(crate) use redispatch::RedispatchReason;
 pub(crate) use subscriber::Subscriber;
 
-use crate::config::SharedStrategy;
 use crate::ids::{ReactorNumber, SessionAddr, SessionKey};
 use crate::session::Sessions;
 use crate::util::Slab;

@@ -13,6 +13,7 @@ pub mod command;
 pub mod load;
 pub mod node;
 pub mod quic;
+pub mod scram;
 pub mod servers;
 pub mod transport;
 pub mod wait;

@@ -11,15 +11,11 @@
 use std::path::Path;
 
 use proptest::prelude::*;
-use scram_client::ScramClient;
+use quorate_test_support::scram::ScramClient;
 
 use super::*;
 use crate::authentication::user_file::UserFile;
 use crate::authentication::user_line::line_with_salt;
-
-#[path = "../../../tests/it/support/scram_client.rs"]
-#[allow(dead_code)]
-mod scram_client;
 
 const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";
 const CLIENT_NONCE: &str = "rOprNGfwEbeRWgbNEkqO";

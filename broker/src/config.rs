@@ -1,0 +1,128 @@
+//! The configuration sections that the broker reads, and the values that it derives from them.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use quorate_conf::{AuthConfig, Config, Listener, MqttConfig, SessionsConfig, SubscribeConfig};
+use quorate_model::retained::RetainedQuota;
+use quorate_mqtt::limits::Limits;
+
+/// The default has no listeners and a predictable hash seed.
+#[derive(Clone, Debug, Default)]
+pub struct BrokerConfig {
+    pub broker: quorate_conf::BrokerConfig,
+    /// The enabled listeners.
+    pub listeners: Vec<Listener>,
+    pub mqtt: MqttConfig,
+    pub subscribe: SubscribeConfig,
+    pub sessions: SessionsConfig,
+    pub auth: AuthConfig,
+    /// Seeds the hash tables, so that clients cannot choose colliding topics or client IDs.
+    pub hash_seed: u64,
+}
+
+impl BrokerConfig {
+    pub fn new(config: &Config, hash_seed: u64) -> Self {
+        Self {
+            broker: config.broker.clone(),
+            listeners: config.listeners.enabled.clone(),
+            mqtt: config.mqtt.clone(),
+            subscribe: config.subscribe.clone(),
+            sessions: config.sessions.clone(),
+            auth: config.auth.clone(),
+            hash_seed,
+        }
+    }
+
+    /// Resolves `broker.threads = "auto"` to the number of CPUs available to this process.
+    pub(crate) fn threads(&self) -> usize {
+        match self.broker.threads {
+            Some(threads) => usize::from(threads.get()),
+            None => std::thread::available_parallelism().map_or(1, NonZeroUsize::get),
+        }
+    }
+
+    pub(crate) const fn retained_quota(&self) -> RetainedQuota {
+        RetainedQuota {
+            messages: self.mqtt.max_retained_messages,
+            bytes: self.mqtt.max_retained_bytes.bytes(),
+        }
+    }
+
+    /// The limits for the `mqtt` crate, which cannot depend on `conf`. This allocates, so read
+    /// `Shared::limits` instead.
+    pub(crate) fn limits(&self) -> Limits {
+        let mqtt = &self.mqtt;
+        let seconds = |duration: Duration| u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
+        Limits {
+            max_packet_bytes: u32::try_from(mqtt.max_packet_size.bytes()).unwrap_or(u32::MAX),
+            max_inflight: mqtt.max_inflight,
+            receive_maximum: mqtt.receive_maximum,
+            max_queue_bytes: mqtt.max_queue_bytes.bytes() as usize,
+            max_queue_messages: mqtt.max_queue_messages as usize,
+            session_expiry_max_s: seconds(mqtt.session_expiry_max.get()),
+            session_expiry_v3_s: seconds(mqtt.session_expiry_v3.get()),
+            keep_alive_percent: (mqtt.keepalive_multiplier * 100.0).round() as u32,
+            server_keep_alive_s: mqtt.server_keepalive,
+            topic_alias_maximum: mqtt.max_topic_alias,
+            max_client_id_bytes: usize::from(mqtt.max_client_id_bytes),
+            max_topic_levels: usize::from(mqtt.max_topic_levels),
+            max_subscriptions: mqtt.max_subscriptions as usize,
+            max_subscription_bytes: mqtt.max_subscription_bytes.bytes() as usize,
+            response_prefix: mqtt.response_prefix.as_deref().map(Into::into),
+            max_qos: mqtt.max_qos,
+            retain_available: mqtt.retain_available,
+            wildcard_subscriptions: mqtt.wildcard_subscription,
+            shared_subscriptions: mqtt.shared_subscription,
+            ..Limits::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU16;
+
+    use quorate_model::retained::QoS;
+
+    use super::*;
+
+    #[test]
+    fn default_limits_match_those_of_the_mqtt_crate() {
+        assert_eq!(BrokerConfig::default().limits(), Limits::default());
+    }
+
+    #[test]
+    fn limits_and_quota_follow_the_mqtt_section() {
+        let config = BrokerConfig {
+            mqtt: MqttConfig {
+                max_inflight: NonZeroU16::MIN,
+                keepalive_multiplier: 2.0,
+                session_expiry_max: "1h".parse().unwrap(),
+                session_expiry_v3: "1m".parse().unwrap(),
+                retain_available: false,
+                max_qos: QoS::AtLeastOnce,
+                max_subscription_bytes: "4KB".parse().unwrap(),
+                response_prefix: Some("r/".to_owned()),
+                max_retained_messages: 9,
+                max_retained_bytes: "2KB".parse().unwrap(),
+                ..MqttConfig::default()
+            },
+            ..BrokerConfig::default()
+        };
+        let limits = Limits {
+            max_inflight: NonZeroU16::MIN,
+            keep_alive_percent: 200,
+            session_expiry_max_s: 3_600,
+            session_expiry_v3_s: 60,
+            retain_available: false,
+            max_qos: QoS::AtLeastOnce,
+            max_subscription_bytes: 4_096,
+            response_prefix: Some("r/".into()),
+            ..Limits::default()
+        };
+        assert_eq!(config.limits(), limits);
+        let quota = config.retained_quota();
+        assert_eq!((quota.messages, quota.bytes), (9, 2_048));
+    }
+}
