@@ -3,7 +3,7 @@
 use quorate_mqtt::packet::{Auth, Connect, Diagnostics, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-pub(crate) use quorate_test_support::scram::ScramClient;
+pub(crate) use quorate_test_support::scram::{NONCE, ScramClient};
 
 use super::{Client, TestBroker};
 
