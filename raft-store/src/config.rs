@@ -12,8 +12,7 @@ pub struct StoreConfig {
     pub cache_bytes: usize,
     /// Maximum size of the entries in one AppendEntries request. A single entry may exceed it.
     pub replication_read_bytes: usize,
-    /// Capacity of the job queue of the I/O worker, which performs all of the store's disk writes
-    /// in order. Senders wait while it is full.
+    /// Capacity of the I/O worker's job queue. Senders wait while it is full.
     pub queue_capacity: usize,
     /// Snapshot chunks are written and synced about this many bytes at a time, so that a log write
     /// never waits for a whole snapshot.

@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::io;
 
 use quorate_model::protocol::frame::FrameError;
+use tokio::sync::watch;
 
-/// What an operator can safely do about a core (Raft member) whose store is unusable. The data
-/// directory is moved aside only after `force-leave`, which removes the node from the cluster,
-/// because that command succeeds only if the other cores can carry on without this one.
+/// What an operator can safely do about a core whose store is unusable. The data directory is moved
+/// aside only after `force-leave`, which succeeds only if the other cores can carry on without it.
 pub const RECOVERY_ADVICE: &str = "Keep this node stopped; do not delete files from its data \
     directory or restore an older copy. On a healthy core, run `quorate cluster force-leave NAME` \
     with this node's name; if there is no majority, start the other cores first. Only after that \
@@ -52,7 +52,6 @@ pub enum StoreError {
     SnapshotRejected { snapshot: String, detail: String },
     #[error("the state machine failed at {location}: {detail}")]
     Machine { location: String, detail: String },
-    /// The thread or task that performs the store's disk writes has exited.
     #[error("the store's I/O worker has stopped")]
     Stopped,
 }
@@ -99,5 +98,37 @@ impl StoreError {
 impl From<StoreError> for io::Error {
     fn from(error: StoreError) -> Self {
         Self::other(error)
+    }
+}
+
+/// Holds the first error of the store. Every store error is fatal: the node awaits `failed()`, then
+/// stops and reports the error. Clones share the same state.
+#[derive(Clone, Debug, Default)]
+pub struct StoreHealth {
+    first_error: watch::Sender<Option<StoreError>>,
+}
+
+impl StoreHealth {
+    /// Records `error`, unless an earlier error is already recorded.
+    pub(crate) fn fail(&self, error: &StoreError) {
+        self.first_error.send_if_modified(|slot| {
+            let is_first = slot.is_none();
+            if is_first {
+                *slot = Some(error.clone());
+            }
+            is_first
+        });
+    }
+
+    pub fn error(&self) -> Option<StoreError> {
+        self.first_error.borrow().clone()
+    }
+
+    /// Waits until the store fails. Never completes while the store is healthy.
+    pub async fn failed(&self) -> StoreError {
+        let mut receiver = self.first_error.subscribe();
+        // Waiting cannot fail, because `self` holds a sender.
+        let _ = receiver.wait_for(Option::is_some).await;
+        self.error().unwrap_or(StoreError::Stopped)
     }
 }

@@ -10,7 +10,6 @@ use openraft::AppDataResponse;
 /// The replicated state machine. It lives in memory and is rebuilt at startup from the newest
 /// snapshot and the log entries after it.
 pub trait Machine: Send + Sync + 'static {
-    /// The result of applying one entry.
     type Reply: AppDataResponse;
     /// A state that is detached from the machine, such as one decoded from a snapshot.
     type State: Send + 'static;

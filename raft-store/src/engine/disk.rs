@@ -1,0 +1,82 @@
+//! File system helpers shared by the storage engines. Those that create or rename something also
+//! sync the parent directory, so that the change survives a power loss.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use crate::StoreError;
+
+/// Creates `directory` and any missing ancestors, and makes their directory entries durable.
+pub(crate) fn create_dir_durably(directory: &Path) -> Result<(), StoreError> {
+    let parent = match directory.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    if directory.is_dir() {
+        // Sync the parent anyway: an earlier process may have been killed after creating the
+        // directory but before that sync. If the parent is unreadable, we did not create the
+        // directory, so there is nothing to sync.
+        return match File::open(parent) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            _ => sync_file(parent),
+        };
+    }
+    create_dir_durably(parent)?;
+    match fs::create_dir(directory) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(io_error("create directory", directory, &error))
+        }
+        _ => sync_file(parent),
+    }
+}
+
+/// Durably creates an empty file at `path`, unless one exists.
+pub(crate) fn create_marker(path: &Path) -> Result<(), StoreError> {
+    if path.exists() {
+        return Ok(());
+    }
+    File::create(path).map_err(|error| io_error("create", path, &error))?;
+    path.parent().map_or(Ok(()), sync_file)
+}
+
+/// Removes `directory` and its contents. Succeeds if it does not exist.
+pub(crate) fn remove_directory(directory: &Path) -> Result<(), StoreError> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(io_error("remove", directory, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Renames within one directory and returns once the new name is durable.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
+    fs::rename(from, to).map_err(|error| io_error("rename", from, &error))?;
+    to.parent().map_or(Ok(()), sync_file)
+}
+
+pub(crate) fn remove_file(path: &Path) -> Result<(), StoreError> {
+    fs::remove_file(path).map_err(|error| io_error("remove", path, &error))
+}
+
+/// Returns the paths of the entries of `directory`, sorted by name.
+pub(crate) fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, StoreError> {
+    let list = || -> io::Result<Vec<PathBuf>> {
+        let entries = fs::read_dir(directory)?;
+        entries.map(|entry| Ok(entry?.path())).collect()
+    };
+    let mut paths = list().map_err(|error| io_error("read", directory, &error))?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// Syncs a file or the entries of a directory.
+pub(crate) fn sync_file(path: &Path) -> Result<(), StoreError> {
+    let result = File::open(path).and_then(|file| file.sync_all());
+    result.map_err(|error| io_error("fsync", path, &error))
+}
+
+pub(crate) fn io_error(operation: &'static str, path: &Path, error: &io::Error) -> StoreError {
+    StoreError::disk(operation, path.display(), error)
+}

@@ -1,0 +1,193 @@
+//! A log-structured engine for data that is written once, rarely read, and deleted oldest first.
+//! Each shard of the message log has one. See `docs/adr/0030`.
+//!
+//! Writes are buffered in a *frame*, which a sync appends to the newest *segment* file. Segments
+//! are filled with zeroes in advance, so the append is one direct-I/O write that changes no file
+//! system metadata. Once all Raft log entries in the oldest segment have been removed, the values
+//! that it still holds, such as the vote, are copied to the newest segment and its file is reused
+//! or deleted.
+//!
+//! - `state`: the write path and segment reclamation.
+//! - `frame`, `file`: the on-disk format and block-aligned file I/O.
+//! - `index`: the in-memory map from keys to value locations.
+//! - `replay`: rebuilding the index at startup.
+//! - `spares`: preallocating and recycling segment files.
+
+mod file;
+pub(crate) mod frame;
+mod index;
+mod replay;
+mod spares;
+mod state;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
+
+use crate::engine::disk;
+use crate::engine::segments::index::Key;
+use crate::engine::segments::state::State;
+use crate::{Engine, KeyValue, StoreError, Tree, Write};
+
+/// Extension of the staging directory, in which the engines of all shards are created before one
+/// rename moves them into place.
+const STAGING_EXTENSION: &str = "unfinished";
+
+/// Sizes of the segment files.
+#[derive(Clone, Copy, Debug)]
+pub struct SegmentOptions {
+    /// Size of the first segment. Each later one is twice as large as its predecessor.
+    pub initial_segment_bytes: u32,
+    /// Size at which segments stop doubling.
+    pub max_segment_bytes: u32,
+}
+
+impl Default for SegmentOptions {
+    fn default() -> Self {
+        Self {
+            initial_segment_bytes: 1 << 20,
+            max_segment_bytes: 64 << 20,
+        }
+    }
+}
+
+/// An [`Engine`] on segment files.
+pub struct SegmentEngine {
+    directory: PathBuf,
+    state: Mutex<State>,
+    /// The first write or sync error, which all later writes and syncs return.
+    failure: OnceLock<StoreError>,
+}
+
+impl SegmentEngine {
+    /// Opens the engine in `directory`, or creates an empty one.
+    pub fn open(directory: &Path) -> Result<Self, StoreError> {
+        Self::open_with(directory, SegmentOptions::default())
+    }
+
+    pub fn open_with(directory: &Path, options: SegmentOptions) -> Result<Self, StoreError> {
+        disk::create_dir_durably(directory)?;
+        // A killed process may have renamed a file without syncing the directory.
+        disk::sync_file(directory)?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            state: Mutex::new(replay::open(directory, options)?),
+            failure: OnceLock::new(),
+        })
+    }
+
+    /// Permits [`Self::open_shards`] to create the engines in `directory` once, by creating the
+    /// staging directory. Call this only for a brand-new node: on any other, lost data would be
+    /// silently replaced by empty engines.
+    pub fn reserve_shards(directory: &Path) -> Result<(), StoreError> {
+        disk::create_dir_durably(&directory.with_extension(STAGING_EXTENSION))
+    }
+
+    /// Opens one engine for each of the `count` shards, in numbered subdirectories of `directory`.
+    /// The first call after [`Self::reserve_shards`] creates all of them atomically; at any other
+    /// time a missing engine is corruption.
+    pub fn open_shards(directory: &Path, count: u8) -> Result<Vec<Self>, StoreError> {
+        let names = || (0..count).map(|shard| shard.to_string());
+        let staging = directory.with_extension(STAGING_EXTENSION);
+        if directory.exists() {
+            // This only syncs the parent directory, in case a killed process did not sync the
+            // rename below.
+            disk::create_dir_durably(directory)?;
+        } else if staging.exists() {
+            for name in names() {
+                let path = staging.join(name);
+                // Discard what an interrupted attempt left behind, then create an empty engine.
+                disk::remove_directory(&path)?;
+                Self::open(&path)?;
+            }
+            disk::rename(&staging, directory)?;
+        }
+        let open = |name: String| {
+            let path = directory.join(name);
+            match path.is_dir() && !spares::list_segments(&path)?.is_empty() {
+                true => Self::open(&path),
+                false => Err(StoreError::corrupt(path.display(), "it is missing")),
+            }
+        };
+        names().map(open).collect()
+    }
+
+    /// Runs a write or sync, unless an earlier one failed and left the disk in an unknown state.
+    fn mutate(
+        &self,
+        operation: impl FnOnce(&mut State) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut state = self.state.lock();
+        if let Some(error) = self.failure.get() {
+            return Err(error.clone());
+        }
+        operation(&mut state).map_err(|error| self.failure.get_or_init(|| error).clone())
+    }
+
+    /// Reads the values of `keys`, omitting those that have been removed in the meantime. The reads
+    /// happen outside the lock, so that writers are not blocked.
+    fn read_values(&self, tree: Tree, keys: Vec<Key>) -> Result<Vec<KeyValue>, StoreError> {
+        let state = self.state.lock();
+        let locate = |key: Key| Some((key, state.locate(tree, key)?));
+        let values: Vec<_> = keys.into_iter().filter_map(locate).collect();
+        drop(state);
+        values
+            .into_iter()
+            .map(|(key, value)| Ok((key.to_bytes(), value.read()?)))
+            .collect()
+    }
+}
+
+impl Engine for SegmentEngine {
+    fn write(&self, batch: Vec<Write>) -> Result<(), StoreError> {
+        self.mutate(|state| state.write(&batch))
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.mutate(State::sync)
+    }
+
+    fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        // A key that is too long for this engine cannot have been stored.
+        let Some(key) = Key::new(key) else {
+            return Ok(None);
+        };
+        let located = self.state.lock().locate(tree, key);
+        located.map(|value| value.read()).transpose()
+    }
+
+    fn range(
+        &self,
+        tree: Tree,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<Vec<KeyValue>, StoreError> {
+        let keys = self.state.lock().keys(tree, from, to, limit);
+        self.read_values(tree, keys)
+    }
+
+    fn last(&self, tree: Tree) -> Result<Option<KeyValue>, StoreError> {
+        let key = self.state.lock().last(tree);
+        Ok(self.read_values(tree, key.into_iter().collect())?.pop())
+    }
+
+    fn keys(
+        &self,
+        tree: Tree,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<Vec<Vec<u8>>, StoreError> {
+        let keys = self.state.lock().keys(tree, from, to, limit);
+        Ok(keys.into_iter().map(Key::to_bytes).collect())
+    }
+}
+
+impl fmt::Debug for SegmentEngine {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "SegmentEngine({})", self.directory.display())
+    }
+}

@@ -1,0 +1,348 @@
+//! The write path of the segment engine: buffers writes in the *pending frame*, appends frames to
+//! the newest segment, and reclaims old segments.
+//!
+//! A value is *live* until it is overwritten or removed. Segments are *reclaimed* (their files
+//! reused or deleted) strictly oldest first, once they hold no live log entries and their other
+//! live values have been durably copied to the newest segment.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::engine::segments::file::SegmentFile;
+use crate::engine::segments::frame::{BLOCK_BYTES, Frame, SegmentHeader, round_up_to_block};
+use crate::engine::segments::index::{Index, Key, ValueLocation};
+use crate::engine::segments::spares::SpareSegments;
+use crate::engine::watermark::Watermark;
+use crate::{StoreError, Tree, Write};
+
+/// The pending frame is written without waiting for a sync if a batch would grow it past this size.
+const MAX_FRAME_BYTES: usize = 4 << 20;
+
+/// A segment is reclaimed only if its live values take at most `1 / RECLAIM_LIVE_DIVISOR` of it.
+/// Rewriting them then costs less space than it frees, so reclamation terminates.
+const RECLAIM_LIVE_DIVISOR: usize = 4;
+
+pub(crate) struct State {
+    /// Oldest first. Never empty once the engine is open.
+    segments: VecDeque<Segment>,
+    index: Index,
+    /// The pending frame: writes that have not reached the disk yet.
+    frame: Frame,
+    /// The number that the pending frame will be given. Frames are numbered from 0 across all
+    /// segments, so this is also the number of frames written so far.
+    next_frame: u64,
+    /// The offset in the newest segment at which the pending frame will be written.
+    write_offset: usize,
+    spares: SpareSegments,
+    watermark: Watermark,
+}
+
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) header: SegmentHeader,
+    pub(crate) file: Arc<SegmentFile>,
+    /// Number of live keys of the `Log` tree whose values are in this segment.
+    live_log_keys: usize,
+    /// Total size of the live values of the other trees in this segment.
+    live_other_bytes: usize,
+}
+
+/// A located value, which can be read without holding the engine's lock.
+pub(crate) enum ValueRef {
+    /// Copied from the pending frame.
+    Buffered(Vec<u8>),
+    /// Holding `file` keeps it from being overwritten, even if its segment is reclaimed meanwhile.
+    OnDisk {
+        file: Arc<SegmentFile>,
+        location: ValueLocation,
+    },
+}
+
+impl ValueRef {
+    pub(crate) fn read(self) -> Result<Vec<u8>, StoreError> {
+        match self {
+            Self::Buffered(value) => Ok(value),
+            Self::OnDisk { file, location } => {
+                file.read(location.offset as usize, location.length as usize)
+            }
+        }
+    }
+}
+
+impl Segment {
+    pub(crate) fn new(header: SegmentHeader, file: SegmentFile) -> Self {
+        Self {
+            header,
+            file: Arc::new(file),
+            live_log_keys: 0,
+            live_other_bytes: 0,
+        }
+    }
+
+    fn add_live_value(&mut self, tree: Tree, location: ValueLocation) {
+        match tree {
+            Tree::Log => self.live_log_keys += 1,
+            Tree::Meta | Tree::Snapshot => self.live_other_bytes += location.length as usize,
+        }
+    }
+
+    fn remove_live_value(&mut self, tree: Tree, location: ValueLocation) {
+        match tree {
+            Tree::Log => self.live_log_keys -= 1,
+            Tree::Meta | Tree::Snapshot => self.live_other_bytes -= location.length as usize,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.live_log_keys == 0 && self.live_other_bytes == 0
+    }
+
+    fn is_reclaimable(&self) -> bool {
+        self.live_log_keys == 0 && self.live_other_bytes <= self.file.size / RECLAIM_LIVE_DIVISOR
+    }
+}
+
+impl State {
+    /// Creates a state without segments, to be filled by replaying the segment files.
+    pub(crate) fn new(spares: SpareSegments, watermark: Watermark) -> Self {
+        Self {
+            segments: VecDeque::new(),
+            index: Index::default(),
+            frame: Frame::new(),
+            next_frame: 0,
+            write_offset: 0,
+            spares,
+            watermark,
+        }
+    }
+
+    /// Registers an existing segment as the newest, before its frames are replayed.
+    pub(crate) fn push_replayed_segment(&mut self, segment: Segment) {
+        // Segment files double in size up to a maximum, so continue from the size of this one.
+        self.spares.grow_from(segment.file.size);
+        self.segments.push_back(segment);
+    }
+
+    /// Called during replay, to make writing resume after the last intact frame.
+    pub(crate) fn set_write_position(&mut self, write_offset: usize, next_frame: u64) {
+        (self.write_offset, self.next_frame) = (write_offset, next_frame);
+    }
+
+    /// Fails if replay found less than the watermark requires: the oldest segment is missing, or
+    /// the newest acknowledged frames are.
+    pub(crate) fn check_complete(&self, directory: &Path) -> Result<(), StoreError> {
+        let first_required = self.watermark.first_segment();
+        if self
+            .segments
+            .front()
+            .is_some_and(|oldest| oldest.header.number > first_required)
+        {
+            let detail = format!("segment {first_required} is missing");
+            return Err(StoreError::corrupt(directory.display(), detail));
+        }
+        self.watermark.check(directory, self.next_frame)
+    }
+
+    /// Completes startup. Creates the first segment if there is none; otherwise starts
+    /// preallocating the next file if the newest segment is more than half full.
+    pub(crate) fn prepare_for_writes(&mut self) -> Result<(), StoreError> {
+        match self.segments.is_empty() {
+            true => self.add_segment(0),
+            false => self.preallocate_if_half_full(),
+        }
+    }
+
+    /// Points the index at a value's new location and updates the live counts. Writes nothing to
+    /// disk.
+    pub(crate) fn put(&mut self, tree: Tree, key: Key, location: ValueLocation) {
+        let previous = self.index.put(tree, key, location);
+        self.mark_dead(tree, previous);
+        if let Some(segment) = self.segment_mut(location.segment) {
+            segment.add_live_value(tree, location);
+        }
+    }
+
+    /// Removes `key` from the index and updates the live counts. Writes nothing to disk.
+    pub(crate) fn remove(&mut self, tree: Tree, key: Key) {
+        let previous = self.index.remove(tree, key);
+        self.mark_dead(tree, previous);
+    }
+
+    pub(crate) fn locate(&self, tree: Tree, key: Key) -> Option<ValueRef> {
+        let location = self.index.get(tree, key)?;
+        let segment = self.segment(location.segment)?;
+        let offset = location.offset as usize;
+        // A value is indexed at the offset that it will have on disk. If that is at or past
+        // `write_offset` in the newest segment, the value is still in the pending frame.
+        if Some(location.segment) == self.newest().map(|newest| newest.header.number)
+            && offset >= self.write_offset
+        {
+            let frame_offset = offset - self.write_offset;
+            let value = &self.frame.bytes()[frame_offset..frame_offset + location.length as usize];
+            return Some(ValueRef::Buffered(value.to_vec()));
+        }
+        let file = Arc::clone(&segment.file);
+        Some(ValueRef::OnDisk { file, location })
+    }
+
+    pub(crate) fn keys(&self, tree: Tree, from: &[u8], to: &[u8], limit: usize) -> Vec<Key> {
+        let [from, to] = [from, to].map(Key::range_bound);
+        self.index.keys(tree, from, to, limit)
+    }
+
+    pub(crate) fn last(&self, tree: Tree) -> Option<Key> {
+        self.index.last(tree)
+    }
+
+    /// Adds `batch` to the pending frame. A batch never spans frames, which makes it atomic.
+    pub(crate) fn write(&mut self, batch: &[Write]) -> Result<(), StoreError> {
+        let length = batch.iter().map(Frame::encoded_len).sum();
+        self.ensure_capacity(length)?;
+        let segment = self.newest().map_or(0, |newest| newest.header.number);
+        for write in batch {
+            let offset = self.write_offset + self.frame.len();
+            self.frame.push(write);
+            match write {
+                Write::Put { tree, key, value } => {
+                    // The value comes last in an encoded write.
+                    let offset = offset + Frame::encoded_len(write) - value.len();
+                    let location = ValueLocation::new(segment, offset, value.len());
+                    self.put(*tree, to_index_key(key), location);
+                }
+                Write::Remove { tree, key } => self.remove(*tree, to_index_key(key)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes all writes durable, then reclaims obsolete segments.
+    pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.watermark.advance(self.next_frame)?;
+        self.reclaim_oldest_segments()?;
+        self.preallocate_if_half_full()
+    }
+
+    fn preallocate_if_half_full(&mut self) -> Result<(), StoreError> {
+        match self.newest() {
+            Some(newest) if self.write_offset > newest.file.size / 2 => {
+                self.spares.start_preallocation()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Durably writes the pending frame to the newest segment.
+    fn flush(&mut self) -> Result<(), StoreError> {
+        if self.frame.is_empty() {
+            return Ok(());
+        }
+        let Some(newest) = self.segments.back() else {
+            panic!("there is no segment to write the pending frame to");
+        };
+        let encoded = self.frame.finish(self.next_frame, newest.header.salt);
+        newest.file.write(self.write_offset, encoded)?;
+        self.write_offset += encoded.len();
+        self.next_frame += 1;
+        self.frame.clear();
+        Ok(())
+    }
+
+    /// Ensures that the pending frame can take `length` more bytes, by flushing it or starting a
+    /// new segment if necessary.
+    fn ensure_capacity(&mut self, length: usize) -> Result<(), StoreError> {
+        let available = self.newest().map_or(0, |newest| newest.file.size) - self.write_offset;
+        let needed = self.frame.len() + length;
+        if !self.frame.is_empty()
+            && (needed > MAX_FRAME_BYTES || round_up_to_block(needed) > available)
+        {
+            self.flush()?;
+            return self.ensure_capacity(length);
+        }
+        match round_up_to_block(needed) > available {
+            true => self.add_segment(needed),
+            false => Ok(()),
+        }
+    }
+
+    /// Starts a new segment with space for a frame of `length` bytes.
+    fn add_segment(&mut self, length: usize) -> Result<(), StoreError> {
+        let header = SegmentHeader {
+            number: self.newest().map_or(1, |newest| newest.header.number + 1),
+            first_frame: self.next_frame,
+            // Seeds the frame checksums, so that stale frames in a recycled file are invalid.
+            salt: RandomState::new().hash_one(self.next_frame),
+        };
+        // The first block holds the segment header.
+        let min_bytes = BLOCK_BYTES + round_up_to_block(length);
+        let file = self.spares.create_segment(header, min_bytes)?;
+        self.segments.push_back(Segment::new(header, file));
+        self.write_offset = BLOCK_BYTES;
+        Ok(())
+    }
+
+    /// Reclaims segments, oldest first. The order matters: if a segment that records a removal were
+    /// reclaimed before the older one that holds the value, recovery would bring the value back.
+    fn reclaim_oldest_segments(&mut self) -> Result<(), StoreError> {
+        while let Some(oldest) = self.segments.front()
+            && self.segments.len() > 1
+            && oldest.is_reclaimable()
+        {
+            let (number, file) = (oldest.header.number, Arc::clone(&oldest.file));
+            // Move the remaining live values to the newest segment.
+            for tree in [Tree::Meta, Tree::Snapshot] {
+                for (key, location) in self.index.in_segment(tree, number) {
+                    let value = file.read(location.offset as usize, location.length as usize)?;
+                    let key = key.to_bytes();
+                    self.write(&[Write::Put { tree, key, value }])?;
+                }
+            }
+            self.flush()?;
+            // Record that the segment is no longer needed, or recovery would report it as lost.
+            self.watermark
+                .release_segments_through(number, self.next_frame)?;
+            // `recycle` reuses the file only if no other reference to it remains.
+            drop(file);
+            let Some(reclaimed) = self.segments.pop_front() else {
+                break;
+            };
+            assert!(
+                reclaimed.is_empty(),
+                "reclaimed segment still has live values: {reclaimed:?}"
+            );
+            self.spares.recycle(reclaimed.file)?;
+        }
+        Ok(())
+    }
+
+    /// Subtracts an overwritten or removed value from its segment's live counts.
+    fn mark_dead(&mut self, tree: Tree, location: Option<ValueLocation>) {
+        if let Some(location) = location
+            && let Some(segment) = self.segment_mut(location.segment)
+        {
+            segment.remove_live_value(tree, location);
+        }
+    }
+
+    fn newest(&self) -> Option<&Segment> {
+        self.segments.back()
+    }
+
+    fn segment(&self, number: u64) -> Option<&Segment> {
+        let oldest = self.segments.front()?.header.number;
+        self.segments.get(usize::try_from(number - oldest).ok()?)
+    }
+
+    fn segment_mut(&mut self, number: u64) -> Option<&mut Segment> {
+        let oldest = self.segments.front()?.header.number;
+        let position = usize::try_from(number - oldest).ok()?;
+        self.segments.get_mut(position)
+    }
+}
+
+/// Panics if `key` is too long for the index. This crate never generates such keys.
+fn to_index_key(key: &[u8]) -> Key {
+    Key::new(key).unwrap_or_else(|| panic!("the key {key:02x?} is too long"))
+}

@@ -1,0 +1,96 @@
+//! Opens a store: recovers it from its engine, then creates openraft's log store and state machine
+//! store, and the I/O worker that performs the writes of both.
+
+pub(crate) mod log;
+mod recovery;
+pub(crate) mod state_machine;
+
+use std::sync::{Arc, RwLock};
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use crate::log::cache::LogCache;
+use crate::log::{LogView, SharedLog};
+use crate::machine::DynMachine;
+use crate::snapshot::file::{Snapshot, StoredSnapshot};
+use crate::snapshot::{SnapshotStore, snapshot_name};
+use crate::store::recovery::RecoveredState;
+use crate::store::state_machine::{SharedMachine, restore_machine};
+use crate::write::job::JobQueue;
+use crate::{
+    Engine, IoWorker, LogStore, Machine, SnapshotFile, StateMachineStore, StoreConfig, StoreError,
+    StoreHealth, StoreMeter, StoreTypes,
+};
+
+pub type OpenedStore<C> = (LogStore<C>, StateMachineStore<C>, IoWorker<C>);
+
+/// Opens the store in the key-value `engine`: validates it, cleans up after a crash, and restores
+/// `machine`, the application's state machine, from the newest snapshot. openraft then re-applies
+/// the later entries up to the stored commit index.
+///
+/// No write is acknowledged until the returned worker runs.
+pub fn open<C: StoreTypes, M: Machine<Reply = C::R>>(
+    engine: Arc<dyn Engine>,
+    machine: Arc<RwLock<M>>,
+    config: StoreConfig,
+) -> Result<OpenedStore<C>, StoreError> {
+    let machine: SharedMachine<C> = machine;
+    let recovered = recovery::recover(engine.as_ref())?;
+    let meter = StoreMeter::default();
+    let current_snapshot = recovered.snapshot.clone().map(|record| {
+        let engine = Arc::clone(&engine);
+        Arc::new(StoredSnapshot { engine, record })
+    });
+    if let Some(stored) = &current_snapshot {
+        restore_snapshot(&Arc::clone(stored).into_raft_snapshot(), &*machine)?;
+        // Nothing has been applied yet, so this only records the size of the snapshot.
+        meter.record_snapshot(meter.position(), stored.record.total_bytes);
+    }
+    let health = StoreHealth::default();
+    let shared = Arc::new(SharedLog {
+        engine: Arc::clone(&engine),
+        health: health.clone(),
+        view: Mutex::new(initial_log_view(&recovered, &config)),
+    });
+    let (sender, receiver) = mpsc::channel(config.queue_capacity.max(1));
+    let jobs = JobQueue { sender, health };
+    let durable_snapshot = recovered.snapshot_last_log_id();
+    let worker = IoWorker::new(receiver, Arc::clone(&shared), durable_snapshot);
+    let log = LogStore::new(shared, jobs.clone(), meter.clone(), &config);
+    let snapshots = SnapshotStore::new(engine, jobs, config.snapshot_sync_bytes, current_snapshot);
+    let machine = StateMachineStore::new(machine, snapshots, meter, config.offload);
+    Ok((log, machine, worker))
+}
+
+fn initial_log_view(recovered: &RecoveredState, config: &StoreConfig) -> LogView {
+    let last = recovered.last_log_id();
+    let end = last.map_or(0, |last| last.index + 1);
+    let purged_end = recovered.purged.map_or(0, |purged| purged.index + 1);
+    LogView {
+        vote: recovered.vote,
+        committed: recovered.committed,
+        purged: recovered.purged,
+        first_index: recovered.log.map_or(purged_end, |(first, _)| first.index),
+        last,
+        cache: LogCache::new(config.cache_entries, config.cache_bytes, end),
+    }
+}
+
+/// Verifies the snapshot's digest and loads the snapshot into the machine.
+fn restore_snapshot<R>(
+    Snapshot { meta, snapshot }: &Snapshot,
+    machine: &RwLock<dyn DynMachine<R>>,
+) -> Result<(), StoreError> {
+    // Read the chunks into memory once, so that verifying and restoring need not both read them.
+    let loaded = SnapshotFile::with_digest(snapshot.chunks()?, snapshot.digest());
+    let location = || format!("snapshot {}", snapshot_name(meta));
+    if !loaded.verify()? {
+        let detail = "its chunks do not match its digest";
+        return Err(StoreError::corrupt(location(), detail));
+    }
+    let last_index = meta.last_log_id.map(|log_id| log_id.index);
+    let chunks = loaded.chunks()?;
+    let restored = restore_machine(machine, last_index, &chunks)?;
+    restored.map_err(|error| StoreError::machine(location(), error))
+}
