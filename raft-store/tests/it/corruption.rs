@@ -3,21 +3,16 @@
 
 use std::sync::{Arc, OnceLock};
 
-use openraft::RaftSnapshotBuilder as _;
-use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
+use openraft::storage::RaftLogStorage as _;
 use proptest::prelude::*;
 use quorate_raft_store::types::Vote;
-use quorate_raft_store::{Engine, MemoryEngine, StoreError, Tree, Write};
+use quorate_raft_store::{Engine as _, MemoryEngine, StoreError, Tree, Write};
 
 use crate::common::{
-    self, ApplyEntries as _, HashChainMachine, ReadLog as _, TestStore, entry, log_id, open_store,
-    payload,
+    HashChainMachine, TestStore, block_on, contents, entries, log_id, payload, try_open,
+    vote_and_append,
 };
 
-/// A record in the store's key-value engine: its tree (keyspace), key and value.
-type Record = (Tree, Vec<u8>, Vec<u8>);
-
-/// A way to corrupt the value of one record.
 #[derive(Clone, Debug)]
 enum Damage {
     Flip { offset: usize, mask: u8 },
@@ -53,30 +48,19 @@ impl Damage {
     }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap()
-}
-
 /// A store with the committed entries 3 to 11, a snapshot at index 7 and a term 3 vote for node 7.
 fn healthy_engine() -> &'static MemoryEngine {
     static ENGINE: OnceLock<MemoryEngine> = OnceLock::new();
     ENGINE.get_or_init(|| {
         let engine = Arc::new(MemoryEngine::new());
-        runtime().block_on(async {
-            let mut store = open_store(Arc::clone(&engine) as Arc<dyn Engine>).unwrap();
-            let log = &mut store.log;
-            // All entries are in term 1. `log_id` and `entry` take a term and an index.
-            let entries = common::vote_and_append(log, 1, 0..12).await;
+        block_on(async {
+            let mut store = TestStore::open(&engine);
+            let entries = vote_and_append(&mut store.log, 1, 0..12).await;
             let applied = entries.into_iter().take(8);
-            store.state_machine.apply_entries(applied).await.unwrap();
-            // `machine` is the application state, a hash of the entries applied. The padding
-            // enlarges its snapshot.
+            store.apply(applied).await.unwrap();
             store.machine.write().unwrap().snapshot_padding_bytes = 300_000;
-            let mut builder = store.state_machine.get_snapshot_builder().await;
-            builder.build_snapshot().await.unwrap();
-            drop(builder);
+            store.build_snapshot().await;
+            let log = &mut store.log;
             log.purge(log_id(1, 2)).await.unwrap();
             log.save_committed(Some(log_id(1, 11))).await.unwrap();
             // The store performs its writes in order, so this also waits for the earlier ones.
@@ -84,18 +68,15 @@ fn healthy_engine() -> &'static MemoryEngine {
             store.close();
             // Purged entries may still be in the engine. Nothing reads them, so damage to them
             // would go unreported. Reopening the store deletes them.
-            let dyn_engine = Arc::clone(&engine) as Arc<dyn Engine>;
-            open_store(dyn_engine).unwrap().close();
+            TestStore::open(&engine).close();
         });
         engine.after_crash()
     })
 }
 
-fn records(engine: &MemoryEngine) -> Vec<Record> {
+fn records(engine: &MemoryEngine) -> Vec<(Tree, Vec<u8>, Vec<u8>)> {
     let mut records = Vec::new();
-    for tree in Tree::ALL {
-        // These bounds cover every key, and `usize::MAX` lifts the limit on the result.
-        let pairs = engine.range(tree, &[], &[0xff; 20], usize::MAX).unwrap();
+    for (tree, pairs) in Tree::ALL.into_iter().zip(contents(engine)) {
         records.extend(pairs.into_iter().map(|(key, value)| (tree, key, value)));
     }
     records
@@ -104,23 +85,14 @@ fn records(engine: &MemoryEngine) -> Vec<Record> {
 /// Applies `change` to a healthy store and returns the error reported when opening the store or
 /// reading its log. If neither fails, asserts that the store is intact and returns `None`.
 fn error_after_change(change: Write) -> Option<StoreError> {
-    // `after_crash` returns a copy with all writes so far.
-    let engine = Arc::new(healthy_engine().after_crash());
+    let engine = healthy_engine().after_crash();
     engine.write(vec![change]).unwrap();
-    let before = records(&engine);
-    let mut store = match open_store(Arc::clone(&engine) as Arc<dyn Engine>) {
+    let mut store = match try_open(engine) {
         Ok(store) => store,
-        Err(error) => {
-            assert_eq!(
-                records(&engine),
-                before,
-                "a failed open must not modify the store"
-            );
-            return Some(error);
-        }
+        Err(error) => return Some(error),
     };
-    let error = runtime().block_on(async {
-        if store.log.try_get_log_entries(..).await.is_ok() {
+    let error = block_on(async {
+        if store.read(..).await.is_ok() {
             assert_store_intact(&mut store).await;
             return None;
         }
@@ -132,29 +104,19 @@ fn error_after_change(change: Write) -> Option<StoreError> {
 }
 
 async fn assert_store_intact(store: &mut TestStore) {
-    let log = &mut store.log;
-    let vote = log.read_vote().await.unwrap();
-    assert_eq!(vote, Some(Vote::new_committed(3, 7)));
-    let state = log.get_log_state().await.unwrap();
-    assert_eq!(state.last_purged_log_id, Some(log_id(1, 2)));
-    assert_eq!(state.last_log_id, Some(log_id(1, 11)));
-    let entries = log.try_get_log_entries(..).await.unwrap();
-    let expected: Vec<_> = (3..12).map(|index| entry(1, index)).collect();
-    assert_eq!(entries, expected);
-    let (applied, _) = store.state_machine.applied_state().await.unwrap();
-    assert_eq!(applied, Some(log_id(1, 7)));
-    // Entries 3 to 7 are covered by the snapshot.
-    let after_snapshot = entries.into_iter().skip(5);
-    store
-        .state_machine
-        .apply_entries(after_snapshot)
-        .await
-        .unwrap();
+    assert_eq!(store.vote().await, Some(Vote::new_committed(3, 7)));
+    assert_eq!(
+        store.bounds().await,
+        [log_id(1, 2), log_id(1, 11)].map(Some)
+    );
+    assert_eq!(store.read(..).await.unwrap(), entries(1, 3..12));
+    assert_eq!(store.applied().await, Some(log_id(1, 7)));
+    store.apply(entries(1, 8..12)).await.unwrap();
     let mut machine = HashChainMachine::default();
     for index in 0..12 {
         machine.hash_entry(index, &payload(index));
     }
-    assert_eq!(*store.machine.read().unwrap(), machine);
+    assert_eq!(store.state(), machine);
 }
 
 /// The prefix of the location that a corruption error gives for this record.

@@ -1,11 +1,6 @@
 //! Tests the Raft store, driven by a child process, on a failing, full or slow disk. On an error
 //! the process must stop with a message that names the file, operation and cause, and no
 //! acknowledged write may be lost.
-//!
-//! Each test runs once per on-disk storage engine. The child appends log entries while a `Shim`, an
-//! `LD_PRELOAD` library, injects errors or delays. Waiting for the child returns `Acknowledged`, a
-//! report of its acknowledged writes and of how it exited. `verify` then checks the store against
-//! that report.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -39,10 +34,7 @@ fn assert_disk_error(
     path_prefix: &Path,
     cause: &str,
 ) {
-    let message = acknowledged
-        .failure
-        .as_ref()
-        .expect("the child should have failed");
+    let message = acknowledged.failure.as_ref().expect("no failure");
     let expected = |operation| format!("could not {operation} {}", path_prefix.display());
     let remainder = operations
         .iter()
@@ -85,7 +77,6 @@ fn io_error_at_startup_is_reported() {
         // Opening a store first creates its directory and syncs the parent, so that sync fails.
         let parent = shim.data_dir();
         assert_disk_error(&acknowledged, &["fsync"], &parent, "Input/output error");
-        // `log_end` is one past the last acknowledged entry, so nothing was acknowledged.
         assert_eq!(acknowledged.log_end, 0);
     }
 }
@@ -98,8 +89,7 @@ fn full_disk_stops_process_without_data_loss() {
         // until the disk is full.
         let disk = SmallDisk::new(96).unwrap();
         let path = disk.mount_point().join(engine_name);
-        let environment = [(common::child::KEEP_ALL_ENV, "1")];
-        // `None` means that the child has no entry limit.
+        let environment = [(common::child::KEEP_ALL_ENV, "1".to_owned())];
         let acknowledged = WriterProcess::start(&path, None, &environment).wait();
         println!("{engine_name}, full: {acknowledged:?}");
         assert_disk_error(&acknowledged, &["write"], &path, "No space left on device");
@@ -107,7 +97,6 @@ fn full_disk_stops_process_without_data_loss() {
         // Once there is space again, all data is intact and writing can continue.
         disk.grow(512).unwrap();
         verify(&path, &acknowledged).unwrap();
-        // Append 20 more entries.
         let latest = WriterProcess::start(&path, Some(20), &[]).wait();
         assert!(
             latest.done && latest.log_end > acknowledged.log_end,
@@ -125,18 +114,13 @@ fn slow_sync_delays_acknowledgements() {
         shim.set_fault("slow 100");
         let start = std::time::Instant::now();
         let acknowledged = WriterProcess::start_with_shim(&shim, engine_name, Some(30)).wait();
-        println!(
-            "{engine_name}, slow: {acknowledged:?} in {:?}",
-            start.elapsed()
-        );
+        let elapsed = start.elapsed();
+        println!("{engine_name}, slow: {acknowledged:?} in {elapsed:?}");
         assert!(acknowledged.done, "{acknowledged:?}");
         // The child awaits each append before starting the next, so each needs its own sync.
         let syncs = u32::try_from(acknowledged.append_count).unwrap();
         let min_elapsed = Duration::from_millis(100) * syncs;
-        assert!(
-            start.elapsed() >= min_elapsed,
-            "acknowledged before the sync"
-        );
+        assert!(elapsed >= min_elapsed, "acknowledged before the sync");
         verify(&shim.database_dir(engine_name), &acknowledged).unwrap();
     }
 }

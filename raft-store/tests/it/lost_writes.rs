@@ -1,18 +1,16 @@
 //! Tests that after any damage to its files, a storage engine either recovers every synced write or
 //! refuses to open.
-//!
-//! An engine is the key-value store under the Raft log, backed by either sled or segment files. It
-//! has three keyspaces, called trees. A write is *acknowledged* once its sync has returned. To
-//! notice that such writes have vanished from its data files, the engine counts them in a separate
-//! *watermark* file.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use quorate_raft_store::{
     Engine, KeyValue, SegmentEngine, SegmentOptions, SledEngine, StoreError, Tree, Write,
 };
 use tempfile::TempDir;
+
+use crate::common::contents;
+use crate::common::files::{copy_directory, data_files, edit_file};
 
 type OpenFn = fn(&Path) -> Result<Box<dyn Engine>, StoreError>;
 
@@ -25,7 +23,6 @@ fn open_sled(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     Ok(Box::new(SledEngine::open(path)?))
 }
 
-/// Opens the segment engine with small segment files.
 fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
     let options = SegmentOptions {
         initial_segment_bytes: 16 << 10,
@@ -36,55 +33,6 @@ fn open_segments(path: &Path) -> Result<Box<dyn Engine>, StoreError> {
 
 fn value(number: usize) -> Vec<u8> {
     format!("value number {number:04}").into_bytes()
-}
-
-fn put(engine: &dyn Engine, tree: Tree, key: usize, value: Vec<u8>) {
-    let key = key.to_be_bytes().to_vec();
-    engine.write(vec![Write::Put { tree, key, value }]).unwrap();
-}
-
-fn contents(engine: &dyn Engine) -> [Vec<KeyValue>; 3] {
-    Tree::ALL.map(|tree| engine.range(tree, &[], &[0xff; 16], usize::MAX).unwrap())
-}
-
-fn list_directory(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).unwrap();
-    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    paths.sort();
-    paths
-}
-
-/// The files that hold the writes: sled's `db` file, or the segment files.
-fn data_files(directory: &Path) -> Vec<PathBuf> {
-    let mut paths = list_directory(directory);
-    paths.retain(|path| {
-        path.ends_with("db")
-            || path
-                .extension()
-                .is_some_and(|extension| extension == "segment")
-    });
-    paths
-}
-
-/// Copies a store's files. Every open gets its own copy, because sled releases its file lock
-/// asynchronously.
-fn copy_directory(directory: &Path) -> TempDir {
-    let target = tempfile::tempdir().unwrap();
-    for path in list_directory(directory) {
-        let to = target.path().join(path.file_name().unwrap());
-        if path.is_dir() {
-            fs::create_dir(to).unwrap();
-        } else {
-            fs::copy(path, to).unwrap();
-        }
-    }
-    target
-}
-
-fn edit_file(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap();
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap();
 }
 
 /// Flips a bit in every stored copy of `value`.
@@ -100,7 +48,8 @@ fn flip_value(directory: &Path, value: &[u8]) {
     }
 }
 
-/// The files of an engine after `WRITE_COUNT` synced writes, and its expected contents.
+/// The files of an engine after `WRITE_COUNT` synced writes, and its expected contents. Every open
+/// gets its own copy of the files, because sled releases its file lock asynchronously.
 struct Fixture {
     open: OpenFn,
     /// The files after the last write.
@@ -117,7 +66,8 @@ impl Fixture {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(directory.path()).unwrap();
         let commit = |number: usize| {
-            put(&*engine, Tree::ALL[number % 3], number, value(number));
+            let write = Write::put(Tree::ALL[number % 3], number.to_be_bytes(), value(number));
+            engine.write(vec![write]).unwrap();
             engine.sync().unwrap();
         };
         (0..WRITE_COUNT - 1).for_each(commit);
@@ -129,6 +79,11 @@ impl Fixture {
             expected: contents(&*engine),
             previous,
         }
+    }
+
+    fn rewind_watermark(&self, directory: &Path) {
+        let previous = self.previous.path().join(WATERMARK_FILE);
+        fs::copy(previous, directory.join(WATERMARK_FILE)).unwrap();
     }
 
     /// Applies `damage` to a copy of the files and returns whether the engine refuses to open.
@@ -200,29 +155,23 @@ fn deleted_data_files_are_refused() {
 
 #[test]
 fn lost_watermark_is_refused() {
+    let damages: [(_, fn(&Path)); 3] = [
+        ("deleted", |path| fs::remove_file(path).unwrap()),
+        ("emptied", |path| edit_file(path, Vec::clear)),
+        ("zeroed", |path| edit_file(path, |bytes| bytes.fill(0))),
+    ];
     for fixture in ENGINES.map(Fixture::new) {
-        assert!(
-            fixture.refuses_to_open(|path| fs::remove_file(path.join(WATERMARK_FILE)).unwrap())
-        );
-        assert!(fixture.refuses_to_open(|path| edit_file(&path.join(WATERMARK_FILE), Vec::clear)));
-        assert!(
-            fixture.refuses_to_open(
-                |path| edit_file(&path.join(WATERMARK_FILE), |bytes| bytes.fill(0))
-            )
-        );
+        for (name, damage) in damages {
+            let refused = fixture.refuses_to_open(|path| damage(&path.join(WATERMARK_FILE)));
+            assert!(refused, "{name}");
+        }
     }
 }
 
 #[test]
 fn watermark_that_lags_after_power_loss_is_accepted() {
     for fixture in ENGINES.map(Fixture::new) {
-        assert!(!fixture.refuses_to_open(|path| {
-            fs::copy(
-                fixture.previous.path().join(WATERMARK_FILE),
-                path.join(WATERMARK_FILE),
-            )
-            .unwrap();
-        }));
+        assert!(!fixture.refuses_to_open(|path| fixture.rewind_watermark(path)));
     }
 }
 
@@ -232,8 +181,7 @@ fn torn_unacknowledged_write_is_dropped() {
         let mut files = copy_directory(fixture.files.path());
         // With the earlier watermark, the last write counts as unacknowledged, so damage to it
         // looks like a torn write.
-        let watermark = fixture.previous.path().join(WATERMARK_FILE);
-        fs::copy(watermark, files.path().join(WATERMARK_FILE)).unwrap();
+        fixture.rewind_watermark(files.path());
         flip_value(files.path(), &value(WRITE_COUNT - 1));
         // Open twice. If the sync after the first recovery counted the torn write in the watermark,
         // the second open would report that write as lost.

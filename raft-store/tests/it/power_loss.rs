@@ -3,10 +3,6 @@
 //! A child process writes to ext4 on a loop device, which is then shut down without flushing even
 //! its journal. As in a real power loss, all unsynced data is discarded. `verify` then reopens the
 //! store and compares it with the writes that the child reported as acknowledged.
-//!
-//! `DISK_ENGINES` names the store's on-disk storage engines, `sled` and `segments`. The name of the
-//! store's directory selects the engine, and any other name selects sled. `Random` takes an
-//! arbitrary seed and supplies the delays, in milliseconds, before the power is cut.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -33,17 +29,13 @@ fn power_loss_on_fresh_databases_loses_nothing() {
         // The parent directory is new too, so its creation must also be durable.
         for engine_name in DISK_ENGINES {
             let path = disk.mount_point().join(round.to_string()).join(engine_name);
-            let acknowledged = lose_power(&mut disk, &path, random.below(150));
+            let acknowledged = lose_power(&mut disk, &path, random.below(150), &[]);
             println!("{engine_name}, round {round}: {acknowledged:?}");
             failures.extend(verify(&path, &acknowledged).err());
             std::fs::remove_dir_all(path).unwrap();
         }
     }
-    assert!(
-        failures.is_empty(),
-        "{} of {ROUNDS} rounds: {failures:#?}",
-        failures.len()
-    );
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
@@ -53,11 +45,10 @@ fn power_loss_on_existing_database_loses_nothing() {
     let mut random = Random(31);
     for engine_name in DISK_ENGINES {
         let path = disk.mount_point().join(engine_name);
-        // Fill the store with 3,000 entries first. `done` means that the child wrote them all.
         let mut acknowledged = WriterProcess::start(&path, Some(3000), &[]).wait();
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..ROUNDS {
-            let latest = lose_power(&mut disk, &path, random.below(600));
+            let latest = lose_power(&mut disk, &path, random.below(600), &[]);
             println!("{engine_name}, round {round}: {latest:?}");
             // The store must also still hold what earlier children acknowledged.
             acknowledged = latest.merge(&acknowledged);
@@ -77,8 +68,8 @@ fn power_loss_preserves_sled_blobs() {
     for round in 0..5 {
         let path = disk.mount_point().join(format!("{round}/database"));
         // The child writes large values straight to the engine, and `log_end` counts them.
-        let environment = [(LARGE_VALUES_ENV, "1")];
-        let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), &environment);
+        let environment = [(LARGE_VALUES_ENV, "1".to_owned())];
+        let acknowledged = lose_power(&mut disk, &path, random.below(150), &environment);
         let engine = SledEngine::open(&path).unwrap();
         for index in 0..acknowledged.log_end {
             let actual = engine.get(Tree::Snapshot, &large_value_key(index)).unwrap();
@@ -96,14 +87,10 @@ fn power_loss_preserves_sled_blobs() {
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_loses_data_when_disk_ignores_syncs() {
     let disk = LoopDisk::new().unwrap();
-    // The shim is an `LD_PRELOAD` library that injects disk faults into the child. With
-    // `no-sync`, the child's syncs do nothing but report success.
+    // The child's syncs do nothing but report success.
     let shim = Shim::new();
     shim.set_fault("no-sync");
     let environment = shim.environment(&disk.mount_point());
-    let environment = environment
-        .each_ref()
-        .map(|(name, value)| (*name, value.as_str()));
     assert_data_loss_is_detected(disk, &environment);
 }
 
@@ -111,39 +98,31 @@ fn power_loss_loses_data_when_disk_ignores_syncs() {
 #[test]
 #[ignore = "needs root: run by .ci/full"]
 fn power_loss_loses_data_acknowledged_before_sync() {
-    let environment = [(common::child::ACKNOWLEDGE_EARLY_ENV, "1")];
+    let environment = [(common::child::ACKNOWLEDGE_EARLY_ENV, "1".to_owned())];
     assert_data_loss_is_detected(LoopDisk::new().unwrap(), &environment);
 }
 
 /// Cuts the power under a child run with `environment`, up to `ROUNDS` times, and asserts that
 /// `verify` fails at least once.
-fn assert_data_loss_is_detected(mut disk: LoopDisk, environment: &[(&str, &str)]) {
+fn assert_data_loss_is_detected(mut disk: LoopDisk, environment: &[(&str, String)]) {
     let mut random = Random(47);
     let failure = (0..ROUNDS).find_map(|round| {
         let path = disk.mount_point().join(format!("{round}/database"));
-        let acknowledged = lose_power_with_env(&mut disk, &path, random.below(150), environment);
+        let acknowledged = lose_power(&mut disk, &path, random.below(150), environment);
         verify(&path, &acknowledged).err()
     });
     println!("lost: {failure:?}");
-    assert!(
-        failure.is_some(),
-        "expected at least one round to lose data"
-    );
-}
-
-fn lose_power(disk: &mut LoopDisk, path: &Path, delay_ms: u64) -> Acknowledged {
-    lose_power_with_env(disk, path, delay_ms, &[])
+    assert!(failure.is_some(), "no round lost data");
 }
 
 /// Starts a writing child, cuts the power `delay_ms` after its first acknowledged entry, and
 /// remounts the disk. Returns what the child acknowledged.
-fn lose_power_with_env(
+fn lose_power(
     disk: &mut LoopDisk,
     path: &Path,
     delay_ms: u64,
-    environment: &[(&str, &str)],
+    environment: &[(&str, String)],
 ) -> Acknowledged {
-    // `None`: the child has no entry limit.
     let writer = WriterProcess::start(path, None, environment).wait_for_first_ack();
     std::thread::sleep(Duration::from_millis(delay_ms));
     disk.cut_power().unwrap();

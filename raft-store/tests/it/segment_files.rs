@@ -1,20 +1,17 @@
 //! Tests of the segment engine's files: crash recovery, corruption detection and space reclamation.
-//!
-//! The engine is the key-value storage under a Raft log, with keyspaces called trees. It appends
-//! each synced group of writes, a *frame*, to the newest of its *segment* files. A separate
-//! *watermark* file counts the acknowledged frames, so that a lost frame can be told from one that
-//! was never completed.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use proptest::prelude::*;
 use quorate_raft_store::{Engine as _, SegmentEngine, SegmentOptions, StoreError, Tree, Write};
 
+use crate::common::files::{data_files, edit_file};
+use crate::common::{self, assert_contains};
+
 const KEY_UPPER_BOUND: [u8; 16] = [0xff; 16];
 /// Frames are aligned to blocks of this size.
-const BLOCK_BYTES: u64 = 4096;
+const BLOCK_BYTES: usize = 4096;
 /// Segments that start at two blocks, so that tests fill them quickly.
 const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
     initial_segment_bytes: 8 << 10,
@@ -25,16 +22,11 @@ const SMALL_SEGMENTS: SegmentOptions = SegmentOptions {
 type Pairs = BTreeMap<(Tree, Vec<u8>), Vec<u8>>;
 
 fn put(tree: Tree, key: u64, length: usize) -> Write {
-    Write::Put {
-        tree,
-        key: key.to_be_bytes().to_vec(),
-        value: vec![key as u8; length],
-    }
+    Write::put(tree, key.to_be_bytes(), vec![key as u8; length])
 }
 
 fn remove(tree: Tree, key: u64) -> Write {
-    let key = key.to_be_bytes().to_vec();
-    Write::Remove { tree, key }
+    Write::remove(tree, key.to_be_bytes())
 }
 
 fn apply(pairs: &mut Pairs, batch: &[Write]) {
@@ -48,35 +40,20 @@ fn apply(pairs: &mut Pairs, batch: &[Write]) {
 
 fn contents(engine: &SegmentEngine) -> Pairs {
     let mut pairs = Pairs::new();
-    for tree in Tree::ALL {
-        let stored_pairs = engine
-            .range(tree, &[], &KEY_UPPER_BOUND, usize::MAX)
-            .unwrap();
-        pairs.extend(
-            stored_pairs
-                .into_iter()
-                .map(|(key, value)| ((tree, key), value)),
-        );
+    for (tree, stored) in Tree::ALL.into_iter().zip(common::contents(engine)) {
+        pairs.extend(stored.into_iter().map(|(key, value)| ((tree, key), value)));
     }
     pairs
 }
 
-fn segment_paths(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let mut paths: Vec<_> = paths
-        .filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "segment")
-        })
-        .collect();
-    paths.sort();
-    paths
+fn open(directory: &Path) -> SegmentEngine {
+    SegmentEngine::open_with(directory, SMALL_SEGMENTS).unwrap()
 }
 
-fn overwrite(path: &Path, offset: u64, bytes: &[u8]) {
-    let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.write_all_at(bytes, offset).unwrap();
+fn overwrite(path: &Path, offset: usize, bytes: &[u8]) {
+    edit_file(path, |file| {
+        file[offset..][..bytes.len()].copy_from_slice(bytes);
+    });
 }
 
 #[derive(Clone, Debug)]
@@ -109,8 +86,7 @@ proptest! {
     #[test]
     fn synced_writes_survive_and_batches_are_atomic(steps in steps()) {
         let directory = tempfile::tempdir().unwrap();
-        let open = || SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
-        let mut engine = open();
+        let mut engine = open(directory.path());
         let mut expected = Pairs::new();
         let mut states_since_sync = vec![expected.clone()];
         for step in steps {
@@ -126,7 +102,7 @@ proptest! {
                 }
                 Step::Crash => {
                     drop(engine);
-                    engine = open();
+                    engine = open(directory.path());
                     let recovered = contents(&engine);
                     prop_assert!(states_since_sync.contains(&recovered));
                     expected = recovered;
@@ -141,7 +117,7 @@ proptest! {
 #[test]
 fn disk_usage_is_bounded_when_old_entries_are_removed() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     engine.write(vec![put(Tree::Meta, 1, 100)]).unwrap();
     for index in 0..2_000 {
         let mut batch = vec![put(Tree::Log, index, 1_000)];
@@ -154,7 +130,7 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
     let file_count = std::fs::read_dir(directory.path()).unwrap().count() - 1;
     assert!(file_count <= 10, "{file_count} files");
     drop(engine);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     // The 50 log entries and the `Meta` value, which has survived the reclamation of its segment.
     assert_eq!(contents(&engine).len(), 51);
 }
@@ -164,7 +140,7 @@ fn disk_usage_is_bounded_when_old_entries_are_removed() {
 #[test]
 fn reads_are_correct_during_segment_reuse() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut values_read = 0;
@@ -192,7 +168,7 @@ fn reads_are_correct_during_segment_reuse() {
 /// Creates an engine directory with 40 frames (one per sync) spread over several segments.
 fn populated_directory() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     for index in 0..40 {
         engine.write(vec![put(Tree::Log, index, 1_000)]).unwrap();
         engine.sync().unwrap();
@@ -202,16 +178,14 @@ fn populated_directory() -> tempfile::TempDir {
 
 /// Asserts that opening the engine fails without modifying its segments, and returns the message.
 fn open_error(directory: &Path) -> String {
-    let before: Vec<_> = segment_paths(directory)
-        .iter()
-        .map(|path| std::fs::read(path).unwrap())
-        .collect();
+    let read_all = || {
+        data_files(directory)
+            .into_iter()
+            .map(|path| std::fs::read(path).unwrap())
+    };
+    let before: Vec<_> = read_all().collect();
     let error = SegmentEngine::open_with(directory, SMALL_SEGMENTS).unwrap_err();
-    let after = segment_paths(directory);
-    let is_unchanged = after
-        .iter()
-        .map(|path| std::fs::read(path).unwrap())
-        .eq(before);
+    let is_unchanged = read_all().eq(before);
     assert!(is_unchanged, "a failed open must not modify the segments");
     assert!(!matches!(error, StoreError::Disk { .. }), "{error}");
     let message = error.to_string();
@@ -225,25 +199,25 @@ fn torn_unacknowledged_frame_is_dropped() {
     // The watermark file counts acknowledged frames. A crash during a write leaves it unchanged.
     let watermark = directory.path().join("watermark");
     let before = std::fs::read(&watermark).unwrap();
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     engine.write(vec![put(Tree::Log, 40, 1_000)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
     // Simulate a crash during that write: restore the old watermark, then damage the last frame.
     std::fs::write(&watermark, before).unwrap();
-    let newest = segment_paths(directory.path()).pop().unwrap();
+    let newest = data_files(directory.path()).pop().unwrap();
     let bytes = std::fs::read(&newest).unwrap();
-    let mut blocks = bytes.chunks(BLOCK_BYTES as usize);
+    let mut blocks = bytes.chunks(BLOCK_BYTES);
     let last_block = blocks.rposition(|block| block.iter().any(|byte| *byte != 0));
-    let last_block = last_block.unwrap() as u64 * BLOCK_BYTES;
+    let last_block = last_block.unwrap() * BLOCK_BYTES;
     overwrite(&newest, last_block + 500, &[0xa5; 100]);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     // Only the torn frame is gone, and the engine accepts new writes in its place.
     assert_eq!(contents(&engine).len(), 40);
     engine.write(vec![put(Tree::Log, 77, 10)]).unwrap();
     engine.sync().unwrap();
     drop(engine);
-    let engine = SegmentEngine::open_with(directory.path(), SMALL_SEGMENTS).unwrap();
+    let engine = open(directory.path());
     assert_eq!(contents(&engine).len(), 41);
 }
 
@@ -252,7 +226,7 @@ fn corruption_is_reported_without_changes() {
     // Damages the second newest segment, so that intact frames follow the damage.
     let error_for_damage_at = |offset| {
         let directory = populated_directory();
-        for path in segment_paths(directory.path()).iter().rev().skip(1).take(1) {
+        for path in data_files(directory.path()).iter().rev().skip(1).take(1) {
             overwrite(path, offset, &[0xa5; 8]);
         }
         open_error(directory.path())
@@ -266,7 +240,7 @@ fn corruption_is_reported_without_changes() {
 
     let directory = populated_directory();
     // A segment is missing from the middle of the sequence.
-    std::fs::remove_file(&segment_paths(directory.path())[1]).unwrap();
+    std::fs::remove_file(&data_files(directory.path())[1]).unwrap();
     assert!(open_error(directory.path()).contains("was expected"));
 }
 
@@ -274,12 +248,11 @@ fn corruption_is_reported_without_changes() {
 fn newer_version_is_rejected() {
     let directory = populated_directory();
     // The format version is at offset 4 of the segment header.
-    overwrite(&segment_paths(directory.path())[0], 4, &[2]);
+    overwrite(&data_files(directory.path())[0], 4, &[2]);
     assert!(open_error(directory.path()).contains("format version 2"));
 }
 
-/// The log of messages for persistent sessions is split into shards, each with its own engine.
-/// Recreating a missing engine would hide the loss of its data.
+/// Recreating the missing engine of a shard would hide the loss of its data.
 #[test]
 fn shards_are_created_together_and_never_recreated() {
     let parent = tempfile::tempdir().unwrap();
@@ -298,9 +271,9 @@ fn shards_are_created_together_and_never_recreated() {
     let assert_missing = |location: &str| {
         let error = SegmentEngine::open_shards(&directory, 3).unwrap_err();
         let expected = format!("{location} is corrupt: it is missing");
-        assert!(error.to_string().contains(&expected), "{error}");
+        assert_contains(&error, &expected);
     };
-    std::fs::remove_file(&segment_paths(&directory.join("1"))[0]).unwrap();
+    std::fs::remove_file(&data_files(&directory.join("1"))[0]).unwrap();
     assert_missing("shards/1");
     std::fs::remove_dir_all(&directory).unwrap();
     assert_missing("shards/0");

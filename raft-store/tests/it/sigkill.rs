@@ -1,16 +1,5 @@
 //! Tests that the Raft store loses no acknowledged write when its process is killed at random
 //! points.
-//!
-//! `WriterProcess` is a child that writes votes, entries and snapshots, and reports what the store
-//! has acknowledged. Its `start` takes a directory, an optional number of entries after which to
-//! stop, and extra environment variables. Each test covers every storage engine in `DISK_ENGINES`;
-//! the directory's name selects the engine.
-//!
-//! `verify` reopens the store and checks that it holds everything in an `Acknowledged`. When
-//! several children have written to one store, `merge` combines their reports.
-//!
-//! `scale::rounds(quick, full)` selects the number of rounds for a quick or a full test run.
-#![allow(clippy::print_stdout)]
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +12,6 @@ use crate::common::{DISK_ENGINES, Random};
 
 #[test]
 fn sigkill_on_fresh_databases_loses_nothing() {
-    // The seed is arbitrary. The random numbers are delays in milliseconds before a kill.
     let mut random = Random(17);
     for round in 0..scale::rounds(3, 25) {
         let directory = tempfile::tempdir().unwrap();
@@ -42,7 +30,6 @@ fn sigkill_on_existing_database_loses_nothing() {
         // Write enough entries to trigger a snapshot, since the children below may be killed too
         // early to take one.
         let mut acknowledged = WriterProcess::start(&path, Some(200), &[]).wait();
-        // `done` means that the child wrote all its entries without an error.
         assert!(acknowledged.done, "{acknowledged:?}");
         for round in 0..scale::rounds(3, 25) {
             let latest = kill_after_first_ack(&path, random.below(250));
@@ -75,10 +62,8 @@ fn assert_nothing_lost(path: &Path, round: u64, acknowledged: &Acknowledged) {
 }
 
 fn kill_after_first_ack(path: &Path, delay_ms: u64) -> Acknowledged {
-    kill_after(
-        WriterProcess::start(path, None, &[]).wait_for_first_ack(),
-        delay_ms,
-    )
+    let writer = WriterProcess::start(path, None, &[]);
+    kill_after(writer.wait_for_first_ack(), delay_ms)
 }
 
 /// Kills `writer` after `delay_ms` and returns what it acknowledged. Panics if it had reported an

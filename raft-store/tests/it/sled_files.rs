@@ -1,18 +1,15 @@
 //! Tests how `SledEngine`, the Raft store's key-value engine on the sled database, handles crash
 //! leftovers, corrupt files and incompatible layouts.
-//!
-//! sled keeps its data in `db` and `blobs`, and its settings in `conf`. The engine adds two files:
-//! `unfinished`, which exists only while the database is being created, and `watermark`, which
-//! records how many writes it has acknowledged.
 
 use quorate_faults::files::wait_until_unlocked;
 use quorate_raft_store::{Engine as _, SledEngine, Tree, Write};
 
-use crate::common::open_sled;
+use crate::common::files::{copy_directory, edit_file};
+use crate::common::{assert_contains, open_sled};
 
 fn put(engine: &SledEngine, key: Vec<u8>, value: Vec<u8>) {
-    let tree = Tree::Log;
-    engine.write(vec![Write::Put { tree, key, value }]).unwrap();
+    let write = Write::put(Tree::Log, key, value);
+    engine.write(vec![write]).unwrap();
 }
 
 /// sled writes snapshots of its own page table, unrelated to Raft snapshots. A crash can leave one
@@ -57,7 +54,7 @@ fn missing_data_file_is_rejected() {
     drop(open_sled(directory.path()).unwrap());
     std::fs::remove_file(directory.path().join("db")).unwrap();
     let error = open_sled(directory.path()).unwrap_err().to_string();
-    assert!(error.contains("db is corrupt: it is missing"), "{error}");
+    assert_contains(&error, "db is corrupt: it is missing");
 }
 
 #[test]
@@ -71,15 +68,13 @@ fn corrupt_files_are_detected() {
         engine.sync().unwrap();
     }
     for name in ["conf", "db"] {
-        let copy = tempfile::tempdir().unwrap();
-        copy_directory(directory.path(), copy.path());
-        let path = copy.path().join(name);
-        let mut bytes = std::fs::read(&path).unwrap();
+        let copy = copy_directory(directory.path());
         // Damage every second block, so that live data is hit and not only obsolete pages.
-        for block in bytes.chunks_mut(8 << 10).step_by(2) {
-            block.fill(0xa5);
-        }
-        std::fs::write(&path, bytes).unwrap();
+        edit_file(&copy.path().join(name), |bytes| {
+            for block in bytes.chunks_mut(8 << 10).step_by(2) {
+                block.fill(0xa5);
+            }
+        });
         let error = SledEngine::open(copy.path()).unwrap_err().to_string();
         assert!(error.contains(copy.path().to_str().unwrap()), "{error}");
     }
@@ -118,23 +113,7 @@ fn different_segment_size_is_rejected() {
     std::fs::copy(empty.path().join("watermark"), watermark).unwrap();
     let before = std::fs::read(directory.path().join("db")).unwrap();
     let error = open_sled(directory.path()).unwrap_err().to_string();
-    assert!(error.contains("incompatible with this build"), "{error}");
+    assert_contains(&error, "incompatible with this build");
     let after = std::fs::read(directory.path().join("db")).unwrap();
-    assert!(
-        before == after,
-        "a failed open must not modify the database"
-    );
-}
-
-fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            std::fs::create_dir(&target).unwrap();
-            copy_directory(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), &target).unwrap();
-        }
-    }
+    assert!(before == after, "a failed open modified the database");
 }

@@ -13,9 +13,8 @@ use tempfile::TempDir;
 
 use crate::common::{HashChainMachine, TestLog, TestStateMachine, TestTypes, open_disk_engine};
 
-/// Builds stores on the named on-disk engine: "sled" or "segments".
-struct OnDisk(&'static str);
-struct InMemory;
+/// Builds stores on the named engine: "sled", "segments" or "memory".
+struct Builder(&'static str);
 
 /// One case of the suite purges past the end of the log and then appends. Raft does that only while
 /// it installs a snapshot, and the store acknowledges no entry after the gap until that snapshot is
@@ -69,69 +68,51 @@ impl RaftLogStorage<TestTypes> for SuiteLog {
     }
 }
 
-/// Opens a store on `engine` and starts its I/O worker, which performs the store's writes.
-fn open_store(engine: Arc<dyn Engine>, config: StoreConfig) -> (SuiteLog, TestStateMachine) {
-    let machine = Arc::new(RwLock::new(HashChainMachine::default()));
-    let run_inline = config.offload == Offload::Inline;
-    let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
-    // `Offload::Inline` keeps snapshot work off other threads, so the worker then runs as a task
-    // too. Otherwise it has its own thread, as in production.
-    if run_inline {
-        // The worker awaits `yield_now` between each write and its sync.
-        tokio::spawn(worker.run_paced(tokio::task::yield_now));
-    } else {
-        worker.run_on_thread().unwrap();
-    }
-    (
-        SuiteLog {
-            log,
-            has_gap: false,
-        },
-        state_machine,
-    )
-}
-
-impl StoreBuilder<TestTypes, SuiteLog, TestStateMachine, TempDir> for OnDisk {
+impl StoreBuilder<TestTypes, SuiteLog, TestStateMachine, TempDir> for Builder {
     async fn build(
         &self,
     ) -> Result<(TempDir, SuiteLog, TestStateMachine), StorageError<TestTypes>> {
         let directory = tempfile::tempdir().unwrap();
-        // No cache, so that every read goes to the engine.
+        let (engine, offload) = match self.0 {
+            "memory" => (
+                Arc::new(MemoryEngine::new()) as Arc<dyn Engine>,
+                Offload::Inline,
+            ),
+            name => (
+                open_disk_engine(&directory.path().join(name)).unwrap(),
+                Offload::Blocking,
+            ),
+        };
         let config = StoreConfig {
+            // No cache, so that every read goes to the engine.
             cache_bytes: 0,
+            offload,
             ..StoreConfig::default()
         };
-        // The directory's name selects the engine.
-        let engine = open_disk_engine(&directory.path().join(self.0)).unwrap();
-        let (log, state_machine) = open_store(engine, config);
-        Ok((directory, log, state_machine))
-    }
-}
-
-impl StoreBuilder<TestTypes, SuiteLog, TestStateMachine> for InMemory {
-    async fn build(&self) -> Result<((), SuiteLog, TestStateMachine), StorageError<TestTypes>> {
-        // No cache, so that every read goes to the engine.
-        let config = StoreConfig {
-            cache_bytes: 0,
-            offload: Offload::Inline,
-            ..StoreConfig::default()
-        };
-        let (log, state_machine) = open_store(Arc::new(MemoryEngine::new()), config);
-        Ok(((), log, state_machine))
+        let machine = Arc::new(RwLock::new(HashChainMachine::default()));
+        let (log, state_machine, worker) = open::<TestTypes, _>(engine, machine, config).unwrap();
+        // As in the simulator, the worker is a task if snapshot work stays off other threads.
+        if offload == Offload::Inline {
+            tokio::spawn(worker.run_paced(tokio::task::yield_now));
+        } else {
+            worker.run_on_thread().unwrap();
+        }
+        let has_gap = false;
+        Ok((directory, SuiteLog { log, has_gap }, state_machine))
     }
 }
 
 #[tokio::test]
 async fn openraft_suite_passes_on_sled() {
-    Suite::test_all(OnDisk("sled")).await.unwrap();
+    Suite::test_all(Builder("sled")).await.unwrap();
 }
 
 #[tokio::test]
 async fn openraft_suite_passes_on_segments() {
-    Suite::test_all(OnDisk("segments")).await.unwrap();
+    Suite::test_all(Builder("segments")).await.unwrap();
 }
 
 #[tokio::test]
 async fn openraft_suite_passes_in_memory() {
-    Suite::test_all(InMemory).await.unwrap();
+    Suite::test_all(Builder("memory")).await.unwrap();
 }

@@ -13,9 +13,8 @@ use quorate_raft_store::types::{LogId, Vote};
 use quorate_raft_store::{Engine as _, SledEngine, StoreError, Tree, Write};
 
 use super::mutant_engine::{Mutant, MutantEngine};
-use super::{ApplyEntries as _, Random, ReadLog as _, TestStore, entry, open_disk_engine, open_store};
+use super::{Random, TestStore, block_on, entries, open_disk_engine, open_store};
 
-/// The directory of the store.
 pub const DIRECTORY_ENV: &str = "QUORATE_TEST_DIRECTORY";
 /// The number of entries after which the child exits. Unlimited if unset.
 pub const ENTRIES_ENV: &str = "QUORATE_TEST_ENTRIES";
@@ -36,18 +35,13 @@ fn child_main() {
     let Some(directory) = std::env::var_os(DIRECTORY_ENV) else {
         return;
     };
-    let max_entries = std::env::var(ENTRIES_ENV)
-        .ok()
-        .and_then(|max_entries| max_entries.parse().ok());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
+    let max_entries = std::env::var(ENTRIES_ENV).map_or(u64::MAX, |text| text.parse().unwrap());
     let directory = Path::new(&directory);
     if std::env::var_os(LARGE_VALUES_ENV).is_some() {
         report(&format!("failed {}", write_large_values(directory)));
         std::process::exit(0);
     }
-    match runtime.block_on(run_workload(directory, max_entries.unwrap_or(u64::MAX))) {
+    match block_on(run_workload(directory, max_entries)) {
         Ok(()) => report("done"),
         Err(error) => report(&format!("failed {error}")),
     }
@@ -55,7 +49,6 @@ fn child_main() {
     std::process::exit(0);
 }
 
-/// Sends one line to the parent process.
 fn report(line: &str) {
     let mut output = io::stdout().lock();
     // The test harness may have left an unfinished line.
@@ -71,10 +64,8 @@ fn write_large_values(directory: &Path) -> StoreError {
         Err(error) => return error,
     };
     for index in 0.. {
-        let tree = Tree::Snapshot;
-        let key = large_value_key(index);
-        let value = large_value(index);
-        let result = engine.write(vec![Write::Put { tree, key, value }]);
+        let write = Write::put(Tree::Snapshot, large_value_key(index), large_value(index));
+        let result = engine.write(vec![write]);
         if let Err(error) = result.and_then(|()| engine.sync()) {
             return error;
         }
@@ -98,23 +89,17 @@ async fn run_workload(directory: &Path, max_entries: u64) -> Result<(), String> 
         engine = MutantEngine::wrap(engine, Mutant::AckBeforeSync);
     }
     let mut store = open_store(engine).map_err(|error| error.to_string())?;
-    report("opened");
     let result = write_entries(&mut store, max_entries).await;
     // Prefer the store's own first error, which is more specific than openraft's.
-    let health = store.log.health();
-    result.map_err(|error| {
-        health
-            .error()
-            .map_or(error.to_string(), |store_error| store_error.to_string())
-    })
+    let first_error = store.log.health().error().map(|error| error.to_string());
+    result.map_err(|error| first_error.unwrap_or_else(|| error.to_string()))
 }
 
 /// Starts a new term and appends entries in small batches, with occasional truncations and
 /// snapshots.
 async fn write_entries(store: &mut TestStore, max_entries: u64) -> io::Result<()> {
-    let vote = store.log.read_vote().await?.unwrap_or(Vote::new(0, 0));
+    let vote = store.vote().await.unwrap_or(Vote::new(0, 0));
     let term = vote.leader_id.term + 1;
-    // Node 1 is the leader of the new term.
     store.log.save_vote(&Vote::new_committed(term, 1)).await?;
     report(&format!("vote {term}"));
     reapply(store).await?;
@@ -128,14 +113,12 @@ async fn write_entries(store: &mut TestStore, max_entries: u64) -> io::Result<()
     let mut next_snapshot_index = next_index + random.below(ENTRIES_PER_SNAPSHOT);
     while next_index < end {
         let count = 1 + random.below(6);
-        let entries: Vec<_> = (next_index..next_index + count)
-            .map(|index| entry(term, index))
-            .collect();
+        let entries = entries(term, next_index..next_index + count);
         let last = entries.last().unwrap().log_id;
         store.log.blocking_append(entries.clone()).await?;
         report(&format!("appended {}", last.index));
         store.log.save_committed(Some(last)).await?;
-        store.state_machine.apply_entries(entries).await?;
+        store.apply(entries).await?;
         next_index += count;
         if random.below(25) == 0 {
             append_and_truncate(store, term, next_index).await?;
@@ -154,34 +137,31 @@ async fn reapply(store: &mut TestStore) -> io::Result<()> {
     let committed = store.log.read_committed().await?;
     let from = applied.map_or(0, |applied| applied.index + 1);
     let to = committed.map_or(0, |committed| committed.index + 1);
-    for entry in store.log.try_get_log_entries(from..to).await? {
-        store.state_machine.apply_entries([entry]).await?;
+    for entry in store.read(from..to).await? {
+        store.apply([entry]).await?;
     }
     // This node is the whole Raft group, so the remaining entries count as committed too.
-    let entries = store.log.try_get_log_entries(from.max(to)..).await?;
-    store.state_machine.apply_entries(entries).await?;
+    let entries = store.read(from.max(to)..).await?;
+    store.apply(entries).await?;
     Ok(())
 }
 
 /// Appends five entries and removes them again, as a follower does with entries that conflict with
 /// the leader's. They are not reported, because they need not survive.
 async fn append_and_truncate(store: &mut TestStore, term: u64, next_index: u64) -> io::Result<()> {
-    let uncommitted: Vec<_> = (next_index..next_index + 5)
-        .map(|index| entry(term, index))
-        .collect();
+    let uncommitted = entries(term, next_index..next_index + 5);
     let last_kept = store.log.get_log_state().await?.last_log_id;
     store.log.blocking_append(uncommitted).await?;
     store.log.truncate_after(last_kept).await
 }
 
 async fn snapshot_and_purge(store: &mut TestStore, last: LogId) -> io::Result<()> {
-    // `machine` is the application state behind `state_machine`. Filler enlarges its snapshot.
     store.machine.write().unwrap().snapshot_padding_bytes = 1_000_000;
     let mut builder = store.state_machine.get_snapshot_builder().await;
     builder.build_snapshot().await?;
     report(&format!("snapshot {}", last.index));
     if let Some(index) = last.index.checked_sub(ENTRIES_KEPT_AFTER_PURGE) {
-        let entries = store.log.try_get_log_entries(index..=index).await?;
+        let entries = store.read(index..=index).await?;
         if let Some(entry) = entries.first() {
             store.log.purge(entry.log_id).await?;
         }

@@ -6,13 +6,14 @@
 #![allow(dead_code, unreachable_pub)]
 
 pub mod child;
+pub mod files;
 pub mod mutant_engine;
 pub mod process;
 pub mod shim;
 pub mod verify;
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::io;
 use std::ops::{Range, RangeBounds};
 use std::path::Path;
@@ -20,12 +21,13 @@ use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftLogStorageExt as _, RaftStateMachine as _};
-use openraft::{EmptyNode, RaftLogReader};
+use openraft::{EmptyNode, RaftLogReader, RaftSnapshotBuilder as _};
 use quorate_faults::files::wait_until_unlocked;
-use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, LogId, Vote};
+use quorate_raft_store::types::{Entry, EntryPayload, LeaderId, LogId, Snapshot, Vote};
 use quorate_raft_store::{
-    Capture, Engine, LogStore, Machine, MachineError, Payload, SegmentEngine, SledEngine,
-    SnapshotEncoder, StateMachineStore, StoreConfig, StoreError, open,
+    Capture, Engine, KeyValue, LogStore, Machine, MachineError, MemoryEngine, Payload,
+    SegmentEngine, SledEngine, SnapshotEncoder, StateMachineStore, StoreConfig, StoreError, Tree,
+    open,
 };
 
 openraft::declare_raft_types!(
@@ -41,41 +43,8 @@ pub type TestLog = LogStore<TestTypes>;
 pub type TestStateMachine = StateMachineStore<TestTypes>;
 
 /// Reads the log as openraft does, through its reader.
-pub trait ReadLog {
-    fn raft_reader(&self) -> impl RaftLogReader<TestTypes>;
-
-    async fn read_vote(&self) -> io::Result<Option<Vote>> {
-        self.raft_reader().read_vote().await
-    }
-
-    async fn try_get_log_entries(
-        &self,
-        range: impl RangeBounds<u64> + Clone + Debug + Send,
-    ) -> io::Result<Vec<Entry>> {
-        self.raft_reader().try_get_log_entries(range).await
-    }
-
-    async fn limited_get_log_entries(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        self.raft_reader().limited_get_log_entries(from, to).await
-    }
-}
-
-impl ReadLog for TestLog {
-    fn raft_reader(&self) -> impl RaftLogReader<TestTypes> {
-        self.reader()
-    }
-}
-
-/// Applies entries for which no client waits.
-pub trait ApplyEntries {
-    async fn apply_entries(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()>;
-}
-
-impl ApplyEntries for TestStateMachine {
-    async fn apply_entries(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
-        let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
-        self.apply(futures::stream::iter(entries)).await
-    }
+pub fn raft_reader(log: &TestLog) -> impl RaftLogReader<TestTypes> + use<> {
+    log.reader()
 }
 
 /// A state machine that folds every entry into a hash chain, so equal hashes imply equal histories.
@@ -96,7 +65,6 @@ pub struct HashChainMachine {
     pub snapshot_point: Option<Box<HashChainMachine>>,
 }
 
-/// The size of each filler chunk in a snapshot.
 const CHUNK_BYTES: usize = 200_000;
 
 /// Hands out the chunks of a snapshot. They are held in reverse order, so `pop` yields the next.
@@ -137,7 +105,6 @@ impl Machine for HashChainMachine {
         Ok(index)
     }
 
-    /// Hashes an entry that carries no command, such as a new leader's blank entry.
     fn skip(&mut self, index: u64) -> u64 {
         self.hash_entry(index, &[]);
         index
@@ -148,15 +115,11 @@ impl Machine for HashChainMachine {
         self.skip(index)
     }
 
-    /// Whether the state after the entry just applied is the one to keep in `snapshot_point`.
     fn is_snapshot_point(&self) -> bool {
-        let snapshot_interval = self.snapshot_interval;
-        snapshot_interval
-            .is_some_and(|snapshot_interval| (self.applied - 1).is_multiple_of(snapshot_interval))
+        self.snapshot_interval
+            .is_some_and(|interval| (self.applied - 1).is_multiple_of(interval))
     }
 
-    /// Copies the state for a snapshot: `snapshot_point` if there is one, and otherwise the current
-    /// state.
     fn capture(&self) -> Capture {
         if let Some(snapshot_point) = &self.snapshot_point {
             let last_index = Some(snapshot_point.applied - 1);
@@ -177,7 +140,6 @@ impl Machine for HashChainMachine {
         chunks.push(header);
         Capture {
             encoder: Box::new(ChunkEncoder(chunks)),
-            // `None` means that the snapshot ends at the newest applied entry.
             last_index: None,
         }
     }
@@ -206,10 +168,8 @@ impl Machine for HashChainMachine {
     }
 }
 
-/// An open store whose I/O worker, which performs all of its disk writes, runs on a thread.
 pub struct TestStore {
     pub log: TestLog,
-    /// The store's implementation of openraft's `RaftStateMachine`.
     pub state_machine: TestStateMachine,
     /// The application state to which `state_machine` applies entries.
     pub machine: Arc<RwLock<HashChainMachine>>,
@@ -235,9 +195,7 @@ pub fn open_store_with_config(
     })
 }
 
-/// Names of the on-disk *engines*, the key-value stores under the Raft store: sled, and append-only
-/// segment files. Tests use them as directory names, from which `open_disk_engine` selects the
-/// engine.
+/// Tests use these as directory names, from which `open_disk_engine` selects the engine.
 pub const DISK_ENGINES: [&str; 2] = ["sled", "segments"];
 
 /// Opens a sled database once its previous instance has released the file lock.
@@ -254,41 +212,123 @@ pub fn open_disk_engine(path: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     }
 }
 
-pub fn open_store_at(path: &Path) -> Result<TestStore, StoreError> {
-    open_store(open_disk_engine(path)?)
-}
-
 impl TestStore {
+    pub fn open(engine: &Arc<impl Engine>) -> Self {
+        open_store(Arc::clone(engine) as Arc<dyn Engine>).unwrap()
+    }
+
+    pub fn in_memory() -> Self {
+        Self::open(&Arc::new(MemoryEngine::new()))
+    }
+
+    pub fn state(&self) -> HashChainMachine {
+        self.machine.read().unwrap().clone()
+    }
+
+    pub async fn vote(&self) -> Option<Vote> {
+        raft_reader(&self.log).read_vote().await.unwrap()
+    }
+
+    pub async fn committed(&mut self) -> Option<LogId> {
+        self.log.read_committed().await.unwrap()
+    }
+
+    pub async fn applied(&mut self) -> Option<LogId> {
+        self.state_machine.applied_state().await.unwrap().0
+    }
+
+    /// The last purged and the last log ID.
+    pub async fn bounds(&mut self) -> [Option<LogId>; 2] {
+        let state = self.log.get_log_state().await.unwrap();
+        [state.last_purged_log_id, state.last_log_id]
+    }
+
+    pub async fn read(
+        &self,
+        range: impl RangeBounds<u64> + Clone + Debug + Send,
+    ) -> io::Result<Vec<Entry>> {
+        raft_reader(&self.log).try_get_log_entries(range).await
+    }
+
+    pub async fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        let entries = Vec::from_iter(entries);
+        self.log.blocking_append(entries).await.unwrap();
+    }
+
+    /// Applies entries for which no client waits.
+    pub async fn apply(&mut self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+        let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
+        self.state_machine
+            .apply(futures::stream::iter(entries))
+            .await
+    }
+
+    pub async fn append_and_apply(&mut self, term: u64, range: Range<u64>) {
+        let entries = vote_and_append(&mut self.log, term, range).await;
+        self.apply(entries).await.unwrap();
+    }
+
+    pub async fn build_snapshot(&mut self) -> Snapshot {
+        let mut builder = self.state_machine.get_snapshot_builder().await;
+        builder.build_snapshot().await.unwrap()
+    }
+
+    pub async fn install(&mut self, Snapshot { meta, snapshot }: Snapshot) -> io::Result<()> {
+        self.state_machine.install_snapshot(&meta, snapshot).await
+    }
+
     /// Stops the worker and waits for it, so that the engine can be reopened.
     pub fn close(self) {
-        let Self {
-            log,
-            state_machine,
-            worker,
-            ..
-        } = self;
         // The worker exits once both have been dropped.
-        drop((log, state_machine));
-        worker.join().unwrap();
+        drop((self.log, self.state_machine));
+        self.worker.join().unwrap();
     }
+}
+
+/// Every key and value in `engine`, by tree.
+pub fn contents(engine: &dyn Engine) -> [Vec<KeyValue>; 3] {
+    Tree::ALL.map(|tree| engine.range(tree, &[], &[0xff; 16], usize::MAX).unwrap())
+}
+
+/// Opens the store, and asserts that a failure leaves it unchanged.
+pub fn try_open(engine: MemoryEngine) -> Result<TestStore, StoreError> {
+    let before = contents(&engine);
+    let engine = Arc::new(engine);
+    open_store(Arc::clone(&engine) as Arc<dyn Engine>).inspect_err(|error| {
+        assert!(contents(&*engine) == before, "modified despite: {error}");
+    })
+}
+
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime.unwrap().block_on(future)
+}
+
+#[track_caller]
+pub fn assert_contains(error: &impl Display, expected: &str) {
+    let message = error.to_string();
+    assert!(message.contains(expected), "no {expected:?} in: {message}");
 }
 
 /// Saves a vote for `term` and then appends entries of that term, as openraft would.
 pub async fn vote_and_append(log: &mut TestLog, term: u64, range: Range<u64>) -> Vec<Entry> {
     log.save_vote(&Vote::new_committed(term, 1)).await.unwrap();
-    let entries: Vec<_> = range.map(|index| entry(term, index)).collect();
+    let entries = entries(term, range);
     log.blocking_append(entries.clone()).await.unwrap();
     entries
 }
 
 pub fn log_id(term: u64, index: u64) -> LogId {
-    // The leader's node ID (0) is arbitrary.
     LogId::new_term_index(term, index)
 }
 
 /// Returns the deterministic test entry at `index`. Most are small and a few are large.
 pub fn entry(term: u64, index: u64) -> Entry {
     entry_with_payload(term, index, payload(index))
+}
+
+pub fn entries(term: u64, range: Range<u64>) -> Vec<Entry> {
+    range.map(|index| entry(term, index)).collect()
 }
 
 pub fn entry_with_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
@@ -307,12 +347,7 @@ pub fn payload(index: u64) -> Vec<u8> {
         _ => 200 + index % 1000,
     };
     let pattern = index.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
-    pattern
-        .iter()
-        .copied()
-        .cycle()
-        .take(usize::try_from(length).unwrap())
-        .collect()
+    pattern.into_iter().cycle().take(length as usize).collect()
 }
 
 /// A small seeded random number generator (xorshift).

@@ -25,8 +25,6 @@ pub struct Acknowledged {
     pub log_end: u64,
     /// The last index included in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// Whether the child opened the store successfully.
-    pub opened: bool,
     /// Whether the child reached its entry limit without an error.
     pub done: bool,
     /// The error that stopped the child, if any.
@@ -35,7 +33,6 @@ pub struct Acknowledged {
     pub append_count: u64,
 }
 
-/// A running child process that writes to a store.
 pub struct WriterProcess {
     child: Child,
     /// The thread that parses the child's standard output.
@@ -45,29 +42,25 @@ pub struct WriterProcess {
 }
 
 impl WriterProcess {
-    /// Starts a child whose disk I/O goes through `shim`, an `LD_PRELOAD` library that injects
-    /// faults. `engine_name` selects the storage engine: "sled" or "segments".
+    /// Starts a child whose disk I/O goes through `shim`.
     pub fn start_with_shim(shim: &Shim, engine_name: &str, max_entries: Option<u64>) -> Self {
         let environment = shim.environment(&shim.data_dir());
-        let environment = environment
-            .each_ref()
-            .map(|(name, value)| (*name, value.as_str()));
         Self::start(&shim.database_dir(engine_name), max_entries, &environment)
     }
 
     /// Starts the child by re-running this test binary with only the `child_main` test. The child
     /// writes to the store in `directory`, and exits once it has appended at least `max_entries`.
-    pub fn start(directory: &Path, max_entries: Option<u64>, environment: &[(&str, &str)]) -> Self {
+    pub fn start(
+        directory: &Path,
+        max_entries: Option<u64>,
+        environment: &[(&str, String)],
+    ) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
-            .args([
-                "--exact",
-                "common::child::child_main",
-                "--nocapture",
-                "--include-ignored",
-            ])
+            .args(["--exact", "common::child::child_main"])
+            .args(["--nocapture", "--include-ignored"])
             .env(child::DIRECTORY_ENV, directory)
-            .envs(environment.iter().copied())
+            .envs(environment.iter().cloned())
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .stdout(Stdio::piped());
@@ -135,7 +128,6 @@ impl Acknowledged {
         let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
         let number = rest.parse::<u64>();
         match (keyword, number) {
-            ("opened", _) => self.opened = true,
             ("done", _) => self.done = true,
             ("failed", _) => self.failure = Some(rest.to_owned()),
             ("vote", Ok(term)) => self.term = term,

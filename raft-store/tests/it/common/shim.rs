@@ -38,8 +38,6 @@ impl Shim {
     /// under `root`.
     pub fn environment(&self, root: &Path) -> [(&'static str, String); 3] {
         let to_string = |path: &Path| path.to_str().unwrap().to_owned();
-        // Each variable is a pair of a name and a path. `control_var` points to the file that
-        // selects the fault, and `root_var` to the affected directory.
         let [control_var, root_var] = self.disk.environment(root);
         let library = preload(&[self.disk.library()]);
         [
