@@ -60,8 +60,7 @@ pub struct TransportTiming {
     pub keep_alive_interval: Duration,
     /// Timeout for one connection attempt to one address.
     pub dial_timeout: Duration,
-    /// Time allowed for an incoming connection to complete the TLS handshake and the exchange of
-    /// `Hello` messages, in which the two nodes identify themselves.
+    /// Time allowed for an incoming connection to complete the TLS and `Hello` handshakes.
     pub handshake_timeout: Duration,
     /// Maximum delay between connection attempts.
     pub max_backoff: Duration,

@@ -18,7 +18,7 @@ use crate::rpc::service::{KnownPeer, Service};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamRoute {
     Direct,
-    /// Relayed by a core (a node that runs Raft), because the sender cannot reach this node.
+    /// Relayed by a core, because the sender cannot reach this node.
     Relayed,
 }
 
@@ -28,8 +28,7 @@ pub trait ForwardHandler: Send + Sync + 'static {
     /// Makes the handler use `transport`, replacing any previous one.
     fn set_transport(&self, transport: &Transport);
 
-    /// Consumes a stream of messages from another node. `from` is that node's ID and incarnation
-    /// (restart counter). Completes when the stream ends.
+    /// Consumes a stream of messages from another node. Completes when the stream ends.
     fn receive(
         &self,
         from: Origin,

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A refusal becomes a warning only if it recurs after this long. Brief refusals are normal, for
@@ -42,7 +42,6 @@ struct LoggedRefusal {
     has_warned: bool,
 }
 
-/// The level at which a refusal is logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LogLevel {
     Debug,
@@ -89,7 +88,7 @@ impl RefusalLog {
     /// Applies deduplication and the rate limit. Returns the level at which to log, and the number
     /// of suppressed lines to report with it.
     fn throttle(&self, from: &str, detail: &str) -> (LogLevel, u64) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let now = Instant::now();
         let key = (from.to_owned(), detail.to_owned());
         match state.level_for(&key, now) {
@@ -185,10 +184,7 @@ mod tests {
             refusals.throttle(ADDRESS, "next"),
             (LogLevel::Info, 10_000 - u64::from(MAX_LINES_PER_WINDOW))
         );
-        let state = refusals
-            .state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let state = refusals.state.lock();
         assert!(state.logged.len() <= MAX_TRACKED_REFUSALS);
     }
 }

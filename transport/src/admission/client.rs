@@ -1,6 +1,4 @@
-//! The joining node's side of admission: asks one core (a node that runs Raft) to make it a member
-//! of the cluster. It authenticates with a join token or with the cookie, a secret that all nodes
-//! share.
+//! The joining node's side of admission: asks one core to make it a member of the cluster.
 //!
 //! 1. `AdmissionClient::connect` dials the target and checks that it is a core.
 //! 2. `list_cores` authenticates and fetches the cluster's cores, which the caller persists.
@@ -33,6 +31,7 @@ use crate::pki::identity::{PeerIdentity, Subject};
 use crate::pki::verifier::{Trust, UntrustedReason};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const UNEXPECTED_RESPONSE: &str = "the response does not match the request";
 
 /// A core to which a join request can be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,20 +62,17 @@ pub struct Applicant<'a> {
     pub now: Timestamp,
 }
 
-/// The result of a successful admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmissionGrant {
     pub cluster: ClusterId,
     pub cluster_name: ClusterName,
     pub credentials: StoredCredentials,
-    /// The last known addresses of the cluster's cores.
     pub peers: Vec<PeerHint>,
 }
 
 /// Why an attempt to join through a core failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
-    /// This node has neither a join token nor a cookie with which to authenticate.
     #[error("a join token is required, unless both nodes have the same node.cookie")]
     NoProof,
     #[error("{0}")]
@@ -106,7 +102,6 @@ pub enum AdmissionError {
     InvalidResponse { core: String, detail: String },
     #[error("{core} leads to this node itself")]
     SelfConnection { core: String },
-    /// The target is a replicant: a node that serves MQTT clients but does not run Raft.
     #[error("{core} is a replicant; name a core")]
     NotACore { core: String },
     #[error("the certificate of {core} is not valid under the CAs in transport.ca: {reason}")]
@@ -171,11 +166,9 @@ impl<'a> AdmissionClient<'a> {
         if target.addresses.iter().any(is_ours) {
             return Err(AdmissionError::SelfConnection { core });
         }
-        // A token holds the fingerprint of the cluster's certificate authority (CA). Without a
-        // token, any CA is accepted for now, and `check_cookie` authenticates the core later.
-        let trust = applicant
-            .token
-            .map_or(Trust::AnyCa, |token| Trust::PinnedCa(token.ca_fingerprint));
+        // Without a token, any CA is accepted for now, and `check_cookie` authenticates the core.
+        let pinned_ca = applicant.token.map(|token| token.ca_fingerprint);
+        let trust = pinned_ca.map_or(Trust::AnyCa, Trust::PinnedCa);
         let connection = JoinConnection::connect(
             applicant.environment,
             applicant.transport,
@@ -183,12 +176,10 @@ impl<'a> AdmissionClient<'a> {
             &target.addresses,
             trust,
         );
-        let connection = connection
-            .await
-            .map_err(|error| AdmissionError::Connection {
-                core: core.clone(),
-                error,
-            })?;
+        let connection = match connection.await {
+            Ok(connection) => connection,
+            Err(error) => return Err(AdmissionError::Connection { core, error }),
+        };
         let remote_subject = &connection.server_identity().subject;
         if matches!(remote_subject, Subject::Node { node, .. } if applicant.own_id == Some(*node)) {
             return Err(AdmissionError::SelfConnection { core });
@@ -204,7 +195,7 @@ impl<'a> AdmissionClient<'a> {
             }
             // Only certificates from an external CA identify a node by name; those from the
             // cluster's own CA identify it by cluster and node ID.
-            None if matches!(connection.server_identity().subject, Subject::Name(_)) => {
+            None if matches!(remote_subject, Subject::Name(_)) => {
                 return Err(AdmissionError::ExternalCertificateRequired { core });
             }
             None => {}
@@ -221,48 +212,49 @@ impl<'a> AdmissionClient<'a> {
     /// Fetches the cluster's cores, as alternatives to this one. Does not change the cluster.
     pub async fn list_cores(&self) -> Result<KnownCores, AdmissionError> {
         let request = AdmissionRequest::ListCores(self.application.clone());
-        let response = self
-            .connection
-            .call(request.encode(), REQUEST_TIMEOUT)
-            .await;
-        let response = response.map_err(|error| AdmissionError::Connection {
-            core: self.core.clone(),
-            error,
-        })?;
-        match AdmissionResponse::decode(&response) {
-            Ok(AdmissionResponse::Cores(known)) => {
-                self.check_cookie(&known)?;
-                if known.cores.is_empty() {
-                    return Err(self.invalid_response("the list of cores is empty"));
-                }
-                match self.applicant.expected_cluster {
-                    Some(expected) if expected != known.cluster => {
-                        let actual = known.cluster;
-                        Err(self.invalid_response(format!(
-                            "it belongs to cluster {actual}, expected {expected}"
-                        )))
-                    }
-                    _ => Ok(known),
-                }
+        let failed = |core, error| AdmissionError::Connection { core, error };
+        let AdmissionResponse::Cores(known) = self.call(request, failed).await? else {
+            return Err(self.invalid_response(UNEXPECTED_RESPONSE));
+        };
+        self.check_cookie(&known)?;
+        if known.cores.is_empty() {
+            return Err(self.invalid_response("the list of cores is empty"));
+        }
+        match self.applicant.expected_cluster {
+            Some(expected) if expected != known.cluster => {
+                let actual = known.cluster;
+                let detail = format!("it belongs to cluster {actual}, expected {expected}");
+                Err(self.invalid_response(detail))
             }
-            other => Err(self.error_for_response(other)),
+            _ => Ok(known),
         }
     }
 
     /// Requests membership. Even if this fails, the cluster may have admitted the node.
     pub async fn request_admission(&self) -> Result<AdmissionGrant, AdmissionError> {
         let request = AdmissionRequest::Admit(self.application.clone());
-        let response = self
-            .connection
-            .call(request.encode(), REQUEST_TIMEOUT)
-            .await;
-        let response = response.map_err(|error| AdmissionError::NoResponse {
-            core: self.core.clone(),
-            error,
-        })?;
-        match AdmissionResponse::decode(&response) {
-            Ok(AdmissionResponse::Admitted(admitted)) => self.build_grant(*admitted),
-            other => Err(self.error_for_response(other)),
+        let failed = |core, error| AdmissionError::NoResponse { core, error };
+        match self.call(request, failed).await? {
+            AdmissionResponse::Admitted(admitted) => self.build_grant(*admitted),
+            _ => Err(self.invalid_response(UNEXPECTED_RESPONSE)),
+        }
+    }
+
+    /// Returns the response unless it is a refusal. `failed` builds the error if there is none.
+    async fn call(
+        &self,
+        request: AdmissionRequest,
+        failed: fn(String, JoinConnectionError) -> AdmissionError,
+    ) -> Result<AdmissionResponse, AdmissionError> {
+        let core = self.core.clone();
+        let call = self.connection.call(request.encode(), REQUEST_TIMEOUT);
+        let response = match call.await {
+            Ok(response) => AdmissionResponse::decode(&response),
+            Err(error) => return Err(failed(core, error)),
+        };
+        match response.map_err(|error| self.invalid_response(error))? {
+            AdmissionResponse::Refused(refusal) => Err(AdmissionError::Refused { core, refusal }),
+            response => Ok(response),
         }
     }
 
@@ -274,8 +266,6 @@ impl<'a> AdmissionClient<'a> {
             return Ok(());
         };
         let tag = known.cookie_proof.as_deref().unwrap_or_default();
-        // `Prover::Member` selects the core's side of the exchange, so the core cannot just echo
-        // this node's proof. `binding()` ties the proof to this TLS session.
         if cookie.verify(Prover::Member, self.connection.binding(), tag) {
             Ok(())
         } else {
@@ -328,20 +318,6 @@ impl<'a> AdmissionClient<'a> {
         result.map_err(|reason| format!("the issued certificate is invalid: {reason}"))
     }
 
-    fn error_for_response<E: ToString>(
-        &self,
-        response: Result<AdmissionResponse, E>,
-    ) -> AdmissionError {
-        match response {
-            Ok(AdmissionResponse::Refused(refusal)) => AdmissionError::Refused {
-                core: self.core.clone(),
-                refusal,
-            },
-            Ok(_) => self.invalid_response("the response does not match the request"),
-            Err(error) => self.invalid_response(error),
-        }
-    }
-
     fn invalid_response(&self, detail: impl ToString) -> AdmissionError {
         AdmissionError::InvalidResponse {
             core: self.core.clone(),
@@ -350,9 +326,8 @@ impl<'a> AdmissionClient<'a> {
     }
 }
 
-/// Builds the application with its two proofs: `proof` shows that the node holds a token or the
-/// cookie, and `key_proof` that it holds its private key. Both are computed over
-/// `connection.binding()`, a value unique to this TLS session, so they cannot be replayed.
+/// `proof` shows that the node holds a token or the cookie, and `key_proof` that it holds its
+/// private key. Both are bound to this TLS session, so they cannot be replayed.
 fn build_application(
     applicant: &Applicant<'_>,
     connection: &JoinConnection,
@@ -368,21 +343,15 @@ fn build_application(
         (None, None) => return Err(AdmissionError::NoProof),
     };
     let key = NodeKey::restore(applicant.key.as_bytes())?;
+    let chain = applicant.external_credentials.map(Credentials::chain);
+    let chain = chain.unwrap_or_default();
     Ok(JoinApplication {
-        // The versions of the inter-node protocol that this node supports.
         protocols: applicant.transport.protocols,
         candidate: applicant.candidate.clone(),
         key_proof: key.prove(connection.binding())?,
         proof,
-        certificates: applicant
-            .external_credentials
-            .map_or_else(Vec::new, der_chain),
+        certificates: chain.iter().map(|der| der.to_vec()).collect(),
     })
-}
-
-fn der_chain(credentials: &Credentials) -> Vec<Vec<u8>> {
-    let chain = credentials.chain().into_iter();
-    chain.map(|certificate| certificate.to_vec()).collect()
 }
 
 impl AdmissionError {
@@ -395,7 +364,6 @@ impl AdmissionError {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::ids::Incarnation;
 
     use super::*;
@@ -405,7 +373,6 @@ mod tests {
             node: NodeId::new(id),
             name: NodeName::new(format!("core{id}@h{id}")).unwrap(),
             addresses: vec![format!("h{id}:4370"), format!("i{id}:4370")],
-            // The core's restart counter, which does not matter here.
             incarnation: Incarnation::new(1),
         }
     }

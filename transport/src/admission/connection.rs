@@ -1,10 +1,7 @@
 //! Join connections: QUIC connections from nodes that are not members yet and present no client
 //! certificate. Contains the client, [`JoinConnection`], and the server loop.
 //!
-//! Such a connection may only be used for *admission*, with small messages and for a limited time.
-//! In admission, the joining node proves that it knows a secret, such as a join token. The proof
-//! covers the *session binding*, a value that only the two ends of this TLS session can derive, so
-//! it cannot be replayed on another connection.
+//! Such a connection may only be used for admission, with small messages and for a limited time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +10,7 @@ use bytes::Bytes;
 use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig};
 use quorate_model::ids::Timestamp;
 
-use crate::admission::slots::{AdmissionSlot, TrackedHandler};
+use crate::admission::slots::AdmissionSlot;
 use crate::config::TransportConfig;
 use crate::connection::dial;
 use crate::connection::handshake::{self, HandshakeError};
@@ -25,7 +22,6 @@ use crate::pki::verifier::{Trust, UntrustedReason};
 use crate::refusal_log::RefusalLog;
 use crate::rpc::channel::RpcChannel;
 use crate::rpc::close::ConnectionContext;
-use crate::rpc::frame::Preface;
 use crate::rpc::server::StreamServer;
 use crate::rpc::service::{Caller, Serve, Service};
 use crate::tasks::TaskGroup;
@@ -72,8 +68,7 @@ pub enum JoinConnectionError {
 }
 
 impl JoinConnection {
-    /// Connects to one node at any of `addresses`. `trust` says whether the server's certificate
-    /// must chain to the CA that a join token pins, or may come from any CA. Sends nothing secret.
+    /// Connects to one node at any of `addresses`. Sends nothing secret.
     pub async fn connect(
         environment: &Environment,
         config: &TransportConfig,
@@ -96,11 +91,7 @@ impl JoinConnection {
         client.transport_config(config.outgoing_quic_config());
         let attempt = dial::race_addresses(environment, config, addresses, |address| {
             let connecting = endpoint.connect_with(client.clone(), address, dial::SERVER_NAME);
-            async move {
-                let connecting =
-                    connecting.map_err(|error| HandshakeError::Connection(error.to_string()))?;
-                Ok(connecting.await?)
-            }
+            async move { Ok(connecting.map_err(HandshakeError::connection)?.await?) }
         });
         let quic = attempt.await.map_err(|(attempts, error)| match error {
             Some(HandshakeError::UnknownCa) => JoinConnectionError::UnknownCa { attempts },
@@ -108,35 +99,33 @@ impl JoinConnection {
         })?;
         let server_identity = handshake::peer_identity(&quic)
             .map_err(|error| JoinConnectionError::InvalidIdentity(error.to_string()))?;
-        let closed_error =
-            |error: quinn::ConnectionError| JoinConnectionError::Closed(error.to_string());
-        let stream = quic.open_bi().await.map_err(closed_error)?;
+        let stream = quic.open_bi().await;
+        let stream = stream.map_err(|error| JoinConnectionError::Closed(error.to_string()))?;
         let tasks = TaskGroup::new(Arc::clone(&environment.runtime));
-        // The first bytes of a stream name the service that it addresses.
-        let preface = Preface {
-            service: Service::Admission,
-        };
         let context = ConnectionContext {
             quic: quic.clone(),
-            // A log of refused requests, which only this connection uses.
             refusals: Arc::default(),
         };
         Ok(Self {
             binding: export_binding(&quic).map_err(JoinConnectionError::Closed)?,
             server_identity,
-            channel: RpcChannel::open(&tasks, &context, preface, stream, MAX_MESSAGE_BYTES),
+            channel: RpcChannel::open(
+                &tasks,
+                &context,
+                Service::Admission,
+                stream,
+                MAX_MESSAGE_BYTES,
+            ),
             quic,
             endpoint,
             _tasks: tasks,
         })
     }
 
-    /// The value that binds proofs to this TLS session.
     pub fn binding(&self) -> &SessionBinding {
         &self.binding
     }
 
-    /// The identity in the server's certificate.
     pub fn server_identity(&self) -> &PeerIdentity {
         &self.server_identity
     }
@@ -162,10 +151,8 @@ impl JoinConnection {
             seconds: timeout.as_secs(),
         })?;
         response.map_err(|_| {
-            let reason = self.quic.close_reason();
-            JoinConnectionError::Closed(
-                reason.map_or_else(String::new, |reason| reason.to_string()),
-            )
+            let reason = self.quic.close_reason().map(|reason| reason.to_string());
+            JoinConnectionError::Closed(reason.unwrap_or_default())
         })
     }
 }
@@ -192,11 +179,7 @@ impl Drop for JoinConnection {
 }
 
 /// Serves admission requests on an unauthenticated connection until it closes or
-/// `MAX_CONNECTION_LIFETIME` elapses.
-///
-/// `slot` is the connection's place among the limited number of join connections, and is freed on
-/// return. `TrackedHandler` limits the connection's requests, and marks the slot as busy during
-/// each one so that the connection is not evicted to make room for another.
+/// `MAX_CONNECTION_LIFETIME` elapses. Frees `slot` on return.
 pub(crate) async fn serve(
     quic: quinn::Connection,
     slot: AdmissionSlot,
@@ -213,15 +196,11 @@ pub(crate) async fn serve(
             refusals,
         },
         caller: Caller::Unauthenticated(binding),
-        handler: Arc::new(TrackedHandler {
-            occupant: Arc::clone(&slot.occupant),
-            handler,
-        }),
+        handler: Arc::new(slot.track(handler)),
         max_message_bytes: MAX_MESSAGE_BYTES,
         max_one_way_frame_bytes: MAX_MESSAGE_BYTES,
     };
     let serving = server.run(tasks);
-    // A genuine join finishes well within the limit.
     let _ = tokio::time::timeout(MAX_CONNECTION_LIFETIME, serving).await;
     quic.close(0_u32.into(), b"the join connection has expired");
 }

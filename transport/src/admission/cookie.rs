@@ -20,9 +20,7 @@ pub struct CookieKey(hmac::Key);
 /// The side of the connection that creates a proof.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prover {
-    /// The node that asks to join the cluster.
     Joiner,
-    /// The cluster member that it contacts.
     Member,
 }
 
@@ -48,7 +46,6 @@ impl CookieKey {
         secret
     }
 
-    /// Creates a proof. `session` is a value that only the two ends of the TLS session can derive.
     pub fn prove(&self, prover: Prover, session: &SessionBinding) -> Vec<u8> {
         let tag = hmac::sign(&self.0, &proof_input(prover, session));
         tag.as_ref().to_vec()
@@ -64,7 +61,7 @@ fn proof_input(prover: Prover, session: &SessionBinding) -> Vec<u8> {
         Prover::Joiner => b"quorate admission by cookie v1, joiner",
         Prover::Member => b"quorate admission by cookie v1, member",
     };
-    [label, &session.0].concat()
+    session.proof_input(label)
 }
 
 impl fmt::Debug for CookieKey {

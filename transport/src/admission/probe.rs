@@ -3,7 +3,7 @@
 //! creating the cluster. This module defines the messages, sends probes and authenticates incoming
 //! ones.
 //!
-//! Both sides authenticate with the cookie, the secret that all nodes share.
+//! Both sides authenticate with the cookie.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +35,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A probe. It is sent before the receiver is authenticated, so it contains nothing confidential.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ProbeRequest {
-    /// The versions of the node-to-node protocol that the sender supports.
     pub protocols: ProtocolRange,
     pub cluster_name: ClusterName,
     /// Proves that the sender knows the cookie.
@@ -91,7 +90,6 @@ pub struct Prober<'a> {
     pub external_credentials: Option<&'a Credentials>,
     pub cluster_name: &'a ClusterName,
     pub expected_cores: Option<u16>,
-    /// The time against which certificates are checked for validity.
     pub now: Timestamp,
 }
 
@@ -101,7 +99,6 @@ pub struct Prober<'a> {
 pub enum ProbeError {
     #[error("{0}")]
     Connection(#[from] JoinConnectionError),
-    /// The node is a replicant (it only serves clients), so it takes no part in bootstrap.
     #[error("it is a replicant")]
     Replicant,
     /// The node may still be reachable at another of its addresses.
@@ -141,9 +138,7 @@ impl Prober<'_> {
         requested_promise: Option<BootstrapPromise>,
     ) -> Result<ProbeResponse, ProbeError> {
         let addresses = [address.to_owned()];
-        let is_v6 = address
-            .parse()
-            .is_ok_and(|parsed: SocketAddr| parsed.is_ipv6());
+        let is_v6 = matches!(address.parse(), Ok(SocketAddr::V6(_)));
         if is_v6 && socket.local_addr().is_ok_and(|local| local.is_ipv4()) {
             return Err(ProbeError::AddressFamilyMismatch);
         }
@@ -173,32 +168,25 @@ impl Prober<'_> {
         let request = ProbeRequest {
             protocols: self.transport.protocols,
             cluster_name: self.cluster_name.clone(),
-            // Each proof names the side that made it: `Joiner` for the sender and `Member` for the
-            // responder, even if neither is in a cluster yet. `binding` ties the proof to this TLS
-            // session.
+            // The sender is the `Joiner`, even if neither side is in a cluster yet.
             cookie_proof: self.cookie.prove(Prover::Joiner, connection.binding()),
             expected_cores: self.expected_cores,
             requested_promise,
         };
         let reply = connection.call(request.encode(), PROBE_TIMEOUT).await?;
-        match ProbeReply::decode(&reply) {
-            Ok(ProbeReply::Accepted {
+        let reply = ProbeReply::decode(&reply);
+        match reply.map_err(|error| ProbeError::InvalidResponse(error.to_string()))? {
+            ProbeReply::Accepted {
                 response,
                 cookie_proof,
-            }) => {
-                if self
-                    .cookie
-                    .verify(Prover::Member, connection.binding(), &cookie_proof)
-                {
-                    Ok(response)
-                } else {
-                    Err(ProbeError::InvalidCookieProof)
-                }
+            } => {
+                let session = connection.binding();
+                let is_proven = self.cookie.verify(Prover::Member, session, &cookie_proof);
+                is_proven
+                    .then_some(response)
+                    .ok_or(ProbeError::InvalidCookieProof)
             }
-            Ok(ProbeReply::Refused(refusal)) => {
-                Err(ProbeError::Refused(refusal.swap_perspective()))
-            }
-            Err(error) => Err(ProbeError::InvalidResponse(error.to_string())),
+            ProbeReply::Refused(refusal) => Err(ProbeError::Refused(refusal.swap_perspective())),
         }
     }
 }

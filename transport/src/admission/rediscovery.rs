@@ -19,12 +19,10 @@ use crate::pki::verifier::Trust;
 const MAX_CONCURRENT_PROBES: usize = 32;
 
 /// Connects to each address in `candidates`, and adds those that lead to members of `cluster` to
-/// `directory`, this node's table of peer addresses. It connects as a joining node would, only to
-/// read the identity in the server's certificate. The candidates come from node discovery, such as
-/// DNS or a static list. `environment` provides the async runtime, clock and DNS resolver.
+/// `directory`. It connects as a joining node would, only to read the server's certificate.
 ///
-/// The servers are not authenticated: `Trust::AnyCa` accepts whichever CA a server presents. That
-/// is safe because the addresses are only hints: a later peer connection verifies the certificate.
+/// The servers are not authenticated. That is safe because the addresses are only hints: a later
+/// peer connection verifies the certificate.
 pub async fn find_members(
     environment: &Environment,
     config: &TransportConfig,
@@ -46,24 +44,18 @@ pub async fn find_members(
     });
     let mut results = stream::iter(probes).buffered(MAX_CONCURRENT_PROBES);
     while let Some(result) = results.next().await {
-        match result {
-            Some((
-                address,
-                Subject::Node {
-                    cluster: peer_cluster,
-                    node,
-                },
-            )) if peer_cluster == cluster => {
-                directory.add_address(node, address);
-            }
-            // The cluster's built-in CA puts the cluster and node IDs in a certificate (above), but
-            // a certificate from an external CA carries only the node's name.
-            Some((address, Subject::Name(name))) => {
-                if let Some(node) = directory.find_by_name(&name) {
-                    directory.add_address(node, address);
-                }
-            }
-            _ => {}
+        let Some((address, subject)) = result else {
+            continue;
+        };
+        let member = match subject {
+            Subject::Node {
+                cluster: theirs,
+                node,
+            } => (theirs == cluster).then_some(node),
+            Subject::Name(name) => directory.find_by_name(&name),
+        };
+        if let Some(node) = member {
+            directory.add_address(node, address);
         }
     }
 }

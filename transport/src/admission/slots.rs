@@ -1,15 +1,15 @@
-//! Limits the number of concurrent join connections (unauthenticated connections from nodes that
-//! ask to join the cluster) and the number of requests on each.
+//! Limits the number of concurrent join connections and the number of requests on each.
 //!
 //! When all slots are taken, the oldest connection without a request in progress is evicted, so
 //! idle connections cannot lock out a joining node.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::{Caller, Serve, Service};
@@ -26,7 +26,7 @@ pub(crate) struct AdmissionSlots {
 
 /// A join connection that holds a slot.
 #[derive(Debug)]
-pub(crate) struct SlotOccupant {
+struct SlotOccupant {
     quic: quinn::Connection,
     /// Set while a request is being served, which protects the connection from eviction.
     is_busy: AtomicBool,
@@ -37,13 +37,13 @@ pub(crate) struct SlotOccupant {
 #[derive(Debug)]
 pub(crate) struct AdmissionSlot {
     slots: Arc<AdmissionSlots>,
-    pub(crate) occupant: Arc<SlotOccupant>,
+    occupant: Arc<SlotOccupant>,
 }
 
 /// Wraps the request handler of one join connection to count its requests and mark it busy.
 pub(crate) struct TrackedHandler {
-    pub(crate) occupant: Arc<SlotOccupant>,
-    pub(crate) handler: Arc<dyn Serve>,
+    occupant: Arc<SlotOccupant>,
+    handler: Arc<dyn Serve>,
 }
 
 impl AdmissionSlots {
@@ -54,17 +54,14 @@ impl AdmissionSlots {
         quic: quinn::Connection,
         capacity: usize,
     ) -> Option<AdmissionSlot> {
-        let mut occupants = self.lock();
+        let mut occupants = self.occupants.lock();
         if occupants.len() >= capacity {
             let idle_index = occupants
                 .iter()
                 .position(|occupant| !occupant.is_busy.load(Ordering::SeqCst))?;
             let evicted = occupants.remove(idle_index);
-            close(
-                &evicted.quic,
-                CloseCode::Refused,
-                "idle join connection evicted to make room for another",
-            );
+            let reason = "idle join connection evicted to make room for another";
+            close(&evicted.quic, CloseCode::Refused, reason);
         }
         let occupant = Arc::new(SlotOccupant {
             quic,
@@ -75,23 +72,14 @@ impl AdmissionSlots {
         let slots = Arc::clone(self);
         Some(AdmissionSlot { slots, occupant })
     }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<SlotOccupant>>> {
-        self.occupants
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Serve for TrackedHandler {
     fn serve(&self, caller: Caller, service: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
         let occupant = Arc::clone(&self.occupant);
         if occupant.request_count.fetch_add(1, Ordering::SeqCst) >= MAX_REQUESTS_PER_CONNECTION {
-            close(
-                &occupant.quic,
-                CloseCode::Refused,
-                "too many requests on a join connection",
-            );
+            let reason = "too many requests on a join connection";
+            close(&occupant.quic, CloseCode::Refused, reason);
             // The connection is closed, so no response can be sent.
             return std::future::pending().boxed();
         }
@@ -103,10 +91,16 @@ impl Serve for TrackedHandler {
     }
 }
 
+impl AdmissionSlot {
+    pub(crate) fn track(&self, handler: Arc<dyn Serve>) -> TrackedHandler {
+        let occupant = Arc::clone(&self.occupant);
+        TrackedHandler { occupant, handler }
+    }
+}
+
 impl Drop for AdmissionSlot {
     fn drop(&mut self) {
-        self.slots
-            .lock()
-            .retain(|occupant| !Arc::ptr_eq(occupant, &self.occupant));
+        let mut occupants = self.slots.occupants.lock();
+        occupants.retain(|occupant| !Arc::ptr_eq(occupant, &self.occupant));
     }
 }

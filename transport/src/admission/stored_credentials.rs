@@ -28,22 +28,16 @@ impl StoredCredentials {
     }
 
     pub fn newest_ca_serial(&self) -> u32 {
-        self.authorities
-            .iter()
-            .map(|(serial, _)| *serial)
-            .max()
-            .unwrap_or(0)
+        let serials = self.authorities.iter().map(|(serial, _)| *serial);
+        serials.max().unwrap_or(0)
     }
 
     /// Parses and validates the stored key and certificates for use with TLS.
     pub fn load(&self) -> Result<Credentials, CredentialsError> {
         let key = PrivatePkcs8KeyDer::from(self.key.as_bytes().to_vec());
         let trusted = self.authorities.iter().map(|(_, der)| der.clone().into());
-        Credentials::new(
-            vec![self.certificate.clone().into()],
-            key.into(),
-            trusted.collect(),
-        )
+        let certificates = vec![self.certificate.clone().into()];
+        Credentials::new(certificates, key.into(), trusted.collect())
     }
 }
 

@@ -12,7 +12,7 @@ use data_encoding::BASE64URL_NOPAD;
 use quorate_model::cluster::token::TokenRole;
 use quorate_model::ids::TokenId;
 use ring::rand::{SecureRandom, SystemRandom};
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use ring::signature::{Ed25519KeyPair, KeyPair};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::pki::session::SessionBinding;
@@ -23,14 +23,12 @@ const SEED_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 4;
 /// Encoded size: ID, role, CA fingerprint, key seed and checksum.
 const TOKEN_BYTES: usize = 8 + 1 + 32 + SEED_BYTES + CHECKSUM_BYTES;
-/// Domain separation prefix, so that a signature made for one purpose is invalid for any other.
 const PROOF_CONTEXT: &[u8] = b"quorate admission by token v1";
 
 #[derive(Clone)]
 pub struct JoinToken {
     pub id: TokenId,
-    /// The kind of node that the token admits: a core (Raft member) or a replicant (a node outside
-    /// Raft).
+    /// The kind of node that the token admits.
     pub role: TokenRole,
     pub ca_fingerprint: CaFingerprint,
     /// The seed of the Ed25519 key pair: the token's secret.
@@ -70,7 +68,7 @@ impl JoinToken {
 
     /// Signs `session` to prove possession of the token.
     pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, TokenError> {
-        let signature = self.key_pair()?.sign(&proof_input(session));
+        let signature = self.key_pair()?.sign(&session.proof_input(PROOF_CONTEXT));
         Ok(signature.as_ref().to_vec())
     }
 
@@ -93,13 +91,7 @@ impl JoinToken {
 
 /// Whether `proof` was made for `session` with the token whose public key is `key`.
 pub fn verify_token_proof(key: &[u8; 32], session: &SessionBinding, proof: &[u8]) -> bool {
-    UnparsedPublicKey::new(&ED25519, key)
-        .verify(&proof_input(session), proof)
-        .is_ok()
-}
-
-fn proof_input(session: &SessionBinding) -> Vec<u8> {
-    [PROOF_CONTEXT, &session.0].concat()
+    session.verify_signature(PROOF_CONTEXT, key, proof)
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
@@ -118,10 +110,8 @@ impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let encoded = text
-            .trim()
-            .strip_prefix(PREFIX)
-            .ok_or(TokenError::MissingPrefix)?;
+        let encoded = text.trim().strip_prefix(PREFIX);
+        let encoded = encoded.ok_or(TokenError::MissingPrefix)?;
         let bytes = BASE64URL_NOPAD
             .decode(encoded.as_bytes())
             .map_err(|_| TokenError::Malformed)?;
@@ -155,7 +145,6 @@ impl fmt::Debug for JoinToken {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn token() -> JoinToken {
@@ -173,21 +162,16 @@ mod tests {
 
     #[test]
     fn typos_and_truncation_are_detected() {
+        let parse_error = |text: &str| text.parse::<JoinToken>().unwrap_err();
         let text = token().reveal();
         for index in PREFIX.len()..text.len() {
             let mut mistyped = text.clone().into_bytes();
             mistyped[index] = if mistyped[index] == b'A' { b'B' } else { b'A' };
             let mistyped = String::from_utf8(mistyped).unwrap();
-            assert_eq!(
-                mistyped.parse::<JoinToken>().unwrap_err(),
-                TokenError::Malformed
-            );
+            assert_eq!(parse_error(&mistyped), TokenError::Malformed);
             assert!(text[..index].parse::<JoinToken>().is_err());
         }
-        assert_eq!(
-            "secret".parse::<JoinToken>().unwrap_err(),
-            TokenError::MissingPrefix
-        );
+        assert_eq!(parse_error("secret"), TokenError::MissingPrefix);
     }
 
     #[test]
@@ -198,11 +182,8 @@ mod tests {
         let key = token.public_key().unwrap();
         assert!(verify_token_proof(&key, &session, &proof));
         assert!(!verify_token_proof(&key, &SessionBinding([2; 32]), &proof));
-        assert!(!verify_token_proof(
-            &other.public_key().unwrap(),
-            &session,
-            &proof
-        ));
+        let other_key = other.public_key().unwrap();
+        assert!(!verify_token_proof(&other_key, &session, &proof));
         assert!(!verify_token_proof(&key, &session, &proof[1..]));
     }
 

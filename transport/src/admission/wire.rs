@@ -1,6 +1,4 @@
-//! The requests and responses of the admission protocol, and their encoding. A node joins a cluster
-//! by sending these requests to a core. It authenticates with a join token or with the cookie, a
-//! secret that all nodes share.
+//! The requests and responses of the admission protocol, and their encoding.
 
 use bytes::Bytes;
 use quorate_model::cluster::ClusterName;
@@ -32,7 +30,6 @@ pub enum AdmissionRequest {
 /// Identifies and authenticates a joining node.
 #[derive(Clone, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct JoinApplication {
-    /// The versions of the inter-node protocol that the node supports.
     pub protocols: ProtocolRange,
     /// The member record that the node asks for: its ID, name, roles, addresses and public key.
     pub candidate: Candidate,
@@ -82,7 +79,6 @@ pub struct Admitted {
     pub peers: Vec<PeerHint>,
 }
 
-/// Why a core refused an admission request.
 #[derive(Debug, Clone, PartialEq, Eq, Archive, Serialize, Deserialize, thiserror::Error)]
 pub enum AdmissionRefusal {
     #[error("{0}")]
@@ -136,8 +132,7 @@ pub struct PeerHint {
     pub node: NodeId,
     pub name: NodeName,
     pub addresses: Vec<String>,
-    /// The core's restart counter when the addresses were recorded. Of two hints for the same core,
-    /// the one with the higher value is more recent.
+    /// Of two hints for the same core, the one with the higher incarnation is more recent.
     pub incarnation: Incarnation,
 }
 

@@ -1,7 +1,6 @@
 //! Dials all addresses of one node with staggered starts and keeps the first connection that
 //! succeeds.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -58,8 +57,7 @@ where
             async move {
                 tokio::time::sleep(ATTEMPT_STAGGER * index).await;
                 let result = tokio::time::timeout(dial_timeout, attempt(address)).await;
-                let timeout_error =
-                    || HandshakeError::Connection(String::from("connection timed out"));
+                let timeout_error = || HandshakeError::connection("connection timed out");
                 (address, result.unwrap_or_else(|_| Err(timeout_error())))
             }
         })

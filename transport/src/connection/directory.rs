@@ -1,11 +1,9 @@
 //! The address book of the transport: the name, addresses and latest incarnation of each node, and
 //! the IDs of removed nodes. Handshakes are checked against it.
-//!
-//! A node's *incarnation* is a counter that increases whenever it restarts or rejoins.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{PoisonError, RwLock};
 
+use parking_lot::RwLock;
 use quorate_model::cluster::node_name::NodeName;
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::limits::MAX_ADDRESSES;
@@ -60,38 +58,31 @@ impl PeerDirectory {
         addresses: Vec<String>,
         incarnation: Incarnation,
     ) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        let newer = state
-            .peers
-            .get(&node)
-            .filter(|entry| entry.incarnation > incarnation);
-        let entry = match newer {
+        let mut state = self.state.write();
+        let (addresses, incarnation) = match state.peers.remove(&node) {
             // Keep the addresses from the handshake of a newer incarnation.
-            Some(entry) => PeerEntry {
-                is_member: true,
-                name,
-                ..entry.clone()
-            },
-            None => PeerEntry {
-                name,
-                addresses,
-                incarnation,
-                is_member: true,
-            },
+            Some(known) if known.incarnation > incarnation => (known.addresses, known.incarnation),
+            _ => (addresses, incarnation),
+        };
+        let entry = PeerEntry {
+            name,
+            addresses,
+            incarnation,
+            is_member: true,
         };
         state.peers.insert(node, entry);
     }
 
     /// Records that `node` was removed from the cluster. Its handshakes are refused from now on.
     pub fn mark_removed(&self, node: NodeId) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.peers.remove(&node);
         state.removed.insert(node);
     }
 
     /// Adds a possible address for `node`, if the node is known.
     pub(crate) fn add_address(&self, node: NodeId, address: String) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         if let Some(entry) = state.peers.get_mut(&node)
             && !entry.addresses.contains(&address)
         {
@@ -104,20 +95,19 @@ impl PeerDirectory {
     }
 
     pub(crate) fn find_by_name(&self, name: &NodeName) -> Option<NodeId> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         let mut peers = state.peers.iter();
         peers.find_map(|(node, entry)| (entry.name == *name).then_some(*node))
     }
 
     pub fn entry(&self, node: NodeId) -> Option<PeerEntry> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.peers.get(&node).cloned()
+        self.state.read().peers.get(&node).cloned()
     }
 
     /// Records the contents of a peer's `Hello`, its handshake message. Refuses removed nodes,
     /// superseded incarnations and nodes that use a member's ID under another name.
     pub(crate) fn register_hello(&self, hello: &Hello) -> Result<(), Refusal> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let node = hello.node;
         if state.removed.contains(&node) {
             return Err(Refusal::Removed { node });
@@ -139,22 +129,19 @@ impl PeerDirectory {
         }
         let is_member = entry.is_some_and(|entry| entry.is_member);
         state.evict_non_member_if_full();
-        state.peers.insert(
-            node,
-            PeerEntry {
-                name: hello.name.clone(),
-                addresses: hello.addresses.clone(),
-                incarnation: hello.incarnation,
-                is_member,
-            },
-        );
+        let entry = PeerEntry {
+            name: hello.name.clone(),
+            addresses: hello.addresses.clone(),
+            incarnation: hello.incarnation,
+            is_member,
+        };
+        state.peers.insert(node, entry);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::cluster::member::Roles;
     use quorate_model::ids::ClusterId;
 
@@ -198,10 +185,8 @@ mod tests {
         assert_eq!(addresses(&directory), ["moved:1"]);
         set_member("moved:2", 2);
         assert_eq!(addresses(&directory), ["moved:2"]);
-        assert!(matches!(
-            directory.register_hello(&hello(1, "old:1")),
-            Err(Refusal::StaleIncarnation { .. })
-        ));
+        let result = directory.register_hello(&hello(1, "old:1"));
+        assert!(matches!(result, Err(Refusal::StaleIncarnation { .. })));
     }
 
     #[test]
@@ -228,10 +213,8 @@ mod tests {
     fn removed_node_and_reused_id_are_refused() {
         let directory = PeerDirectory::default();
         directory.set_member(NODE, name("b@h"), Vec::new(), Incarnation::new(1));
-        assert!(matches!(
-            directory.register_hello(&hello(2, "x:1")),
-            Err(Refusal::IdentityMismatch { .. })
-        ));
+        let result = directory.register_hello(&hello(2, "x:1"));
+        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
         directory.mark_removed(NODE);
         assert_eq!(directory.entry(NODE), None);
         assert_eq!(
@@ -254,7 +237,7 @@ mod tests {
             assert!(directory.entry(node).is_some());
         }
         assert!(directory.entry(NODE).is_some());
-        let state = directory.state.read().unwrap();
+        let state = directory.state.read();
         assert_eq!(state.peers.len(), MAX_NON_MEMBERS + 1);
     }
 }

@@ -1,12 +1,11 @@
 //! The handshake that follows TLS on a connection between nodes.
 //!
-//! On the first stream, each side sends a `Hello` that states its cluster, ID, name, roles and
-//! incarnation (a counter that increases when the node restarts or rejoins). Each side checks the
-//! `Hello` that it receives against the sender's certificate, then registers it in the
-//! `PeerDirectory`. That is this node's record of the known nodes, and it refuses removed nodes and
+//! On the first stream, each side sends a `Hello`. The receiver checks it against the sender's
+//! certificate, then registers it in the `PeerDirectory`, which refuses removed nodes and
 //! superseded incarnations.
 
-use quinn::{ConnectionError, TransportErrorCode};
+use quinn::crypto::rustls::HandshakeData;
+use quinn::{ConnectionError, SendStream, TransportErrorCode};
 use quorate_model::ids::NodeId;
 use rustls::pki_types::CertificateDer;
 
@@ -41,6 +40,12 @@ pub(crate) enum HandshakeError {
     Connection(String),
 }
 
+impl HandshakeError {
+    pub(crate) fn connection(detail: impl ToString) -> Self {
+        Self::Connection(detail.to_string())
+    }
+}
+
 /// TLS alerts as QUIC error codes (RFC 9001, section 4.8).
 const TLS_ALERT_BASE: u64 = 0x100;
 const BAD_CERTIFICATE: u64 = TLS_ALERT_BASE + 42;
@@ -57,10 +62,7 @@ pub(crate) async fn initiate(
 ) -> Result<KnownPeer, HandshakeError> {
     let identity = peer_identity(quic)?;
     let (mut send, mut receive) = quic.open_bi().await?;
-    send.write_all(&ours.encode())
-        .await
-        .map_err(|error| stream_error(quic, &error))?;
-    let _ = send.finish();
+    send_message(quic, &mut send, &ours.encode()).await?;
     let response = receive.read_to_end(MAX_HELLO_BYTES).await;
     let response = response.map_err(|error| stream_error(quic, &error))?;
     let theirs = match HelloResponse::decode(&response).map_err(HandshakeError::Refused)? {
@@ -94,10 +96,7 @@ pub(crate) async fn respond(
         Ok(_) => HelloResponse::Welcome(ours.clone()),
         Err(refusal) => HelloResponse::Refused(refusal.clone()),
     };
-    send.write_all(&response.encode())
-        .await
-        .map_err(|error| stream_error(quic, &error))?;
-    let _ = send.finish();
+    send_message(quic, &mut send, &response.encode()).await?;
     match validation {
         Ok(theirs) => Ok(peer_from_hello(theirs)),
         Err(refusal) => {
@@ -107,6 +106,17 @@ pub(crate) async fn respond(
             Err(HandshakeError::Refused(refusal))
         }
     }
+}
+
+async fn send_message(
+    quic: &quinn::Connection,
+    send: &mut SendStream,
+    message: &[u8],
+) -> Result<(), HandshakeError> {
+    let result = send.write_all(message).await;
+    result.map_err(|error| stream_error(quic, &error))?;
+    let _ = send.finish();
+    Ok(())
 }
 
 fn peer_from_hello(hello: Hello) -> KnownPeer {
@@ -122,9 +132,7 @@ fn peer_from_hello(hello: Hello) -> KnownPeer {
 pub(crate) fn peer_identity(quic: &quinn::Connection) -> Result<PeerIdentity, HandshakeError> {
     match peer_chain(quic).first() {
         Some(certificate) => Ok(PeerIdentity::from_certificate(certificate)?),
-        None => Err(HandshakeError::Connection(String::from(
-            "it presented no certificate",
-        ))),
+        None => Err(HandshakeError::connection("it presented no certificate")),
     }
 }
 
@@ -135,16 +143,11 @@ pub(crate) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-/// Whether the peer's certificate identifies it as `node` and as a core (Raft member). Only a core
-/// is trusted to report that this node was removed or superseded.
+/// Whether the peer's certificate identifies it as `node` and as a core.
 pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDirectory) -> bool {
     peer_identity(quic).is_ok_and(|identity| {
-        // The cluster's own CA identifies a node by ID, and an external CA by name.
         let is_expected_node = match identity.subject {
-            Subject::Node {
-                node: certified_node,
-                ..
-            } => certified_node == node,
+            Subject::Node { node: found, .. } => found == node,
             Subject::Name(name) => directory
                 .entry(node)
                 .is_some_and(|entry| entry.name == name),
@@ -157,11 +160,7 @@ pub(crate) fn is_core(quic: &quinn::Connection, node: NodeId, directory: &PeerDi
 /// asks to join.
 pub(crate) fn uses_peer_protocol(quic: &quinn::Connection) -> bool {
     let data = quic.handshake_data();
-    let data = data.and_then(|boxed| {
-        boxed
-            .downcast::<quinn::crypto::rustls::HandshakeData>()
-            .ok()
-    });
+    let data = data.and_then(|boxed| boxed.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).as_deref() == Some(PEER_PROTOCOL)
 }
 
@@ -169,7 +168,7 @@ pub(crate) fn uses_peer_protocol(quic: &quinn::Connection) -> bool {
 fn stream_error(quic: &quinn::Connection, error: &dyn std::error::Error) -> HandshakeError {
     match quic.close_reason() {
         Some(reason) => reason.into(),
-        None => HandshakeError::Connection(error.to_string()),
+        None => HandshakeError::connection(error),
     }
 }
 
@@ -189,22 +188,20 @@ impl From<ConnectionError> for HandshakeError {
                          node has stalled"
                     ))
                 }
-                _ => Self::Connection(error.to_string()),
+                _ => Self::connection(error),
             },
             // The peer rejected this node's certificate.
             ConnectionError::ConnectionClosed(peer_close) => match u64::from(peer_close.error_code)
             {
                 BAD_CERTIFICATE..=UNKNOWN_CA | DECRYPT_ERROR => Self::NotTrustedByPeer,
                 _ if peer_close.error_code == TransportErrorCode::APPLICATION_ERROR => {
-                    Self::Connection(String::from("the peer abandoned the connection attempt"))
+                    Self::connection("the peer abandoned the connection attempt")
                 }
-                _ => Self::Connection(error.to_string()),
+                _ => Self::connection(error),
             },
-            ConnectionError::LocallyClosed => {
-                Self::Connection(String::from("this node closed the connection"))
-            }
-            ConnectionError::TimedOut => Self::Connection(String::from("connection timed out")),
-            _ => Self::Connection(error.to_string()),
+            ConnectionError::LocallyClosed => Self::connection("this node closed the connection"),
+            ConnectionError::TimedOut => Self::connection("connection timed out"),
+            _ => Self::connection(error),
         }
     }
 }

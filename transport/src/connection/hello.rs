@@ -22,10 +22,8 @@ pub struct Hello {
     pub protocols: ProtocolRange,
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Increases whenever the node restarts or rejoins the cluster.
     pub incarnation: Incarnation,
     pub name: NodeName,
-    /// Whether the node is a core (a Raft member), a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
     /// The addresses at which this incarnation of the node can be reached.
     pub addresses: Vec<String>,
@@ -87,11 +85,9 @@ impl Hello {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Refusal> {
         let hello: Self = frame::decode(HELLO_FORMAT, bytes).map_err(malformed)?;
+        let address_fits = |address: &String| address.len() <= MAX_ADDRESS_BYTES;
         let is_within_limits = hello.addresses.len() <= MAX_ADDRESSES
-            && hello
-                .addresses
-                .iter()
-                .all(|address| address.len() <= MAX_ADDRESS_BYTES)
+            && hello.addresses.iter().all(address_fits)
             && hello.version.len() <= MAX_VERSION_BYTES;
         if is_within_limits {
             Ok(hello)
@@ -154,7 +150,6 @@ mod golden_tests;
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::protocol::PROTOCOLS;
 
@@ -172,48 +167,27 @@ mod tests {
     }
 
     fn identity(node: u64) -> PeerIdentity {
-        let node = NodeId::new(node);
-        let cluster = ClusterId::new(9);
-        PeerIdentity {
-            roles: Roles::Core,
-            subject: Subject::Node { cluster, node },
-        }
+        PeerIdentity::for_node(ClusterId::new(9), NodeId::new(node), Roles::Core)
     }
 
     #[test]
     fn incompatible_or_misidentified_peers_are_refused() {
-        let check = |change: fn(&mut Hello), identity: &PeerIdentity| {
+        let check = |change: fn(&mut Hello)| {
             let mut theirs = hello(2);
             change(&mut theirs);
-            hello(1).check(&theirs, identity)
+            hello(1).check(&theirs, &identity(2))
         };
-        assert_eq!(check(|_| (), &identity(2)), Ok(()));
-        assert!(matches!(
-            check(
-                |peer| peer.protocols = ProtocolRange { min: 2, max: 7 },
-                &identity(2)
-            ),
-            Err(Refusal::Protocol(_))
-        ));
-        assert!(matches!(
-            check(|peer| peer.cluster = ClusterId::new(8), &identity(2)),
-            Err(Refusal::ClusterMismatch { .. })
-        ));
-        for change in [
-            (|peer| peer.node = NodeId::new(3)) as fn(&mut Hello),
-            |peer| {
-                peer.roles = Roles::Replicant;
-            },
-        ] {
-            assert!(matches!(
-                check(change, &identity(2)),
-                Err(Refusal::IdentityMismatch { .. })
-            ));
-        }
-        assert_eq!(
-            hello(2).check(&hello(2), &identity(2)),
-            Err(Refusal::SameNodeId)
-        );
+        assert_eq!(check(|_| ()), Ok(()));
+        let result = check(|peer| peer.protocols = ProtocolRange { min: 2, max: 7 });
+        assert!(matches!(result, Err(Refusal::Protocol(_))));
+        let result = check(|peer| peer.cluster = ClusterId::new(8));
+        assert!(matches!(result, Err(Refusal::ClusterMismatch { .. })));
+        let result = check(|peer| peer.node = NodeId::new(3));
+        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
+        let result = check(|peer| peer.roles = Roles::Replicant);
+        assert!(matches!(result, Err(Refusal::IdentityMismatch { .. })));
+        let result = hello(2).check(&hello(2), &identity(2));
+        assert_eq!(result, Err(Refusal::SameNodeId));
     }
 
     #[test]

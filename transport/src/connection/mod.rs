@@ -17,16 +17,17 @@ pub(crate) mod handshake;
 pub(crate) mod hello;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use quinn::ConnectionError;
 use tokio::time::Instant;
 
 use crate::config::TransportLimits;
 use crate::rpc::channel::{MAX_SHARED_REQUEST_BYTES, RpcChannel};
 use crate::rpc::close::{CloseCode, ConnectionContext, close};
-use crate::rpc::frame::Preface;
 use crate::rpc::link::LinkError;
 use crate::rpc::one_way::OneWaySender;
 use crate::rpc::service::{KnownPeer, Service};
@@ -88,10 +89,7 @@ impl Connection {
     /// method, so the silence may be underestimated.
     pub(crate) fn is_silent_for(&self, duration: Duration) -> bool {
         let datagrams = self.datagrams_received();
-        let mut last_activity = self
-            .last_activity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_activity = self.last_activity.lock();
         if last_activity.datagrams != datagrams {
             last_activity.datagrams = datagrams;
             last_activity.changed_at = Instant::now();
@@ -102,75 +100,51 @@ impl Connection {
     /// Sends a request and waits for its response. Fails with a human-readable reason if the
     /// connection or stream closes.
     pub(crate) async fn call(&self, service: Service, request: Bytes) -> Result<Bytes, String> {
-        let response = if request.len() <= MAX_SHARED_REQUEST_BYTES {
-            let channel = self
-                .shared_channel(service)
-                .await
-                .map_err(|error| error.to_string())?;
-            channel.call(request).await
+        let channel = if request.len() <= MAX_SHARED_REQUEST_BYTES {
+            self.shared_channel(service).await
         } else {
             // A large request gets its own channel, so that it does not hold up the small ones. The
             // channel is dropped when the call ends, which closes its stream.
-            let channel = self
-                .open_channel(service)
-                .await
-                .map_err(|error| error.to_string())?;
-            channel.call(request).await
+            self.open_channel(service).await
         };
+        let channel = channel.map_err(|error| error.to_string())?;
+        let response = channel.call(request).await;
         response.map_err(|_| match self.context.quic.close_reason() {
-            Some(quinn::ConnectionError::LocallyClosed) => {
-                String::from("this node closed the connection")
-            }
+            Some(ConnectionError::LocallyClosed) => String::from("this node closed the connection"),
             Some(reason) => reason.to_string(),
             None => String::from("the peer closed the stream"),
         })
     }
 
     /// Returns the channel that small requests to `service` share, opening it if necessary.
-    async fn shared_channel(
-        &self,
-        service: Service,
-    ) -> Result<Arc<RpcChannel>, quinn::ConnectionError> {
+    async fn shared_channel(&self, service: Service) -> Result<Arc<RpcChannel>, ConnectionError> {
         if let Some(channel) = self.cached_channel(service) {
             return Ok(channel);
         }
-        let new_channel = Arc::new(self.open_channel(service).await?);
+        let new_channel = self.open_channel(service).await?;
         // A concurrent caller may have opened a channel meanwhile; use that one.
         if let Some(channel) = self.cached_channel(service) {
             return Ok(channel);
         }
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         channels.insert(service, Arc::clone(&new_channel));
         Ok(new_channel)
     }
 
     fn cached_channel(&self, service: Service) -> Option<Arc<RpcChannel>> {
-        let channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        channels
-            .get(&service)
-            .filter(|channel| !channel.is_closed())
-            .cloned()
+        let channel = self.channels.lock().get(&service).cloned();
+        channel.filter(|channel| !channel.is_closed())
     }
 
     pub(crate) async fn open_one_way(&self, service: Service) -> Result<OneWaySender, LinkError> {
-        let preface = Preface { service };
-        OneWaySender::open(
-            self.peer.node,
-            self.context.quic.clone(),
-            preface,
-            self.max_one_way_frame_bytes,
-        )
-        .await
+        let quic = self.context.quic.clone();
+        OneWaySender::open(self.peer.node, quic, service, self.max_one_way_frame_bytes).await
     }
 
-    async fn open_channel(&self, service: Service) -> Result<RpcChannel, quinn::ConnectionError> {
+    async fn open_channel(&self, service: Service) -> Result<Arc<RpcChannel>, ConnectionError> {
         let stream = self.context.quic.open_bi().await?;
-        Ok(RpcChannel::open(
-            &self.tasks,
-            &self.context,
-            Preface { service },
-            stream,
-            self.max_message_bytes,
-        ))
+        let limit = self.max_message_bytes;
+        let channel = RpcChannel::open(&self.tasks, &self.context, service, stream, limit);
+        Ok(Arc::new(channel))
     }
 }

@@ -5,8 +5,9 @@
 //! The number of concurrent handshakes is bounded, so a flood of them cannot lock out members.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quinn::{ConnectionError, Endpoint, Incoming, VarInt};
 use tokio::sync::Notify;
 
@@ -15,7 +16,6 @@ use crate::config::PEER_WINDOW_BYTES;
 use crate::connection::handshake::{self, HandshakeError};
 use crate::endpoint::connector::Connector;
 use crate::endpoint::peer_link::PeerLinks;
-use crate::refusal_log::RefusalLog;
 use crate::rpc::close::{CloseCode, close};
 use crate::rpc::service::KnownPeer;
 
@@ -25,9 +25,7 @@ const HANDSHAKE_TIMED_OUT: &str = "the handshake timed out";
 pub(crate) struct Acceptor {
     connector: Arc<Connector>,
     links: Arc<PeerLinks>,
-    refusals: Arc<RefusalLog>,
     handshakes: Arc<Handshakes>,
-    /// Bounds the number of join connections.
     join_slots: Arc<AdmissionSlots>,
 }
 
@@ -50,12 +48,8 @@ enum Accepted {
 }
 
 impl Handshakes {
-    fn count(&self) -> usize {
-        self.lock().len()
-    }
-
     fn register(self: &Arc<Self>, limit: usize) -> HandshakeGuard {
-        let mut in_progress = self.lock();
+        let mut in_progress = self.in_progress.lock();
         if in_progress.len() >= limit
             && let Some(oldest) = in_progress.pop_front()
         {
@@ -68,49 +62,38 @@ impl Handshakes {
             abort,
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Arc<Notify>>> {
-        self.in_progress
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
-        let mut in_progress = self.handshakes.lock();
+        let mut in_progress = self.handshakes.in_progress.lock();
         in_progress.retain(|abort| !Arc::ptr_eq(abort, &self.abort));
     }
 }
 
 impl Acceptor {
-    pub(crate) fn new(
-        connector: Arc<Connector>,
-        links: Arc<PeerLinks>,
-        refusals: Arc<RefusalLog>,
-    ) -> Arc<Self> {
+    pub(crate) fn new(connector: Arc<Connector>, links: Arc<PeerLinks>) -> Arc<Self> {
         Arc::new(Self {
             connector,
             links,
-            refusals,
             handshakes: Arc::default(),
             join_slots: Arc::default(),
         })
     }
 
     pub(crate) async fn run(self: Arc<Self>, endpoint: Endpoint) {
-        let limit = self.connector.config().limits.max_handshakes;
+        let limit = self.connector.config.limits.max_handshakes;
         while let Some(incoming) = endpoint.accept().await {
-            let handshakes = &self.handshakes;
-            if handshakes.count() >= limit / 2 && !incoming.remote_address_validated() {
+            let in_progress = self.handshakes.in_progress.lock().len();
+            if in_progress >= limit / 2 && !incoming.remote_address_validated() {
                 // Under load, make the sender validate its address with a QUIC Retry. `retry` fails
                 // only if the sender has already answered one.
                 let _ = incoming.retry();
                 continue;
             }
-            let handshake = handshakes.register(limit);
+            let handshake = self.handshakes.register(limit);
             let acceptor = Arc::clone(&self);
-            self.connector.tasks().spawn(async move {
+            self.connector.tasks.spawn(async move {
                 tokio::select! {
                     biased;
                     () = handshake.abort.notified() => {}
@@ -123,12 +106,10 @@ impl Acceptor {
     /// Completes one handshake and starts serving the connection, or logs why it was refused.
     async fn accept_one(self: Arc<Self>, incoming: Incoming) {
         let address = incoming.remote_address();
-        let timeout = self.connector.config().timing.handshake_timeout;
+        let timeout = self.connector.config.timing.handshake_timeout;
         let accepted = tokio::time::timeout(timeout, async {
             let quic = incoming.accept()?.await.map_err(|error| match error {
-                ConnectionError::TimedOut => {
-                    HandshakeError::Connection(String::from(HANDSHAKE_TIMED_OUT))
-                }
+                ConnectionError::TimedOut => HandshakeError::connection(HANDSHAKE_TIMED_OUT),
                 other => other.into(),
             })?;
             // The dialler selects the peer protocol or the admission protocol through ALPN.
@@ -138,32 +119,29 @@ impl Acceptor {
             let peer = self.connector.respond(&quic).await?;
             Ok::<_, HandshakeError>(Accepted::Peer(peer, quic))
         });
+        let refusals = &self.connector.refusals;
         match accepted.await {
             Ok(Ok(Accepted::Peer(peer, quic))) => {
                 // The peer is authenticated: lift the limits that apply to unknown diallers.
                 quic.set_receive_window(VarInt::from_u32(PEER_WINDOW_BYTES));
                 quic.set_send_window(u64::from(PEER_WINDOW_BYTES));
-                let streams = VarInt::from_u32(self.connector.config().limits.max_streams);
+                let streams = VarInt::from_u32(self.connector.config.limits.max_streams);
                 quic.set_max_concurrent_bi_streams(streams);
                 quic.set_max_concurrent_uni_streams(streams);
                 let node = peer.node;
                 let connection = self.connector.start_serving(peer, quic);
                 self.links.get_or_create(node).add_connection(connection);
             }
-            Ok(Ok(Accepted::Unauthenticated(quic))) => {
-                self.accept_join_connection(quic);
-            }
-            Ok(Err(error)) => self.refusals.record_connection(address, &error.to_string()),
-            Err(_) => self
-                .refusals
-                .record_connection(address, HANDSHAKE_TIMED_OUT),
+            Ok(Ok(Accepted::Unauthenticated(quic))) => self.accept_join_connection(quic),
+            Ok(Err(error)) => refusals.record_connection(address, &error.to_string()),
+            Err(_) => refusals.record_connection(address, HANDSHAKE_TIMED_OUT),
         }
     }
 
     /// Serves a join connection in a task of its own. It lasts much longer than a handshake, so
     /// counting it as one would let a few of them lock out members.
     fn accept_join_connection(&self, quic: quinn::Connection) {
-        let capacity = self.connector.config().limits.max_join_connections;
+        let capacity = self.connector.config.limits.max_join_connections;
         let Some(slot) = self.join_slots.try_acquire(quic.clone(), capacity) else {
             let reason = "too many nodes are joining; try again";
             return close(&quic, CloseCode::Refused, reason);

@@ -2,10 +2,11 @@
 //! serving their streams.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use quinn::crypto::rustls::QuicClientConfig;
-use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, Runtime, VarInt};
+use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, VarInt};
 use quorate_model::ids::{Incarnation, NodeId};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
@@ -28,11 +29,9 @@ use crate::rpc::service::{Caller, KnownPeer, Serve};
 use crate::tasks::TaskGroup;
 
 pub(crate) struct Connector {
-    config: TransportConfig,
-    /// The async runtime, clock and random seeds, which the simulator replaces.
-    environment: Environment,
-    tasks: TaskGroup,
-    /// The name, addresses and latest incarnation of each known node.
+    pub(crate) config: TransportConfig,
+    pub(crate) environment: Environment,
+    pub(crate) tasks: TaskGroup,
     directory: Arc<PeerDirectory>,
     /// This node's handshake message, including its current incarnation.
     hello: RwLock<Arc<Hello>>,
@@ -42,15 +41,12 @@ pub(crate) struct Connector {
     /// Cleared at shutdown, like the connections: the handler may hold this transport, which would
     /// form a reference cycle.
     handler: Mutex<Option<Arc<dyn Serve>>>,
-    /// Counts and logs refused connections.
-    refusals: Arc<RefusalLog>,
-    /// Set when a core (Raft member) reports that this node was removed or its incarnation was
-    /// superseded.
-    eviction: watch::Sender<Option<Refusal>>,
+    pub(crate) refusals: Arc<RefusalLog>,
+    /// Set when a core reports that this node was removed or its incarnation was superseded.
+    pub(crate) eviction: watch::Sender<Option<Refusal>>,
     jitter: Mutex<SplitMix64>,
 }
 
-/// Why a connection attempt failed.
 #[derive(Debug, Clone)]
 pub(crate) struct DialFailure {
     pub(crate) detail: String,
@@ -79,29 +75,20 @@ pub struct TransportParts {
     pub directory: Arc<PeerDirectory>,
     /// Serves the requests and streams of other nodes.
     pub handler: Arc<dyn Serve>,
-    /// Counts and logs refused connections.
     pub refusals: Arc<RefusalLog>,
 }
 
 impl Connector {
     /// Also returns the endpoint, from which the caller accepts connections.
     pub(crate) fn new(parts: TransportParts) -> Result<(Self, Endpoint), TransportError> {
-        let TransportParts {
-            config,
-            environment,
-            socket,
-            credentials,
-            hello,
-            directory,
-            handler,
-            refusals,
-        } = parts;
+        let (config, environment, credentials) =
+            (parts.config, parts.environment, parts.credentials);
         let server = server_config(&config, &environment, &credentials)?;
         let client_tls_config = credentials.peer_client_config(Arc::clone(&environment.time))?;
         let endpoint = Endpoint::new_with_abstract_socket(
             endpoint_config(&environment, &credentials),
             Some(server),
-            socket,
+            parts.socket,
             Arc::clone(&environment.runtime),
         )?;
         let connector = Self {
@@ -109,77 +96,45 @@ impl Connector {
             jitter: Mutex::new(SplitMix64::seed_from_u64(environment.seed)),
             config,
             environment,
-            directory,
-            hello: RwLock::new(Arc::new(hello)),
+            directory: parts.directory,
+            hello: RwLock::new(Arc::new(parts.hello)),
             endpoint: Mutex::new(Some(endpoint.clone())),
             client_tls_config: RwLock::new(client_tls_config),
-            handler: Mutex::new(Some(handler)),
-            refusals,
+            handler: Mutex::new(Some(parts.handler)),
+            refusals: parts.refusals,
             eviction: watch::Sender::new(None),
         };
         Ok((connector, endpoint))
-    }
-
-    pub(crate) const fn config(&self) -> &TransportConfig {
-        &self.config
-    }
-
-    pub(crate) const fn tasks(&self) -> &TaskGroup {
-        &self.tasks
-    }
-
-    pub(crate) fn runtime(&self) -> &dyn Runtime {
-        &*self.environment.runtime
-    }
-
-    pub(crate) fn watch_eviction(&self) -> watch::Receiver<Option<Refusal>> {
-        self.eviction.subscribe()
     }
 
     pub(crate) fn set_credentials(&self, credentials: &Credentials) -> Result<(), TransportError> {
         let server = server_config(&self.config, &self.environment, credentials)?;
         let client_tls_config =
             credentials.peer_client_config(Arc::clone(&self.environment.time))?;
-        if let Some(endpoint) = &*self.lock_endpoint() {
+        if let Some(endpoint) = &*self.endpoint.lock() {
             endpoint.set_server_config(Some(server));
         }
-        *self
-            .client_tls_config
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = client_tls_config;
+        *self.client_tls_config.write() = client_tls_config;
         Ok(())
     }
 
     pub(crate) fn set_incarnation(&self, incarnation: Incarnation) {
-        let mut hello = self.hello.write().unwrap_or_else(PoisonError::into_inner);
-        *hello = Arc::new(Hello {
-            incarnation,
-            ..Hello::clone(&hello)
-        });
+        Arc::make_mut(&mut *self.hello.write()).incarnation = incarnation;
     }
 
     /// Closes all connections and waits for every task to end. Returns the endpoint, unless it was
     /// closed already.
     pub(crate) async fn close(&self) -> Option<Endpoint> {
-        let endpoint = self.lock_endpoint().take()?;
+        let endpoint = self.endpoint.lock().take()?;
         let code = VarInt::from_u32(CloseCode::Stopping as u32);
         endpoint.close(code, b"the node is stopping");
         self.tasks.stop().await;
-        self.lock_handler().take();
+        self.handler.lock().take();
         Some(endpoint)
     }
 
-    fn lock_handler(&self) -> MutexGuard<'_, Option<Arc<dyn Serve>>> {
-        self.handler.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn hello(&self) -> Arc<Hello> {
-        let hello = self.hello.read().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(&hello)
-    }
-
-    fn lock_endpoint(&self) -> MutexGuard<'_, Option<Endpoint>> {
-        self.endpoint.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(&self.hello.read())
     }
 
     fn connect(
@@ -187,17 +142,17 @@ impl Connector {
         config: quinn::ClientConfig,
         address: SocketAddr,
     ) -> Result<quinn::Connecting, HandshakeError> {
-        let endpoint = self.lock_endpoint();
-        let endpoint = endpoint
-            .as_ref()
-            .ok_or_else(|| HandshakeError::Connection(String::from("the transport has stopped")))?;
+        let endpoint = self.endpoint.lock();
+        let Some(endpoint) = &*endpoint else {
+            return Err(HandshakeError::connection("the transport has stopped"));
+        };
         let connecting = endpoint.connect_with(config, address, dial::SERVER_NAME);
-        connecting.map_err(|error| HandshakeError::Connection(error.to_string()))
+        connecting.map_err(HandshakeError::connection)
     }
 
     /// A pseudo-random number in `0..1` for spreading out retries.
     pub(crate) fn next_jitter(&self) -> f64 {
-        let mut jitter = self.jitter.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut jitter = self.jitter.lock();
         // Keep the top 53 bits, which is the precision of an `f64`.
         (jitter.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
@@ -210,7 +165,6 @@ impl Connector {
                 is_persistent: false,
             });
         };
-        // A configured override replaces all of the peer's advertised addresses.
         let addresses = match self.config.dial_overrides.get(&entry.name) {
             Some(address) => std::slice::from_ref(address),
             None => &entry.addresses[..],
@@ -231,15 +185,13 @@ impl Connector {
     fn check_incarnation_unchanged(&self, sent_hello: &Hello) -> Result<(), HandshakeError> {
         match sent_hello.incarnation == self.hello().incarnation {
             true => Ok(()),
-            false => Err(HandshakeError::Connection(String::from(
+            false => Err(HandshakeError::connection(
                 "this node's incarnation changed during the handshake",
-            ))),
+            )),
         }
     }
 
-    /// Completes the TLS handshake and the `Hello` exchange of a dialled connection, and checks
-    /// that it leads to `node`. `Refused` means that this node refuses the peer, and
-    /// `RefusedByPeer` the reverse.
+    /// Completes the handshakes of a dialled connection, and checks that it leads to `node`.
     async fn complete_outgoing(
         &self,
         connecting: Result<quinn::Connecting, HandshakeError>,
@@ -296,7 +248,7 @@ impl Connector {
     /// Serves a join connection in a task of its own. After shutdown has begun there is no handler,
     /// and the connection is dropped.
     pub(crate) fn start_serving_join(&self, quic: quinn::Connection, slot: AdmissionSlot) {
-        if let Some(handler) = self.lock_handler().clone() {
+        if let Some(handler) = self.handler.lock().clone() {
             let (refusals, tasks) = (Arc::clone(&self.refusals), self.tasks.clone());
             self.tasks
                 .spawn(serve(quic, slot, handler, refusals, tasks));
@@ -313,7 +265,7 @@ impl Connector {
         let refusals = Arc::clone(&self.refusals);
         let context = ConnectionContext { quic, refusals };
         // There is no handler after shutdown.
-        if let Some(handler) = self.lock_handler().clone() {
+        if let Some(handler) = self.handler.lock().clone() {
             let server = StreamServer {
                 context: context.clone(),
                 caller: Caller::Node(peer.clone()),
@@ -327,12 +279,7 @@ impl Connector {
     }
 
     fn client_config(&self) -> quinn::ClientConfig {
-        let crypto = Arc::clone(
-            &self
-                .client_tls_config
-                .read()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let crypto = Arc::clone(&*self.client_tls_config.read());
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(self.config.outgoing_quic_config());
         config

@@ -1,9 +1,7 @@
 //! [`Transport`], a node's QUIC endpoint for talking to the other nodes of its cluster.
 //!
 //! It keeps one `PeerLink` per remote node, which holds the connections to that node and dials it
-//! when needed. A connection carries calls in both directions, whichever side dialled it. After the
-//! TLS handshake, the nodes exchange a `Hello` that announces their *incarnation*, a counter that
-//! increases whenever a node restarts or rejoins the cluster.
+//! when needed. A connection carries calls in both directions, whichever side dialled it.
 //!
 //! ```text
 //! call ── PeerLink ── dial ── handshake ──┐
@@ -58,11 +56,10 @@ impl Transport {
     /// Creates the endpoint and starts accepting connections.
     pub fn start(parts: TransportParts) -> Result<Self, TransportError> {
         let links = Arc::new(PeerLinks::new(Arc::clone(&parts.directory)));
-        let refusals = Arc::clone(&parts.refusals);
         let (connector, endpoint) = Connector::new(parts)?;
         let connector = Arc::new(connector);
-        let acceptor = Acceptor::new(Arc::clone(&connector), Arc::clone(&links), refusals);
-        connector.tasks().spawn(acceptor.run(endpoint));
+        let acceptor = Acceptor::new(Arc::clone(&connector), Arc::clone(&links));
+        connector.tasks.spawn(acceptor.run(endpoint));
         Ok(Self { connector, links })
     }
 
@@ -83,7 +80,7 @@ impl Transport {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, LinkError> {
-        let limit = self.connector.config().limits.max_message_bytes;
+        let limit = self.connector.config.limits.max_message_bytes;
         if request.len() > limit {
             let bytes = request.len();
             return Err(LinkError::TooLarge { to, bytes, limit });
@@ -122,10 +119,8 @@ impl Transport {
         let Some(to) = relay::read_destination(&from, &mut incoming).await else {
             return;
         };
-        match self
-            .open_one_way(to, Service::Relayed, SECOND_HOP_TIMEOUT)
-            .await
-        {
+        let opening = self.open_one_way(to, Service::Relayed, SECOND_HOP_TIMEOUT);
+        match opening.await {
             Ok(outgoing) => relay::copy_frames(&from, incoming, outgoing).await,
             Err(error) => tracing::debug!(%error, "cannot reach the relay destination"),
         }
@@ -144,7 +139,7 @@ impl Transport {
 
     /// The runtime on which the transport's tasks run.
     pub fn runtime(&self) -> &dyn Runtime {
-        self.connector.runtime()
+        &*self.connector.environment.runtime
     }
 
     /// The incarnation that this node announces in handshakes.
@@ -164,8 +159,7 @@ impl Transport {
 
     /// Closes all connections to a node that was removed from the cluster.
     pub fn disconnect(&self, node: NodeId) {
-        let link = self.links.remove(node);
-        if let Some(link) = link {
+        if let Some(link) = self.links.remove(node) {
             link.close(CloseCode::Refused, "the node was removed from the cluster");
         }
     }
@@ -173,13 +167,12 @@ impl Transport {
     /// Watches for a core reporting that this node was removed from the cluster, or that a newer
     /// incarnation has superseded it.
     pub fn watch_eviction(&self) -> watch::Receiver<Option<Refusal>> {
-        self.connector.watch_eviction()
+        self.connector.eviction.subscribe()
     }
 
     /// Why the last attempt to connect to `node` was refused, if retrying is unlikely to help.
     pub fn persistent_refusal(&self, node: NodeId) -> Option<String> {
-        let link = self.links.get(node);
-        link.and_then(|link| link.persistent_refusal())
+        self.links.get(node)?.persistent_refusal()
     }
 
     pub fn is_connected(&self, node: NodeId) -> bool {

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_model::ids::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -49,35 +50,30 @@ impl PeerLinks {
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        self.lock().get(&node).cloned()
+        self.peers.lock().get(&node).cloned()
     }
 
     pub(crate) fn get_or_create(&self, node: NodeId) -> Arc<PeerLink> {
-        let mut peers = self.lock();
+        let mut peers = self.peers.lock();
         if peers.len() >= LINK_PRUNE_THRESHOLD && !peers.contains_key(&node) {
             peers.retain(|node, link| link.is_connected() || self.directory.entry(*node).is_some());
         }
-        Arc::clone(
-            peers
-                .entry(node)
-                .or_insert_with(|| Arc::new(PeerLink::new(node))),
-        )
+        let link = peers
+            .entry(node)
+            .or_insert_with(|| Arc::new(PeerLink::new(node)));
+        Arc::clone(link)
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<PeerLink>> {
-        self.lock().values().cloned().collect()
+        self.peers.lock().values().cloned().collect()
     }
 
     pub(crate) fn remove(&self, node: NodeId) -> Option<Arc<PeerLink>> {
-        self.lock().remove(&node)
+        self.peers.lock().remove(&node)
     }
 
     pub(crate) fn clear(&self) {
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerLink>>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().clear();
     }
 }
 
@@ -85,8 +81,8 @@ impl PeerLinks {
 pub(crate) struct PeerLink {
     node: NodeId,
     state: Mutex<State>,
-    /// Incremented to wake the tasks that wait for `state` to change.
-    changed: watch::Sender<u64>,
+    /// Wakes the tasks that wait for `state` to change.
+    changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -111,7 +107,7 @@ impl PeerLink {
         Self {
             node,
             state: Mutex::default(),
-            changed: watch::Sender::new(0),
+            changed: watch::Sender::new(()),
         }
     }
 
@@ -128,7 +124,7 @@ impl PeerLink {
         let to = self.node;
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
-        let timing = &connector.config().timing;
+        let timing = &connector.config.timing;
         let mut call = pin!(connection.call(service, request));
         let datagrams_before = connection.datagrams_received();
         loop {
@@ -157,7 +153,7 @@ impl PeerLink {
         if connection.is_silent_for(timing.redial_after_silence) {
             self.ensure_dialing(connector, true);
         }
-        Err(self.timed_out(timeout))
+        Err(LinkError::timeout(self.node, timeout))
     }
 
     fn has_newer_connection(&self, connection: &Arc<Connection>) -> bool {
@@ -165,7 +161,6 @@ impl PeerLink {
             .is_some_and(|newest| !Arc::ptr_eq(&newest, connection))
     }
 
-    /// Opens a unidirectional stream to `service`, for frames that get no response.
     pub(crate) async fn open_one_way(
         self: &Arc<Self>,
         connector: &Arc<Connector>,
@@ -175,7 +170,9 @@ impl PeerLink {
         let deadline = Instant::now() + timeout;
         let connection = self.connect_until(deadline, connector).await?;
         let opening = timeout_at(deadline, connection.open_one_way(service));
-        opening.await.map_err(|_| self.timed_out(timeout))?
+        opening
+            .await
+            .map_err(|_| LinkError::timeout(self.node, timeout))?
     }
 
     async fn connect_until(
@@ -210,11 +207,9 @@ impl PeerLink {
                 return Ok(connection);
             }
             let last_failure = {
-                let state = self.lock();
-                state
-                    .last_failure
-                    .clone()
-                    .filter(|_| state.connections.is_empty())
+                let state = self.state.lock();
+                let failure = state.last_failure.clone();
+                failure.filter(|_| state.connections.is_empty())
             };
             if let Some(failure) = last_failure {
                 return Err(self.unreachable(&failure.detail));
@@ -227,7 +222,7 @@ impl PeerLink {
 
     /// Discards closed connections and returns the newest remaining one.
     fn newest_connection(&self) -> Option<Arc<Connection>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.connections.retain(|connection| connection.is_open());
         state.connections.last().cloned()
     }
@@ -239,7 +234,7 @@ impl PeerLink {
         connector: &Arc<Connector>,
         force: bool,
     ) -> Option<DialFailure> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.dial_until = Some(Instant::now() + KEEP_DIALING_FOR);
         if state.is_dialing {
             return state.last_failure.clone();
@@ -249,7 +244,7 @@ impl PeerLink {
         state.refused_since = None;
         let (link, dialer) = (Arc::clone(self), Arc::clone(connector));
         connector
-            .tasks()
+            .tasks
             .spawn(async move { link.dial_loop(&dialer, force).await });
         None
     }
@@ -272,31 +267,31 @@ impl PeerLink {
             if self.newest_connection().is_some() {
                 break;
             }
-            let timing = &connector.config().timing;
+            let timing = &connector.config.timing;
             let max_delay = if failure.is_persistent {
                 timing.max_refused_backoff
             } else {
                 timing.max_backoff
             };
             let delay = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 self.record_failure(&mut state, &failure);
                 // Jitter keeps nodes that failed together from redialling together.
                 let jitter = 0.5 + connector.next_jitter() / 2.0;
                 state.backoff.next_delay_up_to(max_delay).mul_f64(jitter)
             };
-            self.notify_changed();
+            self.changed.send_replace(());
             let mut changed = self.changed.subscribe();
             changed.mark_unchanged();
             // An incoming connection or `dial_now` ends the delay early.
             let _ = tokio::time::timeout(delay, changed.changed()).await;
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.dial_until.is_none_or(|until| until < Instant::now()) {
                 state.is_dialing = false;
                 return;
             }
         }
-        self.lock().is_dialing = false;
+        self.state.lock().is_dialing = false;
     }
 
     /// Stores and logs a failure. An unreachable peer is logged at debug level. A refusal is a
@@ -318,26 +313,21 @@ impl PeerLink {
         state.last_failure = Some(failure.clone());
     }
 
-    /// Adds a connection dialled by either side, and closes those to older incarnations of the
-    /// node, that is, from before it restarted or rejoined.
+    /// Adds a connection dialled by either side, and closes those to older incarnations.
     pub(crate) fn add_connection(&self, connection: Arc<Connection>) {
         tracing::debug!(node = %self.node, name = %connection.peer.name, "connected");
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.backoff.reset();
             state.last_failure = None;
             state.refused_since = None;
             state.warned_reasons.clear();
             let incarnation = connection.peer.incarnation;
-            for older in state
-                .connections
-                .iter()
-                .filter(|existing| existing.peer.incarnation < incarnation)
-            {
-                older.close(
-                    CloseCode::Replaced,
-                    "superseded by a newer incarnation of the node",
-                );
+            for existing in &state.connections {
+                if existing.peer.incarnation < incarnation {
+                    let reason = "superseded by a newer incarnation of the node";
+                    existing.close(CloseCode::Replaced, reason);
+                }
             }
             state.connections.retain(|connection| connection.is_open());
             state.connections.push(connection);
@@ -346,18 +336,17 @@ impl PeerLink {
                 oldest.close(CloseCode::Replaced, "replaced by newer connections");
             }
         }
-        self.notify_changed();
+        self.changed.send_replace(());
     }
 
     /// Resets the backoff and wakes the dial task, if it is waiting to retry.
     pub(crate) fn dial_now(&self) {
-        self.lock().backoff.reset();
-        self.notify_changed();
+        self.state.lock().backoff.reset();
+        self.changed.send_replace(());
     }
 
-    /// Closes all connections to the node.
     pub(crate) fn close(&self, code: CloseCode, reason: &str) {
-        let connections = std::mem::take(&mut self.lock().connections);
+        let connections = std::mem::take(&mut self.state.lock().connections);
         for connection in connections {
             connection.close(code, reason);
         }
@@ -365,28 +354,12 @@ impl PeerLink {
 
     /// Returns why the last dial failed, if that failure was persistent.
     pub(crate) fn persistent_refusal(&self) -> Option<String> {
-        let state = self.lock();
-        let failure = state
-            .last_failure
-            .as_ref()
-            .filter(|failure| failure.is_persistent);
-        failure.map(|failure| failure.detail.clone())
+        let failure = self.state.lock().last_failure.clone()?;
+        failure.is_persistent.then_some(failure.detail)
     }
 
     pub(crate) fn is_connected(&self) -> bool {
         self.newest_connection().is_some()
-    }
-
-    fn notify_changed(&self) {
-        self.changed
-            .send_modify(|count| *count = count.wrapping_add(1));
-    }
-
-    fn timed_out(&self, timeout: Duration) -> LinkError {
-        LinkError::Timeout {
-            to: self.node,
-            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-        }
     }
 
     fn unreachable(&self, detail: &str) -> LinkError {
@@ -394,9 +367,5 @@ impl PeerLink {
             to: self.node,
             detail: detail.to_owned(),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,7 +13,6 @@ use rcgen::{
     SignatureAlgorithm, SigningKey,
 };
 use ring::rand::{SecureRandom, SystemRandom};
-use ring::signature::{ED25519, UnparsedPublicKey};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use time::{Duration, OffsetDateTime};
 
@@ -27,10 +26,8 @@ pub const NODE_LIFETIME: Duration = Duration::days(90);
 /// Tolerated clock difference between nodes. Certificates are backdated by this much.
 pub const CLOCK_SKEW: Duration = Duration::hours(24);
 
-/// Domain separation prefix, so that a signature made for one purpose is invalid for any other.
 const PROOF_CONTEXT: &[u8] = b"quorate admission by key v1";
 
-/// A certificate authority with its private key.
 pub struct CertificateAuthority {
     cluster: ClusterId,
     /// Numbers the successive CAs of one cluster. This is not the X.509 serial number of the
@@ -135,7 +132,7 @@ impl NodeKey {
 
     /// Signs `session`, a value unique to one TLS session, to prove possession of the private key.
     pub fn prove(&self, session: &SessionBinding) -> Result<Vec<u8>, CaError> {
-        let signature = self.0.sign(&proof_input(session));
+        let signature = self.0.sign(&session.proof_input(PROOF_CONTEXT));
         signature.map_err(|error| CaError::Key(error.to_string()))
     }
 
@@ -156,14 +153,8 @@ impl NodePublicKey {
 
     /// Whether `proof` was made for `session` with the matching private key.
     pub fn verify(&self, session: &SessionBinding, proof: &[u8]) -> bool {
-        UnparsedPublicKey::new(&ED25519, &self.0)
-            .verify(&proof_input(session), proof)
-            .is_ok()
+        session.verify_signature(PROOF_CONTEXT, &self.0, proof)
     }
-}
-
-fn proof_input(session: &SessionBinding) -> Vec<u8> {
-    [PROOF_CONTEXT, &session.0].concat()
 }
 
 impl PublicKeyData for NodePublicKey {
@@ -192,24 +183,17 @@ fn ca_params(
     serial: u32,
     now: Timestamp,
 ) -> Result<CertificateParams, CaError> {
-    let mut params = CertificateParams::default();
-    let mut name = DistinguishedName::new();
-    name.push(
-        DnType::CommonName,
-        format!("Quorate {cluster} CA {serial:08x}"),
-    );
-    params.distinguished_name = name;
+    let mut params = new_params(now, CA_LIFETIME)?;
+    let name = format!("Quorate {cluster} CA {serial:08x}");
+    params.distinguished_name.push(DnType::CommonName, name);
     // Path length 0: this CA may sign node certificates, but no intermediate CAs.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params.serial_number = Some(serial_number()?);
-    set_validity(&mut params, now, CA_LIFETIME)?;
     Ok(params)
 }
 
 fn node_params(identity: &PeerIdentity, now: Timestamp) -> Result<CertificateParams, CaError> {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
+    let mut params = new_params(now, NODE_LIFETIME)?;
     let uri = Ia5String::try_from(identity.to_string()).map_err(certificate_error)?;
     params.subject_alt_names = vec![SanType::URI(uri)];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -218,23 +202,20 @@ fn node_params(identity: &PeerIdentity, now: Timestamp) -> Result<CertificatePar
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     params.use_authority_key_identifier_extension = true;
-    params.serial_number = Some(serial_number()?);
-    set_validity(&mut params, now, NODE_LIFETIME)?;
     Ok(params)
 }
 
-fn set_validity(
-    params: &mut CertificateParams,
-    now: Timestamp,
-    lifetime: Duration,
-) -> Result<(), CaError> {
+fn new_params(now: Timestamp, lifetime: Duration) -> Result<CertificateParams, CaError> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.serial_number = Some(serial_number()?);
     let seconds = i64::try_from(now.get() / 1000).unwrap_or(i64::MAX);
     let now = OffsetDateTime::from_unix_timestamp(seconds).map_err(certificate_error)?;
     params.not_before = now.checked_sub(CLOCK_SKEW).unwrap_or(now);
     params.not_after = now
         .checked_add(lifetime)
         .ok_or_else(|| certificate_error("the clock is set beyond the year 9999"))?;
-    Ok(())
+    Ok(params)
 }
 
 /// A random certificate serial number that is positive and has a fixed encoded length.
@@ -269,7 +250,6 @@ impl fmt::Debug for NodeKey {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -7,16 +7,16 @@ use std::time::Duration;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quorate_model::ids::Timestamp;
 use ring::hmac;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WantsClientCert};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::time_provider::TimeProvider;
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 
 use crate::pki::identity::{IdentityError, PeerIdentity};
-use crate::pki::verifier::{ChainVerifier, Trust, UntrustedReason, verify_node_chain};
+use crate::pki::verifier::{ChainVerifier, Roots, Trust, UntrustedReason, verify_node_chain};
 
 /// ALPN protocol for connections between members. Both sides present a certificate.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"quorate-peer/1";
@@ -131,14 +131,7 @@ impl Credentials {
         &self,
         time: Arc<dyn TimeProvider>,
     ) -> Result<Arc<QuicClientConfig>, CredentialsError> {
-        // A node is identified by the URI in its certificate rather than by a host name, so the
-        // verifier checks the chain but no server name.
-        let verifier = ChainVerifier::for_member(self.roots()?, &provider());
-        let mut config = ClientConfig::builder_with_details(provider(), time)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(tls_error)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
+        let mut config = client_builder(Roots::Configured(self.roots()?), time)?
             .with_client_auth_cert(self.chain(), self.key.clone_key())
             .map_err(tls_error)?;
         config.alpn_protocols = vec![PEER_PROTOCOL.to_vec()];
@@ -168,15 +161,22 @@ pub(crate) fn join_client_config(
     trust: Trust,
     time: Arc<dyn TimeProvider>,
 ) -> Result<Arc<QuicClientConfig>, CredentialsError> {
-    let verifier = ChainVerifier::for_joiner(trust, &provider());
-    let mut config = ClientConfig::builder_with_details(provider(), time)
+    let mut config = client_builder(Roots::Presented(trust), time)?.with_no_client_auth();
+    config.alpn_protocols = vec![ADMISSION_PROTOCOL.to_vec()];
+    into_quic_config(config)
+}
+
+fn client_builder(
+    roots: Roots,
+    time: Arc<dyn TimeProvider>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, CredentialsError> {
+    let provider = provider();
+    let algorithms = provider.signature_verification_algorithms;
+    Ok(ClientConfig::builder_with_details(provider, time)
         .with_protocol_versions(&[&TLS13])
         .map_err(tls_error)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
-    config.alpn_protocols = vec![ADMISSION_PROTOCOL.to_vec()];
-    into_quic_config(config)
+        .with_custom_certificate_verifier(Arc::new(ChainVerifier { roots, algorithms })))
 }
 
 fn into_quic_config(mut config: ClientConfig) -> Result<Arc<QuicClientConfig>, CredentialsError> {
@@ -204,28 +204,21 @@ impl fmt::Debug for Credentials {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use quorate_model::cluster::member::Roles;
     use quorate_model::ids::{ClusterId, NodeId};
     use rustls::pki_types::PrivatePkcs8KeyDer;
 
     use super::*;
     use crate::pki::authority::{CertificateAuthority, NodeKey};
-    use crate::pki::identity::Subject;
 
     #[test]
     fn certificate_verifies_only_under_its_ca_and_within_its_validity() {
         let (cluster, node) = (ClusterId::new(1), NodeId::new(2));
         let issued_at = Timestamp::new(1_700_000_000_000);
-        let after =
-            |elapsed: Duration| Timestamp::new(issued_at.get() + elapsed.as_millis() as u64);
         // Both CAs have the serial number 1, but different keys.
         let generate_ca = || CertificateAuthority::generate(cluster, 1, issued_at).unwrap();
         let (ca, other_ca) = (generate_ca(), generate_ca());
-        let identity = PeerIdentity {
-            roles: Roles::Core,
-            subject: Subject::Node { cluster, node },
-        };
+        let identity = PeerIdentity::for_node(cluster, node, Roles::Core);
         let key = NodeKey::generate().unwrap();
         let certificate = ca.issue(&identity, &key.public(), issued_at).unwrap();
         let verify = |trusted: &CertificateAuthority, now| {
@@ -241,7 +234,7 @@ mod tests {
             Err(UntrustedReason::UnknownCa)
         );
         // Node certificates are valid for 90 days.
-        let expired = after(Duration::from_secs(91 * 24 * 3600));
+        let expired = Timestamp::new(issued_at.get() + 91 * 24 * 3_600_000);
         assert_eq!(verify(&ca, expired), Err(UntrustedReason::Expired));
         let early = Timestamp::new(0);
         assert_eq!(verify(&ca, early), Err(UntrustedReason::NotYetValid));

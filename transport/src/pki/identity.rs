@@ -21,7 +21,6 @@ const EXTERNAL_CA_MARKER: &str = "pki";
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// Whether the node is a core (a Raft member), a replicant (which serves MQTT clients) or both.
     pub roles: Roles,
     pub subject: Subject,
 }
@@ -34,7 +33,6 @@ pub enum Subject {
     Name(NodeName),
 }
 
-/// Why a certificate contains no valid node identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
     #[error("cannot parse the certificate: {0}")]
@@ -128,7 +126,6 @@ fn parse_roles(text: &str) -> Option<Roles> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -11,7 +11,7 @@ use ring::digest;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::ring::default_provider;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
@@ -26,8 +26,7 @@ pub struct CaFingerprint([u8; 32]);
 /// How a node that is not a member yet verifies the server's certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// The chain must end in the CA with this fingerprint, which comes from the join token that an
-    /// operator gave the node.
+    /// The chain must end in the CA with this fingerprint, which comes from the join token.
     PinnedCa(CaFingerprint),
     /// Accepts the CA that the server presents. The server is unauthenticated until it proves that
     /// it knows the cluster's shared secret (the cookie).
@@ -95,20 +94,15 @@ pub(crate) fn verify_node_chain(
 impl From<Error> for UntrustedReason {
     fn from(error: Error) -> Self {
         use CertificateError as Cause;
-        match error {
-            Error::InvalidCertificate(Cause::UnknownIssuer | Cause::BadSignature) => {
-                Self::UnknownCa
-            }
-            Error::InvalidCertificate(Cause::Expired | Cause::ExpiredContext { .. }) => {
-                Self::Expired
-            }
-            Error::InvalidCertificate(Cause::NotValidYet | Cause::NotValidYetContext { .. }) => {
-                Self::NotYetValid
-            }
-            Error::InvalidCertificate(
-                Cause::InvalidPurpose | Cause::InvalidPurposeContext { .. },
-            ) => Self::InvalidPurpose,
-            other => Self::Other(other.to_string()),
+        let Error::InvalidCertificate(cause) = &error else {
+            return Self::Other(error.to_string());
+        };
+        match cause {
+            Cause::UnknownIssuer | Cause::BadSignature => Self::UnknownCa,
+            Cause::Expired | Cause::ExpiredContext { .. } => Self::Expired,
+            Cause::NotValidYet | Cause::NotValidYetContext { .. } => Self::NotYetValid,
+            Cause::InvalidPurpose | Cause::InvalidPurposeContext { .. } => Self::InvalidPurpose,
+            _ => Self::Other(error.to_string()),
         }
     }
 }
@@ -116,33 +110,16 @@ impl From<Error> for UntrustedReason {
 /// Verifies the server's chain and its possession of the key, but not its name.
 #[derive(Debug)]
 pub(crate) struct ChainVerifier {
-    roots: Roots,
-    algorithms: WebPkiSupportedAlgorithms,
+    pub(crate) roots: Roots,
+    pub(crate) algorithms: WebPkiSupportedAlgorithms,
 }
 
 #[derive(Debug)]
-enum Roots {
+pub(crate) enum Roots {
+    /// The CAs that a member trusts.
     Configured(RootCertStore),
-    /// The root is taken from the chain that the server presents.
+    /// A joining node has no CA yet, so it takes one from the chain that the server presents.
     Presented(Trust),
-}
-
-impl ChainVerifier {
-    /// Verifies against `roots`, the CAs that a cluster member already trusts.
-    pub(crate) fn for_member(roots: RootCertStore, provider: &CryptoProvider) -> Self {
-        Self {
-            roots: Roots::Configured(roots),
-            algorithms: provider.signature_verification_algorithms,
-        }
-    }
-
-    /// For a joining node, which has no CA yet and so takes one from the server's chain.
-    pub(crate) fn for_joiner(trust: Trust, provider: &CryptoProvider) -> Self {
-        Self {
-            roots: Roots::Presented(trust),
-            algorithms: provider.signature_verification_algorithms,
-        }
-    }
 }
 
 impl Trust {

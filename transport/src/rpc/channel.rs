@@ -9,20 +9,19 @@
 //! Each call reserves a queue slot for that frame, so cancelling never has to wait.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::{AbortHandle, Abortable, Aborted};
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::rpc::close::ConnectionContext;
-use crate::rpc::frame::{
-    Frame, FrameError, FrameKind, FrameReader, PREFACE_BYTES, Preface, encode_frames,
-};
+use crate::rpc::frame::{Frame, FrameError, FrameKind, FrameReader, encode_frames, encode_preface};
 use crate::rpc::service::{Caller, Serve, Service};
 use crate::tasks::TaskGroup;
 
@@ -68,11 +67,10 @@ struct CallGuard<'a> {
 
 impl RpcChannel {
     /// Spawns the writer and reader tasks for a newly opened stream. They end with the stream.
-    /// `preface` is sent first and tells the server which service the stream is for.
     pub(crate) fn open(
         tasks: &TaskGroup,
         context: &ConnectionContext,
-        preface: Preface,
+        service: Service,
         (mut send, receive): (SendStream, RecvStream),
         max_frame_bytes: usize,
     ) -> Self {
@@ -81,7 +79,7 @@ impl RpcChannel {
         let (writer_calls, reader_calls) = (Arc::clone(&in_flight), Arc::clone(&in_flight));
         let (reset_on_drop, dropped) = oneshot::channel();
         tasks.spawn(async move {
-            let preface = Bytes::copy_from_slice(&preface.encode());
+            let preface = Bytes::copy_from_slice(&encode_preface(service));
             // Write errors can be ignored: the reader detects the end of the stream.
             tokio::select! {
                 biased;
@@ -107,15 +105,12 @@ impl RpcChannel {
 
     pub(crate) async fn call(&self, request: Bytes) -> Result<Bytes, ChannelClosed> {
         // One slot for the request and one for its cancel frame.
-        let mut slots = self
-            .queue
-            .reserve_many(2)
-            .await
-            .map_err(|_| ChannelClosed)?;
+        let slots = self.queue.reserve_many(2).await;
+        let mut slots = slots.map_err(|_| ChannelClosed)?;
         let request_slot = slots.next().ok_or(ChannelClosed)?;
         let (sender, response) = oneshot::channel();
         let call_id = self.in_flight.next_call_id.fetch_add(1, Ordering::Relaxed);
-        self.in_flight.lock().insert(call_id, sender);
+        self.in_flight.calls.lock().insert(call_id, sender);
         let _guard = CallGuard {
             in_flight: &self.in_flight,
             call_id,
@@ -147,37 +142,29 @@ impl InFlightCalls {
         max_frame_bytes: usize,
     ) -> Result<(), FrameError> {
         let mut reader = FrameReader::new(FrameKind::Response, max_frame_bytes);
-        // `true` requests the chunks in stream order.
         while let Ok(Some(chunk)) = receive.read_chunk(usize::MAX, true).await {
             reader.push(chunk.bytes);
             while let Some(frame) = reader.next_frame()? {
-                self.complete(frame);
+                let sender = self.calls.lock().remove(&frame.id);
+                if let Some(sender) = sender {
+                    // The caller may have just abandoned the call.
+                    let _ = sender.send(frame.body);
+                }
             }
         }
         Ok(())
     }
 
-    fn complete(&self, frame: Frame) {
-        if let Some(sender) = self.lock().remove(&frame.id) {
-            // The caller may have just abandoned the call.
-            let _ = sender.send(frame.body);
-        }
-    }
-
     /// Fails all waiting and future calls with `ChannelClosed`.
     fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        self.lock().clear();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Bytes>>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock().clear();
     }
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        let is_unanswered = self.in_flight.lock().remove(&self.call_id).is_some();
+        let is_unanswered = self.in_flight.calls.lock().remove(&self.call_id).is_some();
         if is_unanswered && let Some(slot) = self.cancel_slot.take() {
             slot.send(Frame {
                 kind: FrameKind::Cancel,
@@ -186,14 +173,6 @@ impl Drop for CallGuard<'_> {
             });
         }
     }
-}
-
-/// Reads a stream's preface, the first bytes that select its service. Returns `None` if the stream
-/// ends or fails first.
-pub(crate) async fn read_preface(receive: &mut RecvStream) -> Option<Result<Preface, FrameError>> {
-    let mut bytes = [0; PREFACE_BYTES];
-    receive.read_exact(&mut bytes).await.ok()?;
-    Some(Preface::decode(bytes))
 }
 
 /// Serves the requests of one stream until it ends. If the stream fails, running handlers are

@@ -23,12 +23,6 @@ const MAX_BATCH_BYTES: usize = 64 * 1024;
 /// copying.
 const MAX_COPIED_BODY_BYTES: usize = 4 * 1024;
 
-/// The first bytes of a stream. They select the service that handles it, such as Raft or admission.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Preface {
-    pub(crate) service: Service,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
@@ -71,21 +65,18 @@ pub(crate) enum FrameError {
     OutOfOrder { expected: u64, found: u64 },
 }
 
-impl Preface {
-    pub(crate) fn encode(self) -> [u8; PREFACE_BYTES] {
-        let [a, b, c, d] = MAGIC;
-        [a, b, c, d, VERSION, self.service as u8, 0, 0]
-    }
+/// The first bytes of a stream, which select the service that handles it.
+pub(crate) fn encode_preface(service: Service) -> [u8; PREFACE_BYTES] {
+    let [a, b, c, d] = MAGIC;
+    [a, b, c, d, VERSION, service as u8, 0, 0]
+}
 
-    pub(crate) fn decode(bytes: [u8; PREFACE_BYTES]) -> Result<Self, FrameError> {
-        let [a, b, c, d, version, service, 0, 0] = bytes else {
-            return Err(FrameError::InvalidPreface(bytes));
-        };
-        if [a, b, c, d] != MAGIC || version != VERSION {
-            return Err(FrameError::InvalidPreface(bytes));
+pub(crate) fn decode_preface(bytes: [u8; PREFACE_BYTES]) -> Result<Service, FrameError> {
+    match bytes {
+        [a, b, c, d, VERSION, service, 0, 0] if [a, b, c, d] == MAGIC => {
+            Service::from_u8(service).ok_or(FrameError::UnknownService(service))
         }
-        let service = Service::from_u8(service).ok_or(FrameError::UnknownService(service))?;
-        Ok(Self { service })
+        _ => Err(FrameError::InvalidPreface(bytes)),
     }
 }
 
@@ -102,13 +93,10 @@ impl Frame {
 impl FrameRef<'_> {
     /// The number of bytes that this frame takes up in a batch buffer.
     fn copied_bytes(self) -> usize {
-        let body_len = self.body.len();
-        HEADER_BYTES
-            + if body_len <= MAX_COPIED_BODY_BYTES {
-                body_len
-            } else {
-                0
-            }
+        match self.body.len() {
+            length @ ..=MAX_COPIED_BODY_BYTES => HEADER_BYTES + length,
+            _ => HEADER_BYTES,
+        }
     }
 
     fn put_header(self, buffer: &mut BytesMut) {
@@ -278,7 +266,6 @@ fn parse_header(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -370,14 +357,13 @@ mod tests {
     #[test]
     fn preface_round_trips_and_rejects_invalid_bytes() {
         for service in Service::ALL {
-            let preface = Preface { service };
-            assert_eq!(Preface::decode(preface.encode()), Ok(preface));
+            assert_eq!(decode_preface(encode_preface(service)), Ok(service));
         }
         assert_eq!(
-            Preface::decode(*b"QRST\x01\xff\0\0"),
+            decode_preface(*b"QRST\x01\xff\0\0"),
             Err(FrameError::UnknownService(0xff))
         );
-        assert!(Preface::decode(*b"GET / HT").is_err());
-        assert!(Preface::decode(*b"QRST\x02\x02\0\0").is_err());
+        assert!(decode_preface(*b"GET / HT").is_err());
+        assert!(decode_preface(*b"QRST\x02\x02\0\0").is_err());
     }
 }

@@ -36,3 +36,10 @@ pub enum LinkError {
         limit: usize,
     },
 }
+
+impl LinkError {
+    pub(crate) fn timeout(to: NodeId, timeout: Duration) -> Self {
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        Self::Timeout { to, timeout_ms }
+    }
+}

@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use quorate_model::ids::NodeId;
 
 use crate::rpc::link::{Link, LinkError};
@@ -49,39 +50,31 @@ impl MemoryNetwork {
         F: Future<Output = Bytes> + Send + 'static,
     {
         let handler: Handler = Arc::new(move |from, request| Box::pin(handler(from, request)));
-        self.update(|nodes| drop(nodes.handlers.insert(node, handler)));
+        self.shared.write().handlers.insert(node, handler);
     }
 
     pub fn detach(&self, node: NodeId) {
-        self.update(|nodes| drop(nodes.handlers.remove(&node)));
+        self.shared.write().handlers.remove(&node);
     }
 
     /// Partitions `node` from all other nodes, or heals the partition.
     pub fn set_isolated(&self, node: NodeId, is_isolated: bool) {
-        self.update(|nodes| {
-            if is_isolated {
-                nodes.isolated.insert(node);
-            } else {
-                nodes.isolated.remove(&node);
-            }
-        });
-    }
-
-    fn update(&self, update: impl FnOnce(&mut Nodes)) {
-        match self.shared.write() {
-            Ok(mut nodes) => update(&mut nodes),
-            Err(_) => panic!("memory network lock is poisoned"),
+        let mut nodes = self.shared.write();
+        if is_isolated {
+            nodes.isolated.insert(node);
+        } else {
+            nodes.isolated.remove(&node);
         }
     }
 
-    fn reachable_handler(&self, from: NodeId, to: NodeId) -> Option<Handler> {
-        let Ok(nodes) = self.shared.read() else {
-            panic!("memory network lock is poisoned");
-        };
-        if nodes.isolated.contains(&from) || nodes.isolated.contains(&to) {
-            return None;
-        }
-        nodes.handlers.get(&to).cloned()
+    fn reachable_handler(&self, from: NodeId, to: NodeId) -> Result<Handler, LinkError> {
+        let nodes = self.shared.read();
+        let is_isolated = nodes.isolated.contains(&from) || nodes.isolated.contains(&to);
+        let handler = nodes.handlers.get(&to).filter(|_| !is_isolated);
+        handler.cloned().ok_or_else(|| LinkError::Unreachable {
+            to,
+            detail: String::from("isolated or not attached"),
+        })
     }
 }
 
@@ -95,22 +88,11 @@ impl Link for MemoryLink {
         let from = self.from;
         let network = self.network.clone();
         Box::pin(async move {
-            let unreachable = || LinkError::Unreachable {
-                to,
-                detail: String::from("isolated or not attached"),
-            };
-            let handler = network
-                .reachable_handler(from, to)
-                .ok_or_else(unreachable)?;
+            let handler = network.reachable_handler(from, to)?;
             let response = tokio::time::timeout(timeout, handler(from, request)).await;
-            let response = response.map_err(|_| LinkError::Timeout {
-                to,
-                timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-            })?;
+            let response = response.map_err(|_| LinkError::timeout(to, timeout))?;
             // A partition also drops the responses to calls in flight.
-            network
-                .reachable_handler(from, to)
-                .ok_or_else(unreachable)?;
+            network.reachable_handler(from, to)?;
             Ok(response)
         })
     }

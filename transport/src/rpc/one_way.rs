@@ -12,8 +12,11 @@ use quinn::{Connection, RecvStream, SendStream};
 use quorate_model::ids::NodeId;
 
 use crate::rpc::close::ConnectionContext;
-use crate::rpc::frame::{FrameError, FrameKind, FrameReader, FrameRef, Preface, encode_frames};
+use crate::rpc::frame::{
+    FrameError, FrameKind, FrameReader, FrameRef, encode_frames, encode_preface,
+};
 use crate::rpc::link::LinkError;
+use crate::rpc::service::Service;
 
 /// Maximum number of chunks per read. A chunk holds about one packet's data.
 const MAX_CHUNKS_PER_READ: usize = 64;
@@ -48,11 +51,10 @@ pub enum OneWayError {
 }
 
 impl OneWaySender {
-    /// Opens a stream on `quic` and writes `preface`, which selects the service that receives it.
     pub(crate) async fn open(
         to: NodeId,
         quic: Connection,
-        preface: Preface,
+        service: Service,
         max_frame_bytes: usize,
     ) -> Result<Self, LinkError> {
         let mut sender = Self {
@@ -64,7 +66,7 @@ impl OneWaySender {
         };
         let open_result = sender.quic.open_uni().await;
         let mut stream = open_result.map_err(|error| sender.link_error(&error))?;
-        let write_result = stream.write_all(&preface.encode()).await;
+        let write_result = stream.write_all(&encode_preface(service)).await;
         write_result.map_err(|error| sender.link_error(&error))?;
         sender.stream = Some(stream);
         Ok(sender)

@@ -45,15 +45,12 @@ pub(crate) async fn copy_frames(
             received = incoming.receive(&mut frames) => received,
             () = &mut outgoing_closed => return,
         };
-        // `received` holds the number of frames read; 0 means that the stream has ended.
         if !matches!(received, Ok(1..)) {
             return;
         }
     }
 }
 
-/// Encodes the sender's node ID and incarnation. The incarnation is a counter that increases
-/// whenever the node restarts or rejoins.
 fn encode_origin(from: &KnownPeer) -> Bytes {
     let (node, incarnation) = (from.node.get(), from.incarnation.get());
     let bytes = [node.to_le_bytes(), incarnation.to_le_bytes()];

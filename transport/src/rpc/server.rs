@@ -1,17 +1,14 @@
 //! Accepts the streams that the remote side of a node-to-node QUIC connection opens, checks that it
 //! may use the requested service, and passes them to the request handler.
-//!
-//! Each stream starts with a *preface*, a few bytes that name the service. A bidirectional stream
-//! carries RPCs; a unidirectional (*one-way*) stream carries frames that get no response.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
 
-use crate::rpc::channel::{read_preface, serve_stream};
+use crate::rpc::channel::serve_stream;
 use crate::rpc::close::{CloseCode, ConnectionContext, close};
-use crate::rpc::frame::Preface;
+use crate::rpc::frame::{PREFACE_BYTES, decode_preface};
 use crate::rpc::one_way::OneWayReceiver;
 use crate::rpc::service::{Caller, Serve, Service};
 use crate::tasks::TaskGroup;
@@ -22,14 +19,10 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves the incoming streams of one connection.
 #[derive(Clone)]
 pub(crate) struct StreamServer {
-    /// The QUIC connection, with the means to log a protocol violation and close it.
     pub(crate) context: ConnectionContext,
-    /// The remote side: a verified node, or a caller without a certificate.
     pub(crate) caller: Caller,
     pub(crate) handler: Arc<dyn Serve>,
-    /// Maximum size of an RPC request.
     pub(crate) max_message_bytes: usize,
-    /// Maximum size of a frame on a one-way stream.
     pub(crate) max_one_way_frame_bytes: usize,
 }
 
@@ -57,13 +50,8 @@ impl StreamServer {
             return;
         };
         let (caller, handler) = (self.caller.clone(), Arc::clone(&self.handler));
-        let serving = serve_stream(
-            caller,
-            service,
-            (send, receive),
-            handler,
-            self.max_message_bytes,
-        );
+        let (stream, limit) = ((send, receive), self.max_message_bytes);
+        let serving = serve_stream(caller, service, stream, handler, limit);
         tokio::select! {
             biased;
             // At its limit of concurrent calls, `serve_stream` stops reading the stream and would
@@ -89,10 +77,12 @@ impl StreamServer {
     /// Reads the preface and returns the requested service. Closes the connection if the preface is
     /// invalid or the caller may not use the service.
     async fn read_authorized_service(&self, receive: &mut RecvStream) -> Option<Service> {
-        let preface = tokio::time::timeout(PREFACE_TIMEOUT, read_preface(receive)).await;
-        match preface.ok()?? {
-            Ok(Preface { service }) if service.is_allowed_for(&self.caller) => Some(service),
-            Ok(Preface { service }) => {
+        let mut preface = [0; PREFACE_BYTES];
+        let read = tokio::time::timeout(PREFACE_TIMEOUT, receive.read_exact(&mut preface));
+        read.await.ok()?.ok()?;
+        match decode_preface(preface) {
+            Ok(service) if service.is_allowed_for(&self.caller) => Some(service),
+            Ok(service) => {
                 let reason = format!("{service:?} is not open to this node");
                 close(&self.context.quic, CloseCode::NotAllowed, &reason);
                 None

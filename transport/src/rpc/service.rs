@@ -1,8 +1,5 @@
 //! The services that nodes offer each other, the rules for which callers may use them, and the
 //! [`Serve`] trait that handles their requests.
-//!
-//! Access depends on a node's roles: *cores* run Raft, and *replicants* follow the cores' state and
-//! serve MQTT clients. A node can have both roles.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -32,8 +29,7 @@ pub enum Service {
     Relay = 6,
     /// Second hop of relayed MQTT messages: from the core to the destination.
     Relayed = 7,
-    /// Raft traffic of the message log, which stores messages for persistent sessions. Each shard
-    /// of that log is a separate Raft group. Cores only.
+    /// Traffic of the Raft groups of the message log. Cores only.
     Shard = 8,
     /// Appends to and reads from the message log.
     Log = 9,
@@ -52,14 +48,12 @@ pub enum Caller {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KnownPeer {
     pub node: NodeId,
-    /// Increases whenever the node restarts or rejoins the cluster.
     pub incarnation: Incarnation,
     pub name: NodeName,
     pub roles: Roles,
 }
 
 impl KnownPeer {
-    /// The node ID and incarnation, which together identify this run of the node.
     pub const fn origin(&self) -> Origin {
         Origin {
             node: self.node,
@@ -118,7 +112,6 @@ impl Service {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
@@ -143,13 +136,8 @@ mod tests {
             Service::Shard,
         ]);
         assert_eq!(allowed(&node(Roles::Replicant)), allowed_for_replicants);
-        assert_eq!(
-            allowed(&node(Roles::Core)),
-            all_except(&[Service::Admission])
-        );
-        assert_eq!(
-            allowed(&node(Roles::Both)),
-            all_except(&[Service::Admission])
-        );
+        for roles in [Roles::Core, Roles::Both] {
+            assert_eq!(allowed(&node(roles)), all_except(&[Service::Admission]));
+        }
     }
 }

@@ -1,10 +1,8 @@
-//! Golden-file tests for the handshake messages between nodes: the `Hello` with which a node
-//! introduces itself, and the response that welcomes or refuses it.
+//! Golden-file tests for the handshake messages between nodes.
 //!
 //! Two builds exchange these before they know each other's protocol versions, so the encoding must
 //! not change: the stored version 1 bytes must still decode, and the encoder must still produce
 //! them.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::PathBuf;
 
@@ -15,10 +13,8 @@ fn hello() -> Hello {
         protocols: ProtocolRange { min: 1, max: 3 },
         cluster: ClusterId::new(0x0011_2233_4455_6677_8899_aabb_ccdd_eeff),
         node: NodeId::new(0x1122_3344_5566_7788),
-        // The incarnation increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(7),
         name: NodeName::new("core1@10.0.0.1").unwrap(),
-        // Both a core (a Raft member) and a replicant (a node that serves MQTT clients).
         roles: Roles::Both,
         addresses: vec!["10.0.0.1:4370".to_owned(), "[::1]:4370".to_owned()],
         version: "0.1.0".to_owned(),
@@ -117,7 +113,6 @@ fn responses_match_golden_files() {
 
 #[test]
 fn newer_format_is_refused_with_its_version_number() {
-    // A message with the magic bytes of a `Hello`, but format version 2.
     let newer_hello = frame::encode_raw(Format::new(*b"QHEL", 2), &[]);
     let error = Hello::decode(&newer_hello).unwrap_err().to_string();
     assert!(error.contains("version 2"), "{error}");
