@@ -1,11 +1,5 @@
 //! Tests of RPCs between mutually trusted nodes over loopback: message sizes, addressing,
 //! reconnection and access control.
-//!
-//! A test node echoes requests that start with `<`. It responds to all others with the caller's
-//! name, the service and the request length. `Node::call` takes that length as its last argument. A
-//! node's incarnation is its restart counter.
-//!
-//! `new_ca` creates a test CA for the given cluster ID, and `NodeBuilder::new` takes a node ID.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -16,19 +10,14 @@ use bytes::Bytes;
 use quorate_faults::ports::free_port;
 use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId};
-use quorate_test_support::transport::{
-    HANG_TIMEOUT, NodeBuilder, SECOND, new_ca, node_name, test_config,
-};
+use quorate_test_support::transport::{HANG_TIMEOUT, SECOND, new_ca, node_name, test_config};
 use quorate_transport::{LinkError, Service};
+
+use crate::common::{assert_contains, start, start_pair, start_pair_with, start_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_connection_carries_calls_in_both_directions() {
-    let ca = new_ca(1);
-    let (node1, node2) = (
-        NodeBuilder::new(1, &ca).start(),
-        NodeBuilder::new(2, &ca).start(),
-    );
-    node1.add_peer(&node2);
+    let (node1, node2) = start_pair();
     let response = node1.call(&node2, Service::Raft, 5).await;
     assert_eq!(response.as_deref(), Ok("node1@127.0.0.1 Raft 5"));
     // Node 2 was never given node 1's address; it learnt about node 1 from the handshake.
@@ -38,56 +27,34 @@ async fn one_connection_carries_calls_in_both_directions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn calls_of_any_size_and_concurrency_succeed_up_to_the_size_limit() {
-    let ca = new_ca(1);
-    let (node1, node2) = (
-        NodeBuilder::new(1, &ca).start(),
-        NodeBuilder::new(2, &ca).start(),
-    );
-    node1.add_peer(&node2);
+    let (node1, node2) = start_pair();
+    let transport = &node1.transport;
+    let call = |request| transport.call(node2.id, Service::Raft, request, HANG_TIMEOUT);
     for size in [0, 1, 4_096, 16_384, 16_385, 1 << 20, 20 << 20] {
-        let mut request = vec![b'<'; size];
-        request
-            .iter_mut()
-            .skip(1)
-            .enumerate()
-            .for_each(|(index, byte)| *byte = index as u8);
-        let request = Bytes::from(request);
-        let call = node1
-            .transport
-            .call(node2.id, Service::Raft, request.clone(), HANG_TIMEOUT);
-        let response = call.await.unwrap();
+        let body = (0..).map(|index: usize| index as u8);
+        let request: Bytes = std::iter::once(b'<').chain(body).take(size).collect();
+        let response = call(request.clone()).await.unwrap();
         // An empty request does not start with `<`, so it is not echoed.
         assert!(size == 0 || response == request, "{size}");
     }
     let calls = (0..5_000).map(|number: u32| {
         let request = Bytes::from([b"<", &number.to_be_bytes()[..]].concat());
-        let node1 = &node1;
-        let to = node2.id;
-        async move {
-            let call = node1
-                .transport
-                .call(to, Service::Raft, request.clone(), HANG_TIMEOUT);
-            assert_eq!(call.await.unwrap(), request);
-        }
+        let response = call(request.clone());
+        async move { assert_eq!(response.await.unwrap(), request) }
     });
     futures::future::join_all(calls).await;
     // One byte over the limit of 24 MiB.
     let too_large = Bytes::from(vec![0; (24 << 20) + 1]);
-    let call = node1
-        .transport
-        .call(node2.id, Service::Raft, too_large, SECOND);
-    assert!(matches!(call.await, Err(LinkError::TooLarge { .. })));
+    let result = call(too_large).await;
+    assert!(matches!(result, Err(LinkError::TooLarge { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
     let ca = new_ca(1);
-    let node1 = NodeBuilder::new(1, &ca).start();
-    let node2 = NodeBuilder {
-        socket: Some(UdpSocket::bind(("127.0.0.1", free_port())).unwrap()),
-        ..NodeBuilder::new(2, &ca)
-    }
-    .start();
+    let node1 = start(1, &ca);
+    let socket = UdpSocket::bind(("127.0.0.1", free_port())).unwrap();
+    let node2 = start_with(2, &ca, |node| node.socket = Some(socket));
     node1.add_peer(&node2);
     node1.call(&node2, Service::Raft, 1).await.unwrap();
     let (address, key) = (node2.address.clone(), node2.key.clone());
@@ -117,13 +84,11 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
         }
         tokio::time::sleep(SECOND / 100).await;
     };
-    let node2 = NodeBuilder {
-        incarnation: 2,
-        socket: Some(socket),
-        key: Some(key.clone()),
-        ..NodeBuilder::new(2, &ca)
-    }
-    .start();
+    let node2 = start_with(2, &ca, |node| {
+        node.incarnation = 2;
+        node.socket = Some(socket);
+        node.key = Some(key.clone());
+    });
     // Until the next dial attempt, calls fail with the previous attempt's error.
     while let Err(error) = node1.call(&node2, Service::Raft, 1).await {
         assert!(Instant::now() < deadline, "{error}");
@@ -132,12 +97,10 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
     node2.transport.shutdown(SECOND).await;
 
     // Node 2 restarts at a new address, which node 1 learns when node 2 connects to it.
-    let moved = NodeBuilder {
-        incarnation: 3,
-        key: Some(key),
-        ..NodeBuilder::new(2, &ca)
-    }
-    .start();
+    let moved = start_with(2, &ca, |node| {
+        node.incarnation = 3;
+        node.key = Some(key);
+    });
     assert_ne!(moved.address, address);
     moved.add_peer(&node1);
     moved.call(&node1, Service::Raft, 1).await.unwrap();
@@ -151,22 +114,18 @@ async fn restarted_node_is_reachable_at_its_old_or_a_new_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dial_override_is_used_and_bad_addresses_are_skipped() {
     let ca = new_ca(1);
-    let node2 = NodeBuilder::new(2, &ca).start();
+    let node2 = start(2, &ca);
     // A dial override replaces the addresses that a node advertises.
     let mut config = test_config();
     config
         .dial_overrides
         .insert(node_name(2), node2.address.clone());
-    let node1 = NodeBuilder {
-        config,
-        ..NodeBuilder::new(1, &ca)
-    }
-    .start();
+    let node1 = start_with(1, &ca, |node| node.config = config);
     // Nothing answers at this address, so the call can succeed only through the override.
     node1.add_peer_at(&node2, "192.0.2.1:1");
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 
-    let node3 = NodeBuilder::new(3, &ca).start();
+    let node3 = start(3, &ca);
     // Without an override, node 3 must skip two unusable addresses to reach node 2.
     let addresses = vec![
         "127.0.0.1:1".to_owned(),
@@ -182,45 +141,21 @@ async fn dial_override_is_used_and_bad_addresses_are_skipped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn call_succeeds_over_ipv6() {
     let ca = new_ca(1);
-    let start = |id| {
-        let Ok(socket) = UdpSocket::bind("[::1]:0") else {
-            return None;
-        };
-        let socket = Some(socket);
-        Some(
-            NodeBuilder {
-                socket,
-                ..NodeBuilder::new(id, &ca)
-            }
-            .start(),
-        )
-    };
-    let (Some(node1), Some(node2)) = (start(1), start(2)) else {
-        // Fail rather than skip, so that missing IPv6 support is visible in the output.
-        panic!("IPv6 loopback is not available");
-    };
+    // Fail rather than skip, so that missing IPv6 support is visible in the output.
+    let bind = || UdpSocket::bind("[::1]:0").expect("IPv6 loopback is not available");
+    let [node1, node2] = [1, 2].map(|id| start_with(id, &ca, |node| node.socket = Some(bind())));
     node1.add_peer(&node2);
     node1.call(&node2, Service::Raft, 1).await.unwrap();
 }
 
-/// A core is a Raft member and a replicant is not. `Control` is the cluster management service.
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_may_call_control_but_not_raft() {
-    let ca = new_ca(1);
-    let core = NodeBuilder::new(1, &ca).start();
-    let replicant = NodeBuilder {
-        roles: Roles::Replicant,
-        ..NodeBuilder::new(2, &ca)
-    }
-    .start();
+    let (core, replicant) = start_pair_with(|node| node.roles = Roles::Replicant);
     replicant.add_peer(&core);
     let response = replicant.call(&core, Service::Control, 0).await;
     assert_eq!(response.as_deref(), Ok("node2@127.0.0.1 Control 0"));
     let error = replicant.call(&core, Service::Raft, 0).await.unwrap_err();
-    assert!(
-        error.to_string().contains("Raft is not open to this node"),
-        "{error}"
-    );
+    assert_contains(&error, "Raft is not open to this node");
 }
 
 /// Starts a UDP proxy to `to`. Returns its address and a flag that makes it stop forwarding.
@@ -251,18 +186,10 @@ async fn call_on_a_silent_connection_fails_before_its_timeout() {
     // Far longer than the call's timeout, so that QUIC's idle timeout cannot be what fails the
     // call.
     config.timing.idle_timeout = 600 * SECOND;
-    let node1 = NodeBuilder {
-        config: config.clone(),
-        ..NodeBuilder::new(1, &ca)
-    }
-    .start();
+    let node1 = start_with(1, &ca, |node| node.config = config.clone());
     let (proxy_address, is_stopped) = start_udp_proxy(&node1.address);
     config.dial_overrides.insert(node_name(1), proxy_address);
-    let node2 = NodeBuilder {
-        config,
-        ..NodeBuilder::new(2, &ca)
-    }
-    .start();
+    let node2 = start_with(2, &ca, |node| node.config = config);
     node2.add_peer(&node1);
     node2.call(&node1, Service::Raft, 1).await.unwrap();
     is_stopped.store(true, Ordering::Relaxed);

@@ -1,39 +1,12 @@
 //! Tests that a call which the caller abandons stops running on the server.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use quorate_test_support::transport::{NodeBuilder, SECOND, new_ca};
-use quorate_transport::{Caller, Serve, Service};
-use tokio::sync::watch;
+use futures::future::join_all;
+use quorate_test_support::transport::SECOND;
+use quorate_transport::Service;
 use tokio::time::timeout;
 
-/// Answers empty requests and hangs on all others. Counts the handlers that hang.
-struct HangingHandler(watch::Sender<usize>);
-
-/// Decrements the count of running handlers when dropped.
-struct RunningGuard(watch::Sender<usize>);
-
-impl Drop for RunningGuard {
-    fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
-    }
-}
-
-impl Serve for HangingHandler {
-    fn serve(&self, _: Caller, _: Service, request: Bytes) -> BoxFuture<'static, Bytes> {
-        let count = self.0.clone();
-        Box::pin(async move {
-            if request.is_empty() {
-                return request;
-            }
-            count.send_modify(|count| *count += 1);
-            let _running = RunningGuard(count);
-            std::future::pending().await
-        })
-    }
-}
+use crate::common::{HangingHandler, start_pair_with};
 
 /// Starts `call_count` calls, abandons all of them once `min_running` handlers run, and checks that
 /// the handlers stop and the connection still works.
@@ -42,14 +15,8 @@ async fn assert_abandoned_calls_are_cancelled(
     min_running: usize,
     request_bytes: usize,
 ) {
-    // The certificate authority of cluster 1. The client is node 1 and the server is node 2.
-    let ca = new_ca(1);
-    let (count, mut running) = watch::channel(0);
-    let mut server = NodeBuilder::new(2, &ca);
-    server.handler = Arc::new(HangingHandler(count));
-    let (client, server) = (NodeBuilder::new(1, &ca).start(), server.start());
-    client.add_peer(&server);
-    // The handler ignores the service, so the choice of `Service::Log` does not matter.
+    let (handler, mut running) = HangingHandler::create();
+    let (client, server) = start_pair_with(|node| node.handler = handler);
     let call = |bytes| {
         let request = Bytes::from(vec![0; bytes]);
         client

@@ -1,29 +1,18 @@
 //! Tests of one-way streams between nodes, over loopback sockets: ordering, backpressure, size
 //! limits and termination.
-//!
-//! Unlike a call, a one-way stream carries frames that get no response. Each node has a certificate
-//! from a test CA, which states its role: a core is a Raft member, and a replicant is not.
-//! `new_ca` takes a cluster ID, and `NodeBuilder::new` a node ID; nodes are cores by default.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use quorate_model::cluster::member::Roles;
-use quorate_test_support::transport::{HANG_TIMEOUT, Node, NodeBuilder, SECOND, new_ca};
+use quorate_test_support::transport::{HANG_TIMEOUT, Node, SECOND};
 use quorate_transport::{
-    Caller, KnownPeer, LinkError, OneWayError, OneWayReceiver, OneWaySender, Serve, Service,
-    TransportConfig,
+    KnownPeer, LinkError, OneWayError, OneWayReceiver, OneWaySender, Service, TransportConfig,
 };
 use tokio::sync::{Semaphore, mpsc};
 
-/// Reports what arrives on one-way streams as events. A test pauses it by taking the `read_permit`.
-struct RecordingHandler {
-    read_permit: Arc<Semaphore>,
-    events: mpsc::Sender<Event>,
-}
+use crate::common::{assert_contains, on_stream, start_pair, start_pair_with};
 
 #[derive(Debug, PartialEq)]
 enum Event {
@@ -31,22 +20,7 @@ enum Event {
     End(Result<(), OneWayError>),
 }
 
-impl Serve for RecordingHandler {
-    fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
-        std::future::ready(Bytes::new()).boxed()
-    }
-
-    fn receive(
-        &self,
-        from: KnownPeer,
-        _: Service,
-        stream: OneWayReceiver,
-    ) -> BoxFuture<'static, ()> {
-        let (read_permit, events) = (Arc::clone(&self.read_permit), self.events.clone());
-        read_all(from, stream, read_permit, events).boxed()
-    }
-}
-
+/// Reports what arrives on `stream` as events. A test pauses it by taking the `read_permit`.
 async fn read_all(
     from: KnownPeer,
     mut stream: OneWayReceiver,
@@ -79,20 +53,13 @@ struct Pair {
 
 impl Pair {
     fn start() -> Self {
-        let ca = new_ca(1);
         let read_permit = Arc::new(Semaphore::new(1));
         let (sender, events) = mpsc::channel(10_000);
-        let handler = RecordingHandler {
-            read_permit: Arc::clone(&read_permit),
-            events: sender,
-        };
-        let node1 = NodeBuilder::new(1, &ca).start();
-        let node2 = NodeBuilder {
-            handler: Arc::new(handler),
-            ..NodeBuilder::new(2, &ca)
-        };
-        let node2 = node2.start();
-        node1.add_peer(&node2);
+        let permit = Arc::clone(&read_permit);
+        let handler = on_stream(move |from, _, stream| {
+            read_all(from, stream, Arc::clone(&permit), sender.clone())
+        });
+        let (node1, node2) = start_pair_with(|node| node.handler = handler);
         Self {
             node1,
             node2,
@@ -101,18 +68,15 @@ impl Pair {
         }
     }
 
-    async fn open_stream(&self) -> OneWaySender {
-        let opening = self
-            .node1
-            .transport
-            .open_one_way(self.node2.id, Service::Raft, HANG_TIMEOUT);
-        opening.await.unwrap()
-    }
-
     async fn next_event(&mut self) -> Event {
         let event = tokio::time::timeout(HANG_TIMEOUT, self.events.recv());
         event.await.unwrap().unwrap()
     }
+}
+
+async fn open(from: &Node, to: &Node, service: Service) -> OneWaySender {
+    let opening = from.transport.open_one_way(to.id, service, HANG_TIMEOUT);
+    opening.await.unwrap()
 }
 
 /// Sends until the receiver's rejection of the stream arrives, and returns the error message.
@@ -129,7 +93,7 @@ async fn send_until_it_fails(mut stream: OneWaySender) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn frames_of_any_size_arrive_in_order_before_a_clean_end() {
     let mut pair = Pair::start();
-    let mut stream = pair.open_stream().await;
+    let mut stream = open(&pair.node1, &pair.node2, Service::Raft).await;
     let sizes = [0, 1, 300, 4_096, 4_097, 70_000, 1 << 20];
     let bodies: Vec<Bytes> = (0_u32..2_000)
         .map(|number| {
@@ -169,7 +133,7 @@ async fn paused_receiver_applies_backpressure() {
     let mut pair = Pair::start();
     let read_permit = Arc::clone(&pair.read_permit);
     let pause_guard = read_permit.acquire().await.unwrap();
-    let mut stream = pair.open_stream().await;
+    let mut stream = open(&pair.node1, &pair.node2, Service::Raft).await;
     let body = Bytes::from(vec![b'.'; 1 << 20]);
     let mut sent = 0;
     let sent_before_blocking = loop {
@@ -187,10 +151,7 @@ async fn paused_receiver_applies_backpressure() {
     // The send that timed out left a partial frame on the stream, so no more can be sent. The
     // earlier frames are intact.
     let error = stream.send(&[body]).await.unwrap_err();
-    assert!(
-        error.to_string().contains("the stream is closed"),
-        "{error}"
-    );
+    assert_contains(&error, "the stream is closed");
     drop(stream);
     let mut received = 0;
     let end = loop {
@@ -205,42 +166,30 @@ async fn paused_receiver_applies_backpressure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn default_handler_stops_the_stream() {
-    let pair = Pair::start();
-    // Node 1 handles only calls, not one-way streams.
-    pair.node2.add_peer(&pair.node1);
-    let stream = pair
-        .node2
-        .transport
-        .open_one_way(pair.node1.id, Service::Control, HANG_TIMEOUT);
-    let error = send_until_it_fails(stream.await.unwrap()).await;
-    assert!(error.contains("stopped"), "{error}");
+    let (node1, node2) = start_pair();
+    let error = send_until_it_fails(open(&node1, &node2, Service::Control).await).await;
+    assert_contains(&error, "stopped");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_frame_is_rejected_without_closing_the_stream() {
     let pair = Pair::start();
-    let mut stream = pair.open_stream().await;
+    let mut stream = open(&pair.node1, &pair.node2, Service::Raft).await;
     let limit = TransportConfig::default().limits.max_one_way_frame_bytes;
     let body = Bytes::from(vec![b'.'; limit + 1]);
     let error = stream.send(&[body]).await.unwrap_err();
     assert!(matches!(error, LinkError::TooLarge { .. }), "{error}");
-    stream
-        .send(&[Bytes::from_static(b"still open")])
-        .await
-        .unwrap();
+    stream.send(&[Bytes::from("still open")]).await.unwrap();
     stream.finish().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sender_shutdown_interrupts_the_stream() {
     let mut pair = Pair::start();
-    let mut stream = pair.open_stream().await;
+    let mut stream = open(&pair.node1, &pair.node2, Service::Raft).await;
     stream.send(&[Bytes::from_static(b"last")]).await.unwrap();
     assert!(matches!(pair.next_event().await, Event::Frames(..)));
-    pair.node1
-        .transport
-        .shutdown(Duration::from_millis(200))
-        .await;
+    pair.node1.transport.shutdown(SECOND / 5).await;
     let end = pair.next_event().await;
     assert!(
         matches!(end, Event::End(Err(OneWayError::Interrupted(_)))),
@@ -251,17 +200,8 @@ async fn sender_shutdown_interrupts_the_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_open_a_raft_stream() {
-    let ca = new_ca(1);
-    let core = NodeBuilder::new(1, &ca).start();
-    let replicant = NodeBuilder {
-        roles: Roles::Replicant,
-        ..NodeBuilder::new(2, &ca)
-    };
-    let replicant = replicant.start();
+    let (core, replicant) = start_pair_with(|node| node.roles = Roles::Replicant);
     replicant.add_peer(&core);
-    let stream = replicant
-        .transport
-        .open_one_way(core.id, Service::Raft, HANG_TIMEOUT);
-    let error = send_until_it_fails(stream.await.unwrap()).await;
-    assert!(error.contains("not open to this node"), "{error}");
+    let error = send_until_it_fails(open(&replicant, &core, Service::Raft).await).await;
+    assert_contains(&error, "not open to this node");
 }

@@ -1,10 +1,4 @@
 //! Tests of one-way streams relayed between two nodes that cannot reach each other.
-//!
-//! The source opens a stream to a core (a Raft member), which opens a second one to the destination
-//! and names the origin: the source's node ID and incarnation (restart counter). Only cores are
-//! trusted to do so, not replicants, the nodes that merely serve MQTT clients.
-//!
-//! The handlers here deal only with streams, in `receive`. Their other trait methods are stubs.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,33 +9,14 @@ use quorate_model::cluster::member::Roles;
 use quorate_model::ids::{Incarnation, NodeId, Origin};
 use quorate_model::protocol::control::ClientReport;
 use quorate_model::session::client_id::ClientId;
-use quorate_test_support::transport::{HANG_TIMEOUT, NodeBuilder, SECOND, new_ca};
+use quorate_test_support::transport::{HANG_TIMEOUT, SECOND, new_ca};
 use quorate_transport::{
-    Caller, ForwardHandler, KnownPeer, OneWayReceiver, OneWaySender, Serve, Service, StreamRoute,
-    Transport, dispatch_forwarded,
+    ForwardHandler, OneWayReceiver, OneWaySender, Serve, Service, StreamRoute, Transport,
+    dispatch_forwarded,
 };
 use tokio::sync::mpsc;
 
-/// A core's handler that relays every incoming stream. It is given the core's transport once that
-/// has started.
-#[derive(Default)]
-struct RelayHandler(OnceLock<Transport>);
-
-impl Serve for RelayHandler {
-    fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
-        std::future::ready(Bytes::new()).boxed()
-    }
-
-    fn receive(
-        &self,
-        from: KnownPeer,
-        _: Service,
-        stream: OneWayReceiver,
-    ) -> BoxFuture<'static, ()> {
-        let transport = self.0.get().unwrap().clone();
-        transport.relay(from, stream).boxed()
-    }
-}
+use crate::common::{on_stream, start_with};
 
 /// Sends each received frame, with its origin, to a channel.
 struct FrameRecorder(mpsc::Sender<(Origin, Bytes)>);
@@ -73,22 +48,11 @@ impl ForwardHandler for FrameRecorder {
     }
 }
 
-/// The destination node's handler, which passes incoming streams to a `FrameRecorder`.
-struct DestinationHandler(Arc<FrameRecorder>);
-
-impl Serve for DestinationHandler {
-    fn serve(&self, _: Caller, _: Service, _: Bytes) -> BoxFuture<'static, Bytes> {
-        std::future::ready(Bytes::new()).boxed()
-    }
-
-    fn receive(
-        &self,
-        from: KnownPeer,
-        service: Service,
-        stream: OneWayReceiver,
-    ) -> BoxFuture<'static, ()> {
-        dispatch_forwarded(Arc::clone(&self.0) as _, from, service, stream).boxed()
-    }
+fn record_frames(sender: mpsc::Sender<(Origin, Bytes)>) -> Arc<dyn Serve> {
+    let recorder: Arc<dyn ForwardHandler> = Arc::new(FrameRecorder(sender));
+    on_stream(move |from, service, stream| {
+        dispatch_forwarded(Arc::clone(&recorder), from, service, stream)
+    })
 }
 
 async fn assert_closes(stream: &OneWaySender) {
@@ -99,30 +63,23 @@ async fn assert_closes(stream: &OneWaySender) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn relayed_frames_keep_their_order_and_origin() {
-    // The CA of cluster 1. The first argument of `NodeBuilder::new` is the node ID.
     let ca = new_ca(1);
     let (sender, mut received) = mpsc::channel(100);
-    let source = NodeBuilder {
-        roles: Roles::Replicant,
-        incarnation: 7,
-        ..NodeBuilder::new(1, &ca)
-    };
-    let source = source.start();
-    let relay_handler = Arc::<RelayHandler>::default();
-    // A node is a core by default.
-    let core = NodeBuilder {
-        handler: Arc::clone(&relay_handler) as _,
-        ..NodeBuilder::new(2, &ca)
-    };
-    let core = core.start();
-    relay_handler.0.set(core.transport.clone()).unwrap();
-    let destination = NodeBuilder {
-        roles: Roles::Replicant,
-        handler: Arc::new(DestinationHandler(Arc::new(FrameRecorder(sender)))),
-        ..NodeBuilder::new(3, &ca)
-    };
-    let destination = destination.start();
-    // `add_peer` makes another node known. The source and the destination do not know each other.
+    let source = start_with(1, &ca, |node| {
+        node.roles = Roles::Replicant;
+        node.incarnation = 7;
+    });
+    let core_transport = Arc::<OnceLock<Transport>>::default();
+    let transport = Arc::clone(&core_transport);
+    let relay =
+        on_stream(move |from, _, stream| transport.get().unwrap().clone().relay(from, stream));
+    let core = start_with(2, &ca, |node| node.handler = relay);
+    core_transport.set(core.transport.clone()).unwrap();
+    let destination = start_with(3, &ca, |node| {
+        node.roles = Roles::Replicant;
+        node.handler = record_frames(sender);
+    });
+    // The source and the destination do not know each other.
     source.add_peer(&core);
     core.add_peer(&source);
     core.add_peer(&destination);
@@ -152,19 +109,10 @@ async fn relayed_frames_keep_their_order_and_origin() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicant_cannot_act_as_a_relay() {
-    // The CA of cluster 1. The first argument of `NodeBuilder::new` is the node ID.
     let ca = new_ca(1);
     let (sender, mut received) = mpsc::channel(100);
-    let source = NodeBuilder {
-        roles: Roles::Replicant,
-        ..NodeBuilder::new(1, &ca)
-    };
-    let source = source.start();
-    let destination = NodeBuilder {
-        handler: Arc::new(DestinationHandler(Arc::new(FrameRecorder(sender)))),
-        ..NodeBuilder::new(2, &ca)
-    };
-    let destination = destination.start();
+    let source = start_with(1, &ca, |node| node.roles = Roles::Replicant);
+    let destination = start_with(2, &ca, |node| node.handler = record_frames(sender));
     source.add_peer(&destination);
     // `Service::Relayed` is the second hop, so this replicant poses as a relay.
     let opening = source
