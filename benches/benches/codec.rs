@@ -10,10 +10,10 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput};
-use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
+use quorate_benches::state_fixture::single_request_batch;
 use quorate_model::protocol::frame::HEADER_BYTES;
 use quorate_model::protocol::wire;
-use quorate_model::state::command::{ArchivedBatch, Batch, Command, Request};
+use quorate_model::state::command::{ArchivedBatch, Batch, Command};
 use quorate_model::topic::filter::TopicFilter;
 use rkyv::rancor::Error;
 use rkyv::util::AlignedVec;
@@ -47,21 +47,9 @@ fn main() {
     println!("{ROUTES} routes: {} bytes", rkyv_frame.len());
 }
 
-/// Builds an entry with one request of `ROUTES` commands. The time, the proposing node, its
-/// incarnation (restart count) and the sequence number of the request are arbitrary.
 fn route_batch() -> Batch {
     let command = |index| Command::AddRoute {
         filter: TopicFilter::new(format!("plant/{}/line/{index}/+", index % 7)).unwrap(),
     };
-    Batch {
-        time: Timestamp::new(1_790_000_000_000),
-        requests: vec![Request {
-            origin: Origin {
-                node: NodeId::new(7),
-                incarnation: Incarnation::new(1),
-            },
-            sequence: Sequence::new(1),
-            commands: (0..ROUTES).map(command).collect(),
-        }],
-    }
+    single_request_batch(1, (0..ROUTES).map(command).collect())
 }

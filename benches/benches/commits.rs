@@ -1,6 +1,5 @@
 //! Benchmarks commit throughput and latency of three cores (Raft members) in one process, each on
 //! sled with real fsyncs. 1, 64 or 1,024 concurrent callers propose one command at a time.
-//! `caller_command(caller, index)` is a caller's command number `index`, a small state change.
 //!
 //! The baseline is one durable write of a single-command log entry, on the same disk and storage
 //! engine. A commit needs at least two such writes in sequence, because openraft 0.9 writes the
@@ -16,32 +15,13 @@ use std::time::{Duration, Instant};
 
 use callers::{BenchCore, caller_command, run_callers, start_cores};
 use criterion::{BenchmarkId, Criterion, Throughput};
+use quorate_benches::state_fixture::single_request_batch;
+use quorate_benches::statistics::{median, quantile};
 use quorate_core::Role;
-use quorate_model::ids::{Incarnation, NodeId, Origin, Sequence, Timestamp};
 use quorate_model::protocol::wire;
-use quorate_model::state::command::{Batch, Request};
 use quorate_raft_store::{Engine, SledEngine, Tree, Write};
 
 const LATENCY_SAMPLES: usize = 2_000;
-fn percentile(sorted: &[Duration], percent: usize) -> Duration {
-    sorted[(sorted.len() - 1) * percent / 100]
-}
-
-/// Encodes a log entry that holds one command. The time, the sender's incarnation (restart counter)
-/// and the request's sequence number are arbitrary.
-fn single_command_entry() -> Vec<u8> {
-    wire::encode_batch(&Batch {
-        time: Timestamp::new(1_700_000_000_000),
-        requests: vec![Request {
-            origin: Origin {
-                node: NodeId::new(1),
-                incarnation: Incarnation::new(1),
-            },
-            sequence: Sequence::new(1),
-            commands: vec![caller_command(0, 0)],
-        }],
-    })
-}
 
 /// Performs sequential durable writes. Like a log, it uses a new key for each write: sled skips a
 /// write that changes nothing.
@@ -55,7 +35,7 @@ impl Baseline {
     fn new(path: &Path) -> Self {
         Self {
             engine: SledEngine::open(path).unwrap(),
-            value: single_command_entry(),
+            value: wire::encode_batch(&single_request_batch(1, vec![caller_command(0, 0)])),
             next_key: 0,
         }
     }
@@ -75,14 +55,9 @@ impl Baseline {
 /// Compares the commit latency of a single caller with that of a durable write. The samples are
 /// interleaved because the speed of a shared disk changes within seconds.
 async fn compare_commit_latency(cores: &[BenchCore], baseline: &mut Baseline) {
-    let leader = cores
-        .iter()
-        .find(|core| core.metrics().role == Role::Leader)
-        .unwrap();
-    let follower = cores
-        .iter()
-        .find(|core| core.metrics().role != Role::Leader)
-        .unwrap();
+    let is_leader = |core: &&BenchCore| core.metrics().role == Role::Leader;
+    let leader = cores.iter().find(is_leader).unwrap();
+    let follower = cores.iter().find(|core| !is_leader(core)).unwrap();
     // The latencies of the baseline write, of commits at the leader and of commits at a follower.
     let mut latencies = [Vec::new(), Vec::new(), Vec::new()];
     for index in 0..LATENCY_SAMPLES {
@@ -95,19 +70,18 @@ async fn compare_commit_latency(cores: &[BenchCore], baseline: &mut Baseline) {
             latencies.push(start.elapsed());
         }
     }
-    latencies.iter_mut().for_each(|latencies| latencies.sort());
     let bytes = baseline.value.len();
-    let baseline_p50 = percentile(&latencies[0], 50);
+    let baseline_p50 = median(&latencies[0]);
     let names = [
         "one durable write",
         "single caller at the leader",
         "single caller at a follower",
     ];
     for (name, latencies) in names.into_iter().zip(&latencies) {
-        let p50 = percentile(latencies, 50);
+        let p50 = median(latencies);
         println!(
             "{name} ({bytes} B): p50 {p50:?}, p99 {:?}, {:.2} durable writes",
-            percentile(latencies, 99),
+            quantile(latencies, 0.99),
             p50.as_secs_f64() / baseline_p50.as_secs_f64(),
         );
     }

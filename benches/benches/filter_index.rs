@@ -23,14 +23,12 @@ const COLD_TOPICS: usize = 400_000;
 type Value = u64;
 
 fn main() {
-    // Generates the filters and topics from a fixed seed.
     let mut mix = FilterMix::new(1);
     let filters = mix.filters(FILTERS);
     let topics = mix.topics(&filters, COLD_TOPICS);
 
     let bytes_before = CountingAllocator::live_bytes();
     let start = Instant::now();
-    // The argument is a hash seed.
     let mut index = FilterIndex::<Value>::new(1);
     for (id, filter) in filters.iter().enumerate() {
         index.insert(filter, id as Value);
@@ -56,7 +54,6 @@ fn main() {
         index.for_each_match(topic, |value| sum += value);
         sum
     };
-    // A cache of match results with 1,024 slots.
     let mut cache = MatchCache::<Value>::new(1_024);
     let mut match_cached = |topic: &str| cache.matches(&index, topic).iter().sum::<Value>();
     bench("cold", &topics, &mut match_uncached);

@@ -1,6 +1,5 @@
 //! Measures the memory that offline persistent sessions take in the replicated cluster state, each
-//! with five unique subscriptions, and the time to scan them all for the oldest cursor. A cursor is
-//! a session's read position in one shard of the replicated message log.
+//! with five unique subscriptions, and the time to scan them all for the oldest cursor.
 //!
 //! `cargo bench -p quorate-benches --bench persistent_sessions`
 
@@ -40,7 +39,6 @@ fn main() {
     println!("bytes per session       {}", bytes / SESSIONS);
     let sessions = fixture.state().sessions_snapshot();
     let start = Instant::now();
-    // Find the session that is furthest behind in shard 0.
     assert!(sessions.slowest(0).is_some());
     println!("find the oldest cursor  {:?}", start.elapsed());
 }
@@ -48,17 +46,12 @@ fn main() {
 /// Applies the commands of a client that connects, subscribes and disconnects.
 fn add_offline_session(fixture: &mut StateFixture, index: usize) {
     let client = ClientId::new(format!("dev-{index:08}")).unwrap();
-    // In each shard, the session has consumed (`next`) and been sent (`sent`) all messages before
-    // offset 1,000,000, and has no QoS 2 receipts beyond that offset (`received`).
     let cursors = (0..SHARDS).map(|shard| Cursor {
         shard,
         next: Offset::new(1_000_000),
         sent: Offset::new(1_000_000),
         received: Vec::new(),
     });
-    // A node claims the client ID on CONNECT. `expected: None` states that the ID has no owner yet.
-    // `has_local_state` says whether the node still holds the session in memory, and
-    // `force_takeover` skips waiting for a previous owner to hand the session over.
     let request = SessionRequest {
         expected: None,
         clean_start: false,
@@ -87,16 +80,13 @@ fn add_offline_session(fixture: &mut StateFixture, index: usize) {
                     qos: QoS::AtLeastOnce,
                     no_local: false,
                     retain_as_published: false,
-                    // Set only when an existing subscription is downgraded to QoS 0.
                     was_logged: false,
-                    // No MQTT subscription identifier.
                     id: 0,
                 },
             },
         },
     });
     fixture.apply_commands(subscriptions.collect());
-    // The client disconnects, and its session remains until it expires.
     fixture.apply_commands(vec![Command::LeaveSession {
         client,
         epoch,

@@ -13,14 +13,15 @@ mod callers;
 mod quic_node;
 
 use std::io::{BufRead, BufReader, Lines, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use callers::{BenchCore, NODES, form_cluster, run_core_callers, start_core};
 use futures::future::BoxFuture;
+use quorate_benches::statistics::median;
 use quorate_model::ids::{ClusterId, Incarnation, NodeId};
 use quorate_test_support::transport::{Node, new_ca, node_name};
 use quorate_transport::{Caller, CertificateAuthority, Serve, Service};
@@ -30,7 +31,6 @@ const ROUNDS: usize = 5;
 /// Pairs of (concurrent callers, operations per round). A caller is a task that proposes writes.
 const LOADS: [(usize, usize); 3] = [(1, 1_000), (64, 40_000), (1_024, 200_000)];
 
-/// The parent's handle to a child process.
 struct ChildProcess {
     process: Child,
     stdin: ChildStdin,
@@ -63,14 +63,9 @@ impl ChildProcess {
             .unwrap()
     }
 
-    fn stop(self) {
-        let Self {
-            mut process,
-            stdin,
-            stdout: _,
-        } = self;
-        drop(stdin);
-        assert!(process.wait().unwrap().success());
+    fn stop(mut self) {
+        drop(self.stdin);
+        assert!(self.process.wait().unwrap().success());
     }
 }
 
@@ -149,7 +144,6 @@ impl Worker {
             ["peers", ref addresses @ ..] => {
                 for (id, address) in NODES.into_iter().zip(addresses) {
                     let addresses = vec![(*address).to_owned()];
-                    // An incarnation numbers the runs of a node. No core restarts here.
                     let incarnation = Incarnation::new(1);
                     self.node.directory.set_member(
                         NodeId::new(id),
@@ -179,14 +173,8 @@ fn child_main(id: u64, dir: &Path) {
         runtime.block_on(worker.execute(&command.unwrap()));
         println!("done");
     }
-    runtime.block_on(async {
-        worker.core.shutdown().await;
-        worker
-            .node
-            .transport
-            .shutdown(std::time::Duration::ZERO)
-            .await;
-    });
+    runtime.block_on(worker.core.shutdown());
+    runtime.block_on(async { worker.node.transport.shutdown(Duration::ZERO).await });
 }
 
 /// Runs each load and prints its median throughput.
@@ -204,8 +192,7 @@ fn run_loads(dir: &Path) {
             }
             rates.push(operations as f64 / start.elapsed().as_secs_f64());
         }
-        rates.sort_by(f64::total_cmp);
-        println!("{callers} callers: {:.0}/s", rates[ROUNDS / 2]);
+        println!("{callers} callers: {:.0}/s", median(&rates));
     }
     children.into_iter().for_each(ChildProcess::stop);
 }
@@ -215,7 +202,7 @@ fn main() {
     if let [mode, id, dir] = &arguments[..]
         && mode == "member"
     {
-        return child_main(id.parse().unwrap(), &PathBuf::from(dir));
+        return child_main(id.parse().unwrap(), Path::new(dir));
     }
     let dir = tempfile::tempdir().unwrap();
     run_loads(dir.path());

@@ -1,6 +1,5 @@
-//! Measures how long a core (Raft member) takes to restart from its snapshot and log when it holds
-//! a million routes (topic filters with a subscribing node). The baseline restores the same state
-//! from a single file.
+//! Measures how long a core takes to restart from its snapshot and log when it holds a million
+//! routes. The baseline restores the same state from a single file.
 //!
 //! `cargo bench -p quorate-benches --bench restart`
 
@@ -13,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_benches::state_fixture::{form_command, route_command};
+use quorate_benches::statistics::median;
 use quorate_core::{Core, CoreConfig, IoMode, MemoryNetwork, NoObserver, SystemClock};
 use quorate_model::ids::{Incarnation, NodeId};
 use quorate_model::state::ClusterState;
@@ -49,7 +49,7 @@ async fn run() {
         // `populate` used incarnation 1.
         restarts.push(restart(directory.path(), round + 2).await);
     }
-    let (restart_time, baseline) = (median(restarts), median(baselines));
+    let (restart_time, baseline) = (median(&restarts), median(&baselines));
     println!("restart until fully applied    {restart_time:?}");
     println!("baseline: restore from a file  {baseline:?}");
     println!(
@@ -76,7 +76,6 @@ async fn start_core(directory: &Path, incarnation: u64) -> Core {
 /// snapshot of the resulting state.
 async fn populate(directory: &Path) -> Vec<Vec<u8>> {
     let core = start_core(directory, 1).await;
-    // Initialise the Raft group, then record node 1 as the cluster's only member.
     core.form(BTreeSet::from([NODE])).await.unwrap();
     core.propose(form_command(&[1]).unwrap()).await.unwrap();
     for first in (0..ROUTES).step_by(ROUTES_PER_ENTRY) {
@@ -94,7 +93,6 @@ async fn populate(directory: &Path) -> Vec<Vec<u8>> {
 async fn restart(directory: &Path, incarnation: u64) -> Duration {
     let started = Instant::now();
     let core = start_core(directory, incarnation).await;
-    // `read_stale` reads the local state as it is, so it shows how far the restart has got.
     while core.read_stale(|state| state.view().route_count()).value < ROUTES {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -113,7 +111,6 @@ fn restore_from_file(file: &Path, chunks: &[Vec<u8>]) -> Duration {
         rest = tail;
         chunk
     });
-    // The first argument is the seed of the state's hash tables; any value will do.
     let state = ClusterState::restore(1, file_chunks).unwrap();
     assert_eq!(state.view().route_count(), ROUTES);
     started.elapsed()
@@ -131,9 +128,4 @@ fn directory_bytes(directory: &Path) -> u64 {
 
 fn megabytes(bytes: u64) -> u64 {
     bytes / 1_000_000
-}
-
-fn median(mut samples: Vec<Duration>) -> Duration {
-    samples.sort_unstable();
-    samples[samples.len() / 2]
 }

@@ -16,6 +16,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use quorate_benches::load::process::{Meter, Usage};
+use quorate_benches::statistics::{median, quantile};
 use quorate_model::ids::NodeId;
 use quorate_test_support::transport::new_ca;
 use quorate_transport::{Caller, KnownPeer, OneWayReceiver, Serve, Service, Transport};
@@ -88,52 +90,19 @@ async fn quic_frames(transport: &Transport, count_rx: &mut mpsc::Receiver<usize>
     assert_eq!(count_rx.recv().await, Some(FRAMES));
 }
 
-/// Per-round results: messages per second, and CPU time per message for both ends together.
-#[derive(Default)]
-struct Samples {
-    rates: Vec<f64>,
-    cpu_us: Vec<f64>,
+/// Prints the median rate of the rounds, and the CPU time per message of both ends together.
+fn report(label: &str, messages: usize, rounds: &[Usage]) {
+    let seconds: Vec<f64> = rounds.iter().map(|usage| usage.seconds).collect();
+    let cpu_s: Vec<f64> = rounds.iter().map(|usage| usage.generator_cpu_s).collect();
+    let rate = messages as f64 / median(&seconds);
+    let cpu_us = median(&cpu_s) / messages as f64 * 1e6;
+    println!("{label}: {rate:.0}/s, {cpu_us:.2} µs of CPU time per message");
 }
 
-impl Samples {
-    async fn measure(&mut self, messages: usize, exchange: impl Future<Output = ()>) {
-        let (start, cpu_before) = (Instant::now(), cpu_seconds());
-        exchange.await;
-        let messages = messages as f64;
-        self.rates.push(messages / start.elapsed().as_secs_f64());
-        let cost = (cpu_seconds() - cpu_before) / messages;
-        self.cpu_us.push(cost * 1e6);
-    }
-
-    fn report(self, label: &str) {
-        let (rate, cpu_us) = (median(self.rates), median(self.cpu_us));
-        println!("{label}: {rate:.0}/s, {cpu_us:.2} µs of CPU time per message");
-    }
-}
-
-/// Returns the user plus system CPU time of this process.
-fn cpu_seconds() -> f64 {
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    let (_, fields) = stat.rsplit_once(')').unwrap();
-    // After the process name, `utime` and `stime` are the 12th and 13th fields.
-    let ticks = fields.split_whitespace().skip(11).take(2);
-    ticks
-        .map(|field| field.parse::<f64>().unwrap())
-        .sum::<f64>()
-        / TICKS_PER_SECOND
-}
-
-/// Returns the `quantile` (0 to 1) of `times`, in microseconds.
-fn percentile(times: &mut [Duration], quantile: f64) -> f64 {
-    times.sort_unstable();
-    let index = ((times.len() - 1) as f64 * quantile) as usize;
-    times[index].as_secs_f64() * 1e6
-}
-
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+async fn measure(exchange: impl Future<Output = ()>) -> Usage {
+    let meter = Meter::start(None).unwrap();
+    exchange.await;
+    meter.stop().unwrap()
 }
 
 async fn run(selected: Vec<String>) {
@@ -150,28 +119,25 @@ async fn run(selected: Vec<String>) {
         for _ in 0..PINGS {
             let start = Instant::now();
             quic_call(transport, &message).await;
-            pings.push(start.elapsed());
+            pings.push(start.elapsed().as_secs_f64() * 1e6);
         }
-        let (p50, p99) = (percentile(&mut pings, 0.5), percentile(&mut pings, 0.99));
+        let (p50, p99) = (median(&pings), quantile(&pings, 0.99));
         println!("ping of {MESSAGE_BYTES} bytes: p50 {p50:.0} µs, p99 {p99:.0} µs");
     }
     if is_selected("calls") {
-        let mut samples = Samples::default();
+        let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
-            samples
-                .measure(CALLS, quic_calls(transport, &message))
-                .await;
+            rounds.push(measure(quic_calls(transport, &message)).await);
         }
-        samples.report(&format!("{IN_FLIGHT} calls in flight"));
+        report(&format!("{IN_FLIGHT} calls in flight"), CALLS, &rounds);
     }
     if is_selected("frames") {
-        let mut samples = Samples::default();
+        let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
-            samples
-                .measure(FRAMES, quic_frames(transport, &mut count_rx))
-                .await;
+            rounds.push(measure(quic_frames(transport, &mut count_rx)).await);
         }
-        samples.report(&format!("frames, {FRAMES_PER_WRITE} per write"));
+        let label = format!("frames, {FRAMES_PER_WRITE} per write");
+        report(&label, FRAMES, &rounds);
     }
 }
 
@@ -179,10 +145,7 @@ async fn run(selected: Vec<String>) {
 fn main() {
     let selected = std::env::args().skip(1).filter(|arg| !arg.starts_with('-'));
     let selected = selected.collect();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
     // Run on a worker thread, as a node does: a future in `block_on` pays extra for every wake-up.
     runtime.block_on(async { tokio::spawn(run(selected)).await.unwrap() });
 }

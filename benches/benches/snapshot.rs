@@ -1,6 +1,5 @@
 //! Measures how long applying Raft entries stalls while another thread serialises a snapshot of a
-//! million routes (topic filters with a subscribing node).
-//! Also reports snapshot size and restore time.
+//! million routes. Also reports snapshot size and restore time.
 //!
 //! `cargo bench -p quorate-benches --bench snapshot`
 
@@ -11,6 +10,7 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use quorate_benches::state_fixture::StateFixture;
+use quorate_benches::statistics::{median, quantile};
 use quorate_model::state::ClusterState;
 
 const ROUTES: usize = 1_000_000;
@@ -21,7 +21,6 @@ const ROUNDS: usize = 5;
 fn main() {
     let mut fixture = StateFixture::with_single_node();
     while fixture.state().view().route_count() < ROUTES {
-        // Each call applies one Raft entry that adds 4,096 new routes.
         fixture.apply_routes(4_096);
     }
     println!(
@@ -49,10 +48,8 @@ fn encode_and_restore(state: &ClusterState) {
     let chunks = snapshot_chunks(state);
     let encode_time = start.elapsed();
     let start = Instant::now();
-    // The first argument is an arbitrary hash seed.
     let restored = ClusterState::restore(1, &chunks).unwrap();
     let restore_time = start.elapsed();
-    // The digest is a hash of the state.
     assert_eq!(restored.digest(), state.digest());
     let bytes: usize = chunks.iter().map(Vec::len).sum();
     println!(
@@ -72,17 +69,14 @@ fn report(name: &str, rounds: impl Iterator<Item = Vec<Duration>>) -> Duration {
         maxima.extend(steps.iter().max().copied());
         all_steps.extend(steps);
     }
-    all_steps.sort_unstable();
-    maxima.sort_unstable();
-    let quantile = |fraction: f64| all_steps[((all_steps.len() - 1) as f64 * fraction) as usize];
     println!(
         "{name:<28} p50 {:>10.1?}  p99.9 {:>10.1?}  max {:>10.1?}  ({} steps)",
-        quantile(0.5),
-        quantile(0.999),
-        quantile(1.0),
+        quantile(&all_steps, 0.5),
+        quantile(&all_steps, 0.999),
+        quantile(&all_steps, 1.0),
         all_steps.len()
     );
-    maxima[maxima.len() / 2]
+    median(&maxima)
 }
 
 fn round_without_snapshot(fixture: &mut StateFixture) -> Vec<Duration> {

@@ -1,6 +1,4 @@
-//! Benchmark fixture that applies generated routes and other commands directly to a `ClusterState`,
-//! the broker cluster's replicated state machine, without Raft. A route records that a node has
-//! subscribers for a topic filter. A `Batch` of commands is the content of one Raft entry.
+//! Applies generated routes and other commands directly to a `ClusterState`, without Raft.
 
 use quorate_model::cluster::member::{Liveness, Member, Roles};
 use quorate_model::cluster::node_name::{NodeName, NodeNameError};
@@ -12,7 +10,6 @@ use quorate_model::state::command::{Batch, Command, Request};
 use quorate_model::topic::filter::TopicFilter;
 
 const NODE: NodeId = NodeId::new(1);
-/// A node's incarnation counts its restarts; the fixture's node never restarts.
 const INCARNATION: Incarnation = Incarnation::new(1);
 
 /// The state of a single-node cluster, with helpers that apply commands as that node.
@@ -48,7 +45,6 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         id: NodeId::new(id),
         name: NodeName::new(format!("core{id}@localhost"))?,
         roles: Roles::Core,
-        // A stand-in for the node's public key.
         key: [0; 32],
         addresses: Vec::new(),
         version: "0.1.0".to_owned(),
@@ -56,7 +52,6 @@ fn founding_member(id: u64) -> Result<Member, NodeNameError> {
         election_slot: u32::try_from(id - 1).ok(),
         incarnation: INCARNATION,
         liveness: Liveness::Up,
-        // The node is not leaving the cluster.
         retiring: false,
     })
 }
@@ -72,10 +67,24 @@ pub fn route_command(index: usize) -> Option<Command> {
     Some(Command::AddRoute { filter })
 }
 
+/// Builds a batch with one request from the first node.
+pub fn single_request_batch(sequence: u64, commands: Vec<Command>) -> Batch {
+    Batch {
+        time: Timestamp::new(1_790_000_000_000 + sequence),
+        requests: vec![Request {
+            origin: Origin {
+                node: NODE,
+                incarnation: INCARNATION,
+            },
+            sequence: Sequence::new(sequence),
+            commands,
+        }],
+    }
+}
+
 impl StateFixture {
     pub fn with_single_node() -> Self {
         let mut fixture = Self {
-            // The argument is a hash seed, which does not affect results.
             state: ClusterState::new(1),
             sequence: 0,
             next_route: 0,
@@ -104,7 +113,6 @@ impl StateFixture {
     }
 
     pub fn apply(&mut self, (batch, entry): (Batch, Vec<u8>)) {
-        // A revision is a Raft log index.
         let revision = self.state.revision().next();
         let applied = self.state.apply(revision, &batch, &entry);
         assert!(applied.outcomes.iter().all(Result::is_ok));
@@ -121,17 +129,7 @@ impl StateFixture {
 
     fn build_batch(&mut self, commands: Vec<Command>) -> (Batch, Vec<u8>) {
         self.sequence += 1;
-        let batch = Batch {
-            time: Timestamp::new(1_790_000_000_000 + self.sequence),
-            requests: vec![Request {
-                origin: Origin {
-                    node: NODE,
-                    incarnation: INCARNATION,
-                },
-                sequence: Sequence::new(self.sequence),
-                commands,
-            }],
-        };
+        let batch = single_request_batch(self.sequence, commands);
         let entry = wire::encode_batch(&batch);
         (batch, entry)
     }

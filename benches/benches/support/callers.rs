@@ -35,7 +35,6 @@ fn member(id: u64) -> Member {
         id: NodeId::new(id),
         name: node_name(id),
         roles: Roles::Core,
-        // A placeholder for the node's public key.
         key: [0; 32],
         addresses: vec![format!("127.0.0.1:{}", 4370 + id)],
         version: "0.1.0".to_owned(),
@@ -44,7 +43,6 @@ fn member(id: u64) -> Member {
         // Increases whenever the node restarts or rejoins.
         incarnation: Incarnation::new(1),
         liveness: Liveness::Up,
-        // Whether the node is leaving the cluster.
         retiring: false,
     }
 }
@@ -57,7 +55,6 @@ pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> Benc
     let core = Core::start(
         CoreConfig::new(NodeId::new(id), Incarnation::new(1), election_slot),
         Arc::new(engine),
-        // Runs disk I/O on a dedicated thread, as in production.
         IoMode::Thread,
         link,
         Arc::new(SystemClock),
@@ -69,8 +66,6 @@ pub(crate) async fn start_core(id: u64, dir: &Path, link: Arc<dyn Link>) -> Benc
 /// Forms the cluster through `first`. The other cores must be running and reachable.
 pub(crate) async fn form_cluster(first: &BenchCore) {
     let voters = NODES.map(NodeId::new).into_iter().collect();
-    // `form` initialises the Raft group; `Command::Form` then records the cluster and its members
-    // in the replicated state.
     first.form(voters).await.unwrap();
     let command = Command::Form {
         id: ClusterId::new(1),
@@ -95,8 +90,7 @@ pub(crate) async fn start_cores(dir: &Path) -> Vec<BenchCore> {
 }
 
 /// Returns a caller's command number `index`. Commands alternate between adding and removing a
-/// route (a node's subscription to a topic filter), so each one changes the state but the state
-/// does not grow.
+/// route, so each one changes the state but the state does not grow.
 pub(crate) fn caller_command(caller: usize, index: usize) -> Command {
     let filter_index = index / 2 % FILTERS_PER_CALLER;
     let filter = format!("site/{caller:04}/line/{filter_index:02}/machine/temperature");
@@ -117,12 +111,8 @@ async fn run_caller(core: BenchCore, caller: usize, operations: usize) {
 
 /// Runs `operations` commands in total from `callers` concurrent tasks, spread over the cores.
 pub(crate) async fn run_callers(cores: &[BenchCore], callers: usize, operations: usize) {
-    let indexed_cores = (0..).zip(cores);
-    join_all(
-        indexed_cores
-            .map(|(core_index, core)| run_core_callers(core, core_index, callers, operations)),
-    )
-    .await;
+    let cores = cores.iter().enumerate();
+    join_all(cores.map(|(index, core)| run_core_callers(core, index, callers, operations))).await;
 }
 
 /// Runs the callers assigned to one core: every third caller, starting at `core_index`.

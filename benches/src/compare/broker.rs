@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 
 /// A broker to benchmark, and the path of its executable.
 #[derive(Clone, Debug)]
-pub(super) enum Broker {
-    Mosquitto {
-        program: PathBuf,
-    },
-    Rumqttd {
-        program: PathBuf,
-    },
+pub(super) struct Broker {
+    pub(super) kind: Kind,
+    pub(super) program: PathBuf,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Kind {
+    Mosquitto,
+    Rumqttd,
     Quorate {
-        program: PathBuf,
         /// Configuration template. `{port}` is replaced with `Ports::mqtt_3`, `{port5}` with
         /// `Ports::mqtt_5`, and `{folder}` with the run's temporary directory.
         configuration: String,
@@ -36,18 +37,10 @@ const CONFIG_FILE: &str = "broker.toml";
 
 impl Broker {
     pub(super) const fn name(&self) -> &'static str {
-        match self {
-            Self::Mosquitto { .. } => "mosquitto",
-            Self::Rumqttd { .. } => "rumqttd",
-            Self::Quorate { .. } => "quorate",
-        }
-    }
-
-    pub(super) fn program(&self) -> &Path {
-        match self {
-            Self::Mosquitto { program }
-            | Self::Rumqttd { program }
-            | Self::Quorate { program, .. } => program,
+        match self.kind {
+            Kind::Mosquitto => "mosquitto",
+            Kind::Rumqttd => "rumqttd",
+            Kind::Quorate { .. } => "quorate",
         }
     }
 
@@ -57,26 +50,26 @@ impl Broker {
 
     pub(super) fn arguments(&self, dir: &Path) -> Vec<String> {
         let config = Self::config_file(dir).display().to_string();
-        match self {
-            Self::Mosquitto { .. } => vec!["-c".to_owned(), config],
-            Self::Rumqttd { .. } => vec!["--config".to_owned(), config],
-            Self::Quorate { arguments, .. } => {
-                let substitute = |template: &String| {
-                    let dir = dir.display().to_string();
+        let dir = dir.display().to_string();
+        match &self.kind {
+            Kind::Mosquitto => vec!["-c".to_owned(), config],
+            Kind::Rumqttd => vec!["--config".to_owned(), config],
+            Kind::Quorate { arguments, .. } => arguments
+                .iter()
+                .map(|template| {
                     template
                         .replace("{config}", &config)
                         .replace("{folder}", &dir)
-                };
-                arguments.iter().map(substitute).collect()
-            }
+                })
+                .collect(),
         }
     }
 
     /// Returns the port on which this broker accepts the given MQTT version.
     pub(super) const fn port(&self, ports: Ports, is_version_5: bool) -> u16 {
-        match self {
-            Self::Rumqttd { .. } if is_version_5 => ports.mqtt_5,
-            Self::Mosquitto { .. } | Self::Rumqttd { .. } | Self::Quorate { .. } => ports.mqtt_3,
+        match self.kind {
+            Kind::Rumqttd if is_version_5 => ports.mqtt_5,
+            _ => ports.mqtt_3,
         }
     }
 
@@ -84,10 +77,10 @@ impl Broker {
     /// defaults.
     pub(super) fn configuration(&self, ports: Ports, dir: &Path) -> String {
         let Ports { mqtt_3, mqtt_5 } = ports;
-        match self {
+        match &self.kind {
             // `user root`: when started as root, mosquitto would otherwise switch to a user that
             // may not exist.
-            Self::Mosquitto { .. } => format!(
+            Kind::Mosquitto => format!(
                 "listener {mqtt_3} 127.0.0.1\n\
                  allow_anonymous true\n\
                  persistence false\n\
@@ -96,8 +89,8 @@ impl Broker {
                  log_type error\n\
                  user root\n"
             ),
-            Self::Rumqttd { .. } => rumqttd_configuration(mqtt_3, mqtt_5),
-            Self::Quorate { configuration, .. } => configuration
+            Kind::Rumqttd => rumqttd_configuration(mqtt_3, mqtt_5),
+            Kind::Quorate { configuration, .. } => configuration
                 .replace("{port5}", &mqtt_5.to_string())
                 .replace("{port}", &mqtt_3.to_string())
                 .replace("{folder}", &dir.display().to_string()),
@@ -144,13 +137,17 @@ mod tests {
         mqtt_5: 1002,
     };
 
+    fn broker(kind: Kind) -> Broker {
+        let program = "broker".into();
+        Broker { kind, program }
+    }
+
     #[test]
     fn placeholders_are_substituted() {
-        let broker = Broker::Quorate {
-            program: "quorate".into(),
+        let broker = broker(Kind::Quorate {
             configuration: "listen {port} and {port5} in {folder}".to_owned(),
             arguments: vec!["--config".to_owned(), "{config}".to_owned()],
-        };
+        });
         let dir = Path::new("somewhere");
         let config = broker.configuration(PORTS, dir);
         assert_eq!(config, "listen 1001 and 1002 in somewhere");
@@ -159,12 +156,7 @@ mod tests {
 
     #[test]
     fn only_rumqttd_uses_separate_mqtt_5_port() {
-        let mosquitto = Broker::Mosquitto {
-            program: "m".into(),
-        };
-        let rumqttd = Broker::Rumqttd {
-            program: "r".into(),
-        };
+        let (mosquitto, rumqttd) = (broker(Kind::Mosquitto), broker(Kind::Rumqttd));
         let ports = [&mosquitto, &rumqttd].map(|broker| broker.port(PORTS, true));
         assert_eq!(ports, [1001, 1002]);
         for port in ["127.0.0.1:1001", "127.0.0.1:1002"] {

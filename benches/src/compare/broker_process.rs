@@ -17,7 +17,7 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct BrokerProcess {
     child: Child,
-    ports: Ports,
+    pub(super) ports: Ports,
     dir: TempDir,
 }
 
@@ -34,17 +34,12 @@ impl BrokerProcess {
             .context("cannot write the broker's configuration")?;
         let log =
             File::create(dir.path().join("log")).context("cannot create the broker's log file")?;
-        let mut command = Command::new(broker.program());
-        command
-            .args(broker.arguments(dir.path()))
-            .stdin(Stdio::null())
-            .stdout(
-                log.try_clone()
-                    .context("cannot duplicate the log file handle")?,
-            )
-            .stderr(log);
+        let stdout = log.try_clone().context("cannot share the log file")?;
+        let mut command = Command::new(&broker.program);
+        command.args(broker.arguments(dir.path()));
+        command.stdin(Stdio::null()).stdout(stdout).stderr(log);
         let child = with_cpu_affinity(cpu, || command.spawn())?
-            .with_context(|| format!("cannot start {}", broker.program().display()))?;
+            .with_context(|| format!("cannot start {}", broker.program.display()))?;
         let mut broker_process = Self { child, ports, dir };
         broker_process.wait_until_listening(broker)?;
         Ok(broker_process)
@@ -54,20 +49,12 @@ impl BrokerProcess {
         self.child.id()
     }
 
-    pub(super) const fn ports(&self) -> Ports {
-        self.ports
-    }
-
     fn wait_until_listening(&mut self, broker: &Broker) -> Result<()> {
         let start = Instant::now();
-        // rumqttd needs a port for each MQTT version; the other brokers serve both on `mqtt_3`.
         let ports = [false, true].map(|is_version_5| broker.port(self.ports, is_version_5));
         let is_listening = |port: u16| TcpStream::connect(("127.0.0.1", port)).is_ok();
         while !ports.into_iter().all(is_listening) {
-            let exit_status = self
-                .child
-                .try_wait()
-                .context("cannot check whether the broker has exited")?;
+            let exit_status = self.child.try_wait().context("cannot poll the broker")?;
             if exit_status.is_some() || start.elapsed() > STARTUP_TIMEOUT {
                 let log = fs::read_to_string(self.dir.path().join("log"));
                 let log = log.unwrap_or_default();
@@ -88,11 +75,7 @@ impl Drop for BrokerProcess {
     }
 }
 
-/// Returns a TCP port that is currently unused.
 fn free_port() -> Result<u16> {
-    let listener = TcpListener::bind("127.0.0.1:0").context("cannot find a free port")?;
-    Ok(listener
-        .local_addr()
-        .context("cannot find a free port")?
-        .port())
+    let address = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    Ok(address.context("cannot find a free port")?.port())
 }

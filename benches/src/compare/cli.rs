@@ -8,9 +8,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::broker::{Broker, Ports};
+use super::broker::{Broker, Kind, Ports};
 use super::comparison::{Comparison, Row};
-use super::sample::run_with_retries;
+use super::sample::{Sample, run_once};
 use super::scenario::{DEFAULT_SCENARIOS, Scenario};
 use super::{plot, table};
 use crate::load::fd_limit::raise_fd_limit;
@@ -118,6 +118,7 @@ impl Cli {
 
     fn brokers(&self) -> Result<Vec<Broker>> {
         let mut brokers = Vec::new();
+        let mut add = |kind, program| brokers.push(Broker { kind, program });
         if !self.no_mosquitto {
             let program = match &self.mosquitto {
                 Some(program) => program.clone(),
@@ -126,20 +127,20 @@ impl Cli {
                      give its path with --mosquitto, or exclude it with --no-mosquitto",
                 )?,
             };
-            brokers.push(Broker::Mosquitto { program });
+            add(Kind::Mosquitto, program);
         }
         if let Some(program) = self.rumqttd.clone() {
-            brokers.push(Broker::Rumqttd { program });
+            add(Kind::Rumqttd, program);
         }
         if let (Some(program), Some(file)) = (self.quorate.clone(), &self.quorate_config) {
             let configuration = fs::read_to_string(file)
                 .with_context(|| format!("cannot read {}", file.display()))?;
             let arguments = self.quorate_arguments.split_whitespace();
-            brokers.push(Broker::Quorate {
-                program,
+            let kind = Kind::Quorate {
                 configuration,
                 arguments: arguments.map(str::to_owned).collect(),
-            });
+            };
+            add(kind, program);
         }
         ensure!(
             !brokers.is_empty(),
@@ -178,10 +179,8 @@ impl Cli {
             for _ in 0..self.rounds {
                 for (broker_index, broker) in brokers.iter().enumerate() {
                     bar.set_message(format!("{}: {}", broker.name(), scenario.name()));
-                    // `repeats` limits the retries of a run that was disturbed by CPU steal.
-                    let sample =
-                        run_with_retries(self.repeats, &generator, broker, &scenario, cpus)?;
-                    samples[broker_index].push(sample);
+                    let run = || run_once(&generator, broker, &scenario, cpus);
+                    samples[broker_index].push(Sample::best_of_retries(self.repeats, run)?);
                     bar.inc(1);
                 }
             }

@@ -1,6 +1,4 @@
-//! The collected results of `quorate-compare`, which runs the same load scenarios against several
-//! MQTT brokers. A *sample* is the result of one run. Samples are kept by scenario and broker, and
-//! summarised relative to the first broker.
+//! The results of all runs, by scenario and broker, summarised relative to the first broker.
 
 use serde_json::{Value, json};
 
@@ -8,7 +6,6 @@ use super::sample::Sample;
 use super::scenario::Scenario;
 use super::summary::Summary;
 
-/// The results of all runs, with one row per scenario.
 #[derive(Clone, Debug)]
 pub(super) struct Comparison {
     /// Broker names. The first broker is the baseline for the others.
@@ -24,14 +21,11 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Summarises the scenario's metric over a broker's runs, as median, minimum and maximum.
     /// `broker` is an index into `samples`. Returns `None` if no run reported the metric.
     pub(super) fn summary(&self, broker: usize) -> Option<Summary> {
         let key = self.scenario.metric.key;
-        let values = self.samples[broker]
-            .iter()
-            .filter_map(|sample| sample.metric(key));
-        let values: Vec<f64> = values.collect();
+        let samples = self.samples[broker].iter();
+        let values: Vec<f64> = samples.filter_map(|sample| sample.metric(key)).collect();
         Summary::from_values(&values)
     }
 
@@ -55,7 +49,6 @@ impl Row {
 }
 
 impl Comparison {
-    /// Iterates over the samples of all scenarios and brokers.
     pub(super) fn samples(&self) -> impl Iterator<Item = &Sample> {
         self.rows
             .iter()
@@ -81,23 +74,13 @@ impl Comparison {
 
 #[cfg(test)]
 pub(super) mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     /// One scenario on two brokers. The second uses half the CPU time and reports a problem.
     pub(in super::super) fn example() -> Comparison {
-        let samples = |values: [f64; 3], problem: &str| {
+        let samples = |values: [f64; 3], problems: &[&str]| {
             let sample = |value: f64| {
-                let problems: Vec<_> = Some(problem)
-                    .filter(|problem| !problem.is_empty())
-                    .into_iter()
-                    .collect();
-                let report = json!({
-                    "broker_cpu_s_per_million": value,
-                    "problems": problems,
-                });
-                // The second argument is the fraction of CPU time that the hypervisor stole.
+                let report = json!({ "broker_cpu_s_per_million": value, "problems": problems });
                 Sample::new(report, value / 500.0)
             };
             values.map(sample).to_vec()
@@ -107,8 +90,8 @@ pub(super) mod tests {
             rows: vec![Row {
                 scenario: Scenario::parse("fan-in --qos 0").unwrap(),
                 samples: vec![
-                    samples([4.0, 2.0, 8.0], ""),
-                    samples([1.0, 2.0, 3.0], "lost: 2"),
+                    samples([4.0, 2.0, 8.0], &[]),
+                    samples([1.0, 2.0, 3.0], &["lost: 2"]),
                 ],
             }],
         }
@@ -117,10 +100,7 @@ pub(super) mod tests {
     #[test]
     fn summaries_are_relative_to_first_broker() {
         let row = &example().rows[0];
-        assert_eq!(
-            row.relative_summary(0).map(|summary| summary.median),
-            Some(1.0)
-        );
+        assert_eq!(row.relative_summary(0).unwrap().median, 1.0);
         let expected = Summary::from_values(&[0.25, 0.5, 0.75]);
         assert_eq!(row.relative_summary(1), expected);
         assert_eq!(row.problems(1), ["lost: 2"]);

@@ -22,8 +22,6 @@ pub(super) fn with_cpu_affinity<T>(cpu: usize, spawn: impl FnOnce() -> T) -> Res
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

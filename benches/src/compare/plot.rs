@@ -54,12 +54,8 @@ pub(super) fn to_svg(comparison: &Comparison) -> String {
             left - 8.0
         );
         for broker_index in 0..broker_count {
-            svg += &render_bar(
-                row,
-                broker_index,
-                y + BAR_HEIGHT * broker_index as f64,
-                axis,
-            );
+            let bar_y = y + BAR_HEIGHT * broker_index as f64;
+            svg += &render_bar(row, broker_index, bar_y, axis);
         }
     }
     svg += &axis.grid_lines(height);

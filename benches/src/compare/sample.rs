@@ -24,9 +24,9 @@ pub(super) struct Sample {
     /// The JSON object printed by `quorate-bench --json`.
     report: Value,
     /// Fraction of the broker's and the generator's CPU time that the hypervisor stole.
-    steal_fraction: f64,
+    pub(super) steal_fraction: f64,
     /// Number of additional runs made because of CPU steal.
-    retries: usize,
+    pub(super) retries: usize,
 }
 
 impl Sample {
@@ -36,14 +36,6 @@ impl Sample {
             steal_fraction,
             retries: 0,
         }
-    }
-
-    pub(super) const fn steal_fraction(&self) -> f64 {
-        self.steal_fraction
-    }
-
-    pub(super) const fn retries(&self) -> usize {
-        self.retries
     }
 
     pub(super) fn metric(&self, key: &str) -> Option<f64> {
@@ -68,7 +60,10 @@ impl Sample {
 
     /// Calls `run` until the CPU steal is acceptable or the retries are used up, and returns the
     /// sample with the least steal. A sample that reports a problem is returned at once.
-    fn best_of_retries(max_retries: usize, mut run: impl FnMut() -> Result<Self>) -> Result<Self> {
+    pub(super) fn best_of_retries(
+        max_retries: usize,
+        mut run: impl FnMut() -> Result<Self>,
+    ) -> Result<Self> {
         let mut best = run()?;
         for retries in 1..=max_retries {
             if best.steal_fraction <= MAX_STEAL_FRACTION || !best.problems().is_empty() {
@@ -84,20 +79,9 @@ impl Sample {
     }
 }
 
-/// Runs `scenario` against a new broker process, retrying if CPU steal is too high. `cpus` holds
-/// the broker's CPU and the generator's. A failed scenario yields a sample with a problem rather
-/// than an error.
-pub(super) fn run_with_retries(
-    max_retries: usize,
-    generator: &Path,
-    broker: &Broker,
-    scenario: &Scenario,
-    cpus: [usize; 2],
-) -> Result<Sample> {
-    Sample::best_of_retries(max_retries, || run_once(generator, broker, scenario, cpus))
-}
-
-fn run_once(
+/// Runs `scenario` against a new broker process. `cpus` holds the broker's CPU and the generator's.
+/// A failed scenario yields a sample with a problem rather than an error.
+pub(super) fn run_once(
     generator: &Path,
     broker: &Broker,
     scenario: &Scenario,
@@ -105,7 +89,7 @@ fn run_once(
 ) -> Result<Sample> {
     let [broker_cpu, generator_cpu] = cpus;
     let process = BrokerProcess::start(broker, broker_cpu)?;
-    let port = broker.port(process.ports(), scenario.is_version_5());
+    let port = broker.port(process.ports, scenario.is_version_5());
     let mut command = Command::new(generator);
     command
         .args(&scenario.arguments)
@@ -130,16 +114,12 @@ fn failure_report(stderr: &[u8]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]
     fn failure_report_uses_first_stderr_line() {
-        let sample = Sample::new(
-            failure_report(b"\nError: refused\n\nStack backtrace:\n"),
-            0.0,
-        );
+        let report = failure_report(b"\nError: refused\n\nStack backtrace:\n");
+        let sample = Sample::new(report, 0.0);
         assert_eq!(sample.problems(), ["the run failed: Error: refused"]);
         assert_eq!(sample.metric("seconds"), None);
     }
@@ -162,7 +142,7 @@ mod tests {
         });
         let sample = sample.unwrap();
         assert_eq!(remaining.next(), None, "fewer runs than expected");
-        (sample.steal_fraction(), sample.retries())
+        (sample.steal_fraction, sample.retries)
     }
 
     #[test]
@@ -182,7 +162,7 @@ mod tests {
             let sample =
                 Sample::best_of_retries(2, || runs.next().context("more runs than expected"));
             let sample = sample.unwrap();
-            assert_eq!((sample.problems().len(), sample.retries()), (1, retries));
+            assert_eq!((sample.problems().len(), sample.retries), (1, retries));
         }
     }
 }

@@ -18,39 +18,6 @@ pub(super) struct Metric {
     pub(super) unit: &'static str,
 }
 
-const CPU_PER_MILLION_DELIVERED: Metric = Metric {
-    key: "broker_cpu_s_per_million",
-    unit: "CPU s per million delivered",
-};
-const CPU_PER_CONNECT: Metric = Metric {
-    key: "broker_cpu_us_per_connect",
-    unit: "CPU µs per connect",
-};
-const CPU_PER_RECONNECT: Metric = Metric {
-    key: "broker_cpu_us_per_reconnect",
-    unit: "CPU µs per reconnect",
-};
-const CPU_PER_FILTER: Metric = Metric {
-    key: "broker_cpu_us_per_subscribe",
-    unit: "CPU µs per filter",
-};
-const CPU_PER_PUBLISH: Metric = Metric {
-    key: "broker_cpu_us_per_publish",
-    unit: "CPU µs per publish",
-};
-const MEMORY_PER_CONNECTION: Metric = Metric {
-    key: "broker_bytes_per_connection",
-    unit: "bytes per connection",
-};
-const LATENCY_P999: Metric = Metric {
-    key: "latency_p999_us",
-    unit: "latency p99.9, µs",
-};
-const TOTAL_CPU: Metric = Metric {
-    key: "broker_cpu_s",
-    unit: "CPU s",
-};
-
 /// The scenarios that run when no `--scenario` is given.
 pub(super) const DEFAULT_SCENARIOS: &[&str] = &[
     "fan-in --qos 0",
@@ -74,20 +41,20 @@ impl Scenario {
     /// Parses the arguments of a `quorate-bench` command line, such as `fan-in --qos 1`.
     pub(super) fn parse(line: &str) -> Result<Self> {
         let arguments: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-        let metric = match arguments.first().map(String::as_str) {
-            // `pairs` gives each publisher its own subscriber; `shared` uses a shared subscription.
-            Some("fan-in" | "fan-out" | "pairs" | "shared") => CPU_PER_MILLION_DELIVERED,
-            Some("latency") => LATENCY_P999,
-            Some("connect") => CPU_PER_CONNECT,
-            Some("reconnect") => CPU_PER_RECONNECT,
-            Some("subscribe") => CPU_PER_FILTER,
-            // Publishes against a million subscribed filters.
-            Some("million") => CPU_PER_PUBLISH,
-            Some("idle") => MEMORY_PER_CONNECTION,
-            // A long, moderate load.
-            Some("soak") => TOTAL_CPU,
+        let (key, unit) = match arguments.first().map(String::as_str) {
+            Some("fan-in" | "fan-out" | "pairs" | "shared") => {
+                ("broker_cpu_s_per_million", "CPU s per million delivered")
+            }
+            Some("latency") => ("latency_p999_us", "latency p99.9, µs"),
+            Some("connect") => ("broker_cpu_us_per_connect", "CPU µs per connect"),
+            Some("reconnect") => ("broker_cpu_us_per_reconnect", "CPU µs per reconnect"),
+            Some("subscribe") => ("broker_cpu_us_per_subscribe", "CPU µs per filter"),
+            Some("million") => ("broker_cpu_us_per_publish", "CPU µs per publish"),
+            Some("idle") => ("broker_bytes_per_connection", "bytes per connection"),
+            Some("soak") => ("broker_cpu_s", "CPU s"),
             _ => bail!("`{line}` does not start with a supported quorate-bench scenario"),
         };
+        let metric = Metric { key, unit };
         Ok(Self { arguments, metric })
     }
 
@@ -103,8 +70,6 @@ impl Scenario {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

@@ -2,7 +2,6 @@
 //! hypervisor ran something else. High steal makes a benchmark run unreliable.
 
 use std::fs;
-use std::ops::AddAssign;
 
 use anyhow::{Context, Result};
 
@@ -15,14 +14,15 @@ pub(super) struct CpuTime {
 }
 
 impl CpuTime {
-    /// Returns the summed times of `cpus` since boot. They are the CPUs to which the broker and the
-    /// load generator are pinned.
+    /// Returns the summed times of `cpus` since boot.
     pub(super) fn for_cpus(cpus: [usize; 2]) -> Result<Self> {
         let stat = fs::read_to_string("/proc/stat").context("cannot read /proc/stat")?;
         let mut sum = Self::default();
         for cpu in cpus {
             let time = Self::parse(&stat, cpu);
-            sum += time.with_context(|| format!("/proc/stat has no entry for CPU {cpu}"))?;
+            let time = time.with_context(|| format!("/proc/stat has no entry for CPU {cpu}"))?;
+            sum.total += time.total;
+            sum.steal += time.steal;
         }
         Ok(sum)
     }
@@ -49,13 +49,6 @@ impl CpuTime {
         let total = self.total.saturating_sub(before.total);
         let steal = self.steal.saturating_sub(before.steal);
         steal as f64 / total.max(1) as f64
-    }
-}
-
-impl AddAssign for CpuTime {
-    fn add_assign(&mut self, other: Self) {
-        self.total += other.total;
-        self.steal += other.steal;
     }
 }
 

@@ -4,7 +4,6 @@
 use std::fmt::Write as _;
 
 use super::comparison::Comparison;
-use super::sample::Sample;
 use super::summary::Summary;
 
 /// Shows the first broker's results as absolute values and the others as ratios to the first. Each
@@ -20,12 +19,8 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
     }
     let _ = writeln!(text, "\n|{}", " --- |".repeat(2 + comparison.brokers.len()));
     for row in &comparison.rows {
-        let _ = write!(
-            text,
-            "| {} | {} |",
-            row.scenario.name(),
-            row.scenario.metric.unit
-        );
+        let (name, unit) = (row.scenario.name(), row.scenario.metric.unit);
+        let _ = write!(text, "| {name} | {unit} |");
         for broker_index in 0..comparison.brokers.len() {
             let summary = match broker_index {
                 0 => row.summary(0),
@@ -51,8 +46,9 @@ pub(super) fn to_markdown(comparison: &Comparison) -> String {
 /// Describes how much CPU time the hypervisor stole during the runs, and how many runs were
 /// repeated because it stole too much.
 fn steal_note(comparison: &Comparison) -> String {
-    let steal_fractions: Vec<f64> = comparison.samples().map(Sample::steal_fraction).collect();
-    let retries: usize = comparison.samples().map(Sample::retries).sum();
+    let samples = comparison.samples();
+    let steal_fractions: Vec<f64> = samples.map(|sample| sample.steal_fraction).collect();
+    let retries: usize = comparison.samples().map(|sample| sample.retries).sum();
     let Some(summary) = Summary::from_values(&steal_fractions) else {
         return String::new();
     };
@@ -76,15 +72,11 @@ fn problem_list(comparison: &Comparison) -> String {
 }
 
 fn format_cell(summary: Option<Summary>) -> String {
-    match summary {
-        None => "none".to_owned(),
-        Some(Summary { median, min, max }) => format!(
-            "{} ({}..{})",
-            format_compact(median),
-            format_compact(min),
-            format_compact(max)
-        ),
-    }
+    let Some(Summary { median, min, max }) = summary else {
+        return "none".to_owned();
+    };
+    let [median, min, max] = [median, min, max].map(format_compact);
+    format!("{median} ({min}..{max})")
 }
 
 /// Formats `number` with about three significant digits.

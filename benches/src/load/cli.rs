@@ -1,7 +1,4 @@
 //! Command line of `quorate-bench`: one subcommand per load scenario.
-//!
-//! Each scenario is described on its own type, which supplies the subcommand's help and options.
-//! `Target` holds the global options: the broker under test and the output format.
 
 use std::io::Write;
 use std::process::ExitCode;

@@ -3,14 +3,15 @@
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use mio::net::TcpStream;
 use quorate_mqtt::codec::decode;
 use quorate_mqtt::codec::frame::{MAX_VARIABLE_INTEGER, Split, split};
+use quorate_mqtt::packet::Packet;
 use quorate_mqtt::version::Version;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::clock::Clock;
 use super::handler::{ClientHandler, CloseCause};
 use super::source_addresses::SourceAddresses;
 
@@ -48,14 +49,10 @@ pub(super) enum ReadOutcome {
 }
 
 impl Connection {
-    /// Starts a non-blocking connect to `target`. `sources` spreads loopback connections over
-    /// several local IP addresses, so that they do not run out of ports.
+    /// Starts a non-blocking connect to `target`.
     pub(super) fn open(target: SocketAddr, sources: &mut SourceAddresses) -> io::Result<Self> {
-        let socket = Socket::new(
-            Domain::for_address(target),
-            Type::STREAM,
-            Some(Protocol::TCP),
-        )?;
+        let domain = Domain::for_address(target);
+        let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
         socket.set_nonblocking(true)?;
         socket.set_tcp_nodelay(true)?;
         if let Some(source) = sources.next_address() {
@@ -160,12 +157,13 @@ impl Connection {
         context: ReadContext,
         handler: &mut impl ClientHandler,
     ) -> Result<(), CloseCause> {
-        let now_ns = context.clock.now_ns();
+        let now_ns = context.now_ns();
         let mut rest = &buffer[..end];
         let next_frame_bytes = loop {
             match split(rest, MAX_VARIABLE_INTEGER)? {
                 Split::Complete { frame, bytes } => {
                     let packet = decode(context.version, frame)?;
+                    check_refusal(&packet)?;
                     handler.on_packet(client, &packet, now_ns, &mut self.out)?;
                     rest = &rest[bytes..];
                 }
@@ -187,7 +185,26 @@ impl Connection {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadContext {
     pub(super) version: Version,
-    pub(super) clock: Clock,
+    pub(super) start: Instant,
+}
+
+impl ReadContext {
+    pub(super) fn now_ns(self) -> u64 {
+        // The cast truncates only after 584 years.
+        self.start.elapsed().as_nanos() as u64
+    }
+}
+
+/// Fails for the packets that end a connection in every scenario.
+#[inline]
+fn check_refusal(packet: &Packet<'_>) -> Result<(), CloseCause> {
+    match packet {
+        Packet::ConnAck(connack) if connack.reason.is_error() => {
+            Err(CloseCause::ConnectRefused(connack.reason))
+        }
+        Packet::Disconnect(disconnect) => Err(CloseCause::Disconnected(disconnect.reason)),
+        _ => Ok(()),
+    }
 }
 
 fn is_in_progress(error: &io::Error) -> bool {

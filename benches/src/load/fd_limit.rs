@@ -22,13 +22,8 @@ pub fn raise_fd_limit(connections: usize) -> Result<()> {
         true => limits.maximum,
         false => Some(needed),
     };
-    let result = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: maximum,
-            maximum,
-        },
-    );
+    let current = maximum;
+    let result = setrlimit(Resource::Nofile, Rlimit { current, maximum });
     ensure!(
         result.is_ok(),
         "{connections} connections need {needed} open files but the limit is {}: raise the \
@@ -40,8 +35,6 @@ pub fn raise_fd_limit(connections: usize) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

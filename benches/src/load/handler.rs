@@ -16,8 +16,8 @@ pub trait ClientHandler {
     /// Called when the TCP connection is established. The handler should write CONNECT.
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>);
 
-    /// Called for each received packet. An error closes the connection and is passed to `on_close`.
-    /// `now_ns` is the time on the pool's monotonic clock, in nanoseconds.
+    /// Called for each received packet except DISCONNECT and a refusing CONNACK, which close the
+    /// connection, as an error does. `now_ns` is the time on the pool's clock.
     fn on_packet(
         &mut self,
         client: usize,

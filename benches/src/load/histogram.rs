@@ -50,12 +50,8 @@ mod tests {
     fn percentiles_are_within_one_percent() {
         let mut histogram = Histogram::default();
         (1..=100_000).for_each(|value| histogram.record(value * 10));
-        for (per_mille, exact) in [
-            (500, 500_000),
-            (900, 900_000),
-            (990, 990_000),
-            (999, 999_000),
-        ] {
+        for per_mille in [500, 900, 990, 999] {
+            let exact = per_mille * 1_000;
             let actual = histogram.quantile(per_mille);
             assert!(
                 actual >= exact && actual - exact <= exact / 100,

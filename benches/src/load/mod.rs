@@ -18,10 +18,9 @@
 //! - `pool`, `connection`, `handler`, `source_addresses`, `fd_limit`: sockets and the event loop.
 //! - `traffic`, `template`, `packet_ids`, `subscribe_queue`, `schedule`: MQTT client behaviour.
 //! - `payload_header`, `sequence`, `sequence_set`: detection of loss, duplicates and reordering.
-//! - `clock`, `histogram`, `process`, `progress`, `report`: measurement and output.
+//! - `histogram`, `process`, `progress`, `report`: measurement and output.
 
 pub mod cli;
-pub mod clock;
 pub mod connection;
 pub mod fd_limit;
 pub mod handler;

@@ -1,7 +1,6 @@
 //! Command-line options shared by the `quorate-bench` scenarios.
 
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
@@ -10,7 +9,7 @@ use quorate_mqtt::packet::{Connect, Packet};
 use quorate_mqtt::version::Version;
 
 use super::payload_header::PayloadHeader;
-use super::process::ProcessSet;
+use super::process::{Meter, ProcessSet};
 
 /// Long enough that no client needs to send PINGREQ. Not 0 (disabled), which rumqttd rejects.
 pub const LONG_KEEP_ALIVE_S: u16 = u16::MAX;
@@ -141,7 +140,10 @@ impl Target {
         (!self.broker_pid.is_empty()).then(|| ProcessSet::new(self.broker_pid.clone()))
     }
 
-    /// Builds the default CONNECT packet for `client_id`.
+    pub fn start_meter(&self) -> Result<Meter> {
+        Meter::start(self.broker_processes())
+    }
+
     pub fn connect_packet<'a>(&'a self, client_id: &'a str) -> Connect<'a> {
         let version = self.version();
         Connect {
@@ -205,14 +207,6 @@ impl PublishOptions {
             Some(1) => QoS::AtLeastOnce,
             Some(_) => QoS::ExactlyOnce,
         }
-    }
-
-    pub fn duration(&self) -> Duration {
-        Duration::from_secs_f64(self.seconds)
-    }
-
-    pub fn warm_up_duration(&self) -> Duration {
-        Duration::from_secs_f64(self.warm_up)
     }
 
     /// Returns how many messages the subscribers of `publishers` publishers may lag before

@@ -3,14 +3,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use mio::event::Event;
-use mio::{Events, Interest, Poll, Registry, Token};
+use mio::{Events, Interest, Poll, Token};
 use quorate_mqtt::version::Version;
 
-use super::clock::Clock;
 use super::connection::{Connection, ReadContext, ReadOutcome};
 use super::handler::{ClientHandler, CloseCause};
 use super::source_addresses::SourceAddresses;
@@ -27,7 +26,6 @@ pub struct ConnectionPool {
     target: SocketAddr,
     /// Clients with this index or higher connect to this address instead of `target`.
     alternate_target: Option<(usize, SocketAddr)>,
-    /// The local IP addresses to connect from. A single address would run out of ports.
     sources: SourceAddresses,
 }
 
@@ -56,7 +54,7 @@ impl ConnectionPool {
                 buffer: vec![0; READ_BUFFER_BYTES],
                 context: ReadContext {
                     version,
-                    clock: Clock::start(),
+                    start: Instant::now(),
                 },
                 dirty: Vec::new(),
                 pending_reads: Vec::new(),
@@ -73,13 +71,9 @@ impl ConnectionPool {
         self.alternate_target = Some((first_client, address));
     }
 
-    pub fn version(&self) -> Version {
-        self.connections.context.version
-    }
-
     /// Nanoseconds since the pool was created.
     pub fn now_ns(&self) -> u64 {
-        self.connections.context.clock.now_ns()
+        self.connections.context.now_ns()
     }
 
     /// Starts connecting `client`. The result is reported to the handler's `on_open` or `on_close`.
@@ -98,7 +92,11 @@ impl ConnectionPool {
         let target = alternate.map_or(self.target, |(_, address)| address);
         let mut connection = Connection::open(target, &mut self.sources)
             .with_context(|| format!("cannot connect to {target}"))?;
-        register(self.poll.registry(), &mut connection, client)?;
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll
+            .registry()
+            .register(&mut connection.socket, Token(client), interest)
+            .context("cannot register a socket with the poller")?;
         slots[client] = Some(connection);
         Ok(())
     }
@@ -108,12 +106,6 @@ impl ConnectionPool {
         if let Some(slot) = self.connections.by_client.get_mut(client) {
             *slot = None;
         }
-    }
-
-    /// Whether the client has an established TCP connection.
-    pub fn is_open(&self, client: usize) -> bool {
-        let connection = self.connections.by_client.get(client);
-        connection.is_some_and(|entry| entry.as_ref().is_some_and(|entry| entry.is_established))
     }
 
     /// Returns the buffer to append the client's next packets to. Returns `None` if the client is
@@ -149,7 +141,15 @@ impl ConnectionPool {
         max_bytes: usize,
         handler: &mut impl ClientHandler,
     ) {
-        self.connections.read_limited(client, max_bytes, handler);
+        let connections = &mut self.connections;
+        let Some(Some(connection)) = connections.by_client.get_mut(client) else {
+            return;
+        };
+        let (buffer, context) = (&mut connections.buffer, connections.context);
+        match connection.read_limited(client, buffer, context, max_bytes, handler) {
+            Ok(()) => connections.mark_dirty(client),
+            Err(cause) => connections.drop_client(client, cause, handler),
+        }
     }
 
     /// Runs one iteration of the event loop: flushes output, polls for up to `timeout`, and reads.
@@ -178,13 +178,6 @@ impl ConnectionPool {
         }
         Ok(())
     }
-}
-
-fn register(registry: &Registry, connection: &mut Connection, client: usize) -> Result<()> {
-    let interest = Interest::READABLE | Interest::WRITABLE;
-    registry
-        .register(&mut connection.socket, Token(client), interest)
-        .context("cannot register a socket with the poller")
 }
 
 impl Connections {
@@ -225,16 +218,6 @@ impl Connections {
                 }
                 self.mark_dirty(client);
             }
-            Err(cause) => self.drop_client(client, cause, handler),
-        }
-    }
-
-    fn read_limited(&mut self, client: usize, max_bytes: usize, handler: &mut impl ClientHandler) {
-        let Some(Some(connection)) = self.by_client.get_mut(client) else {
-            return;
-        };
-        match connection.read_limited(client, &mut self.buffer, self.context, max_bytes, handler) {
-            Ok(()) => self.mark_dirty(client),
             Err(cause) => self.drop_client(client, cause, handler),
         }
     }

@@ -1,6 +1,7 @@
 //! Reads the CPU time, memory usage and disk writes of processes from `/proc`.
 
 use std::fs;
+use std::time::Instant;
 
 use anyhow::{Context, Result};
 
@@ -20,41 +21,88 @@ impl ProcessSet {
     }
 
     /// Returns the user plus system CPU time of all threads, in seconds.
-    pub fn cpu_s(self) -> Result<f64> {
-        let mut ticks = 0;
-        for pid in self.pids {
-            let text = read_proc_file(pid, "stat")?;
-            ticks += parse_cpu_ticks(&text).context("no CPU times in /proc/PID/stat")?;
-        }
+    pub fn cpu_s(&self) -> Result<f64> {
+        let ticks = self.sum("stat", "CPU times", parse_cpu_ticks)?;
         Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
     }
 
-    /// Returns the resident set size.
-    pub fn resident_bytes(self) -> Result<u64> {
-        let mut bytes = 0;
-        for pid in self.pids {
-            let text = read_proc_file(pid, "status")?;
-            bytes += parse_resident_bytes(&text).context("no VmRSS in /proc/PID/status")?;
-        }
-        Ok(bytes)
+    pub fn resident_bytes(&self) -> Result<u64> {
+        self.sum("status", "VmRSS", parse_resident_bytes)
     }
 
     /// Returns the bytes written to storage so far, including those still in the page cache.
-    pub fn written_bytes(self) -> Result<u64> {
-        let mut bytes = 0;
-        for pid in self.pids {
-            let text = read_proc_file(pid, "io")?;
-            bytes += parse_written_bytes(&text).context("no write_bytes in /proc/PID/io")?;
+    pub fn written_bytes(&self) -> Result<u64> {
+        self.sum("io", "write_bytes", parse_written_bytes)
+    }
+
+    fn sum(&self, file: &str, field: &str, parse: fn(&str) -> Option<u64>) -> Result<u64> {
+        let mut sum = 0;
+        for pid in &self.pids {
+            let path = format!("/proc/{pid}/{file}");
+            let text = fs::read_to_string(&path).with_context(|| {
+                format!("cannot read {path}: check that process {pid} runs on this machine")
+            })?;
+            sum += parse(&text).with_context(|| format!("no {field} in /proc/PID/{file}"))?;
         }
-        Ok(bytes)
+        Ok(sum)
     }
 }
 
-fn read_proc_file(pid: u32, file: &str) -> Result<String> {
-    let path = format!("/proc/{pid}/{file}");
-    fs::read_to_string(&path).with_context(|| {
-        format!("cannot read {path}: check that process {pid} runs on this machine")
-    })
+/// Measures what this process and the broker use between `start` and `stop`.
+#[derive(Debug)]
+pub struct Meter {
+    generator_cpu_s: f64,
+    broker_cpu_s: Option<f64>,
+    broker_memory: Option<u64>,
+    broker: Option<ProcessSet>,
+    start: Instant,
+}
+
+/// The broker's figures are `None` unless `--broker-pid` was given.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    pub seconds: f64,
+    pub generator_cpu_s: f64,
+    pub broker_cpu_s: Option<f64>,
+    /// Resident bytes before and after. Also `None` if the broker has crashed, which the scenario
+    /// reports through its closed connections.
+    pub broker_memory: Option<(u64, u64)>,
+}
+
+impl Meter {
+    pub fn start(broker: Option<ProcessSet>) -> Result<Self> {
+        Ok(Self {
+            generator_cpu_s: ProcessSet::current().cpu_s()?,
+            broker_cpu_s: broker.as_ref().map(ProcessSet::cpu_s).transpose()?,
+            broker_memory: broker.as_ref().and_then(|set| set.resident_bytes().ok()),
+            broker,
+            start: Instant::now(),
+        })
+    }
+
+    pub fn stop(self) -> Result<Usage> {
+        let seconds = self.start.elapsed().as_secs_f64();
+        let end = Self::start(self.broker)?;
+        let broker_cpu_s = self.broker_cpu_s.zip(end.broker_cpu_s);
+        Ok(Usage {
+            seconds,
+            generator_cpu_s: end.generator_cpu_s - self.generator_cpu_s,
+            broker_cpu_s: broker_cpu_s.map(|(before, after)| after - before),
+            broker_memory: self.broker_memory.zip(end.broker_memory),
+        })
+    }
+}
+
+impl Usage {
+    pub fn broker_cpu_us_per(&self, count: u64) -> Option<f64> {
+        Some(self.broker_cpu_s? / count as f64 * 1e6)
+    }
+
+    /// Returns the growth of the broker's memory, divided by `count`.
+    pub fn broker_bytes_per(&self, count: u64) -> Option<f64> {
+        let (before, after) = self.broker_memory?;
+        Some(after.saturating_sub(before) as f64 / count as f64)
+    }
 }
 
 fn parse_cpu_ticks(stat: &str) -> Option<u64> {
@@ -67,24 +115,20 @@ fn parse_cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 fn parse_resident_bytes(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024)
+    Some(parse_field(status, "VmRSS:")? * 1024)
 }
 
 fn parse_written_bytes(io: &str) -> Option<u64> {
-    let line = io
-        .lines()
-        .find_map(|line| line.strip_prefix("write_bytes:"))?;
-    line.trim().parse().ok()
+    parse_field(io, "write_bytes:")
+}
+
+fn parse_field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

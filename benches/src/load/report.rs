@@ -5,6 +5,15 @@ use std::fmt::Write as _;
 use serde_json::{Map, Number, json};
 
 use super::histogram::Histogram;
+use super::options::Target;
+use super::process::Usage;
+
+/// A percentile's name and its rank per mille.
+pub type Percentile = (&'static str, u64);
+
+pub const P50: Percentile = ("p50", 500);
+pub const P99: Percentile = ("p99", 990);
+pub const MAX: Percentile = ("max", 1_000);
 
 /// A scenario's metrics, in display order, and the problems it detected. Any problem fails the run.
 #[derive(Clone, Debug)]
@@ -17,9 +26,9 @@ pub struct Report {
 #[derive(Clone, Debug)]
 struct Row {
     /// JSON key; includes the unit.
-    key: &'static str,
+    key: String,
     /// Label in the text table.
-    label: &'static str,
+    label: String,
     metric: MetricValue,
 }
 
@@ -39,26 +48,34 @@ impl Report {
         }
     }
 
-    pub fn add_count(&mut self, key: &'static str, label: &'static str, count: u64) {
+    /// Starts a scenario's report with the MQTT version in use.
+    pub fn for_target(scenario: &str, target: &Target) -> Self {
+        let mut report = Self::new(scenario);
+        report.add_text("mqtt", "MQTT", target.version().to_string());
+        report
+    }
+
+    pub fn add_count(&mut self, key: &str, label: &str, count: u64) {
         self.push(key, label, MetricValue::Count(count));
     }
 
-    pub fn add_number(
-        &mut self,
-        key: &'static str,
-        label: &'static str,
-        value: f64,
-        decimals: usize,
-    ) {
+    pub fn add_number(&mut self, key: &str, label: &str, value: f64, decimals: usize) {
         self.push(key, label, MetricValue::Number { value, decimals });
     }
 
-    pub fn add_text(&mut self, key: &'static str, label: &'static str, text: impl Into<String>) {
+    /// Adds a number if it was measured.
+    pub fn add_optional(&mut self, key: &str, label: &str, value: Option<f64>, decimals: usize) {
+        if let Some(value) = value {
+            self.add_number(key, label, value, decimals);
+        }
+    }
+
+    pub fn add_text(&mut self, key: &str, label: &str, text: impl Into<String>) {
         self.push(key, label, MetricValue::Text(text.into()));
     }
 
     /// Adds a count and, unless it is zero, records it as a problem too.
-    pub fn add_error_count(&mut self, key: &'static str, label: &'static str, count: u64) {
+    pub fn add_error_count(&mut self, key: &str, label: &str, count: u64) {
         self.add_count(key, label, count);
         if count > 0 {
             self.add_problem(format!("{label}: {count}"));
@@ -69,41 +86,47 @@ impl Report {
         self.problems.push(problem.into());
     }
 
-    /// Adds the p50, p90, p99, p99.9 and maximum of a histogram of nanoseconds, in microseconds.
-    pub fn add_latency_percentiles(&mut self, histogram: &Histogram) {
-        let percentiles = [
-            ("latency_p50_us", "latency p50, µs", 500),
-            ("latency_p90_us", "latency p90, µs", 900),
-            ("latency_p99_us", "latency p99, µs", 990),
-            ("latency_p999_us", "latency p99.9, µs", 999),
-        ];
-        for (key, label, per_mille) in percentiles {
-            self.add_percentile(key, label, histogram, per_mille);
-        }
-        self.add_percentile("latency_max_us", "latency max, µs", histogram, 1_000);
+    pub fn add_broker_cpu(&mut self, usage: &Usage) {
+        self.add_optional("broker_cpu_s", "broker CPU time, s", usage.broker_cpu_s, 2);
     }
 
-    /// Adds the quantile `per_mille / 1000` of a histogram of nanoseconds, in microseconds.
-    pub fn add_percentile(
+    pub fn add_generator_cpu(&mut self, usage: &Usage) {
+        let cpu_s = usage.generator_cpu_s;
+        self.add_number("own_cpu_s", "generator CPU time, s", cpu_s, 2);
+    }
+
+    /// Adds `latency_p50_us`, `latency_p90_us`, `latency_p99_us`, `latency_p999_us` and
+    /// `latency_max_us`.
+    pub fn add_latency_percentiles(&mut self, histogram: &Histogram) {
+        let percentiles = [P50, ("p90", 900), P99, ("p99.9", 999), MAX];
+        self.add_percentiles("latency", "latency", histogram, &percentiles);
+    }
+
+    /// Adds percentiles of a histogram of nanoseconds, in microseconds, as `KEY_p50_us` and so on.
+    pub fn add_percentiles(
         &mut self,
-        key: &'static str,
-        label: &'static str,
+        key: &str,
+        label: &str,
         histogram: &Histogram,
-        per_mille: u64,
+        percentiles: &[Percentile],
     ) {
-        let nanoseconds = histogram.quantile(per_mille);
-        self.add_number(key, label, nanoseconds as f64 / 1e3, 1);
+        for (name, per_mille) in percentiles {
+            let key = format!("{key}_{}_us", name.replace('.', ""));
+            let micros = histogram.quantile(*per_mille) as f64 / 1e3;
+            self.add_number(&key, &format!("{label} {name}, µs"), micros, 1);
+        }
     }
 
     pub fn is_success(&self) -> bool {
         self.problems.is_empty()
     }
 
-    fn push(&mut self, key: &'static str, label: &'static str, metric: MetricValue) {
+    fn push(&mut self, key: &str, label: &str, metric: MetricValue) {
         debug_assert!(
             self.rows.iter().all(|row| row.key != key),
             "duplicate report key {key}"
         );
+        let (key, label) = (key.to_owned(), label.to_owned());
         self.rows.push(Row { key, label, metric });
     }
 
@@ -111,7 +134,7 @@ impl Report {
         let mut object = Map::new();
         object.insert("scenario".to_owned(), json!(self.scenario));
         for row in &self.rows {
-            object.insert(row.key.to_owned(), row.metric.to_json());
+            object.insert(row.key.clone(), row.metric.to_json());
         }
         object.insert("problems".to_owned(), json!(self.problems));
         json!(object).to_string()
@@ -121,7 +144,7 @@ impl Report {
     pub fn to_table(&self) -> String {
         let formatted: Vec<_> = self.rows.iter().map(|row| row.metric.to_text()).collect();
         let char_count = |text: &str| text.chars().count();
-        let max_label = self.rows.iter().map(|row| char_count(row.label)).max();
+        let max_label = self.rows.iter().map(|row| char_count(&row.label)).max();
         let max_value = formatted.iter().map(|text| char_count(text)).max();
         let (label_width, value_width) =
             (max_label.unwrap_or_default(), max_value.unwrap_or_default());
@@ -157,29 +180,18 @@ impl MetricValue {
 
 /// Inserts thousands separators into a formatted number.
 fn group_thousands(number: &str) -> String {
-    let (integer, fraction) = match number.split_once('.') {
-        Some((integer, fraction)) => (integer, Some(fraction)),
-        None => (number, None),
-    };
-    let digits = integer.trim_start_matches('-').len();
-    let mut text = String::new();
-    for (index, character) in integer.trim_start_matches('-').chars().enumerate() {
-        if index > 0 && (digits - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(character);
+    let mut text = number.to_owned();
+    let first_digit = usize::from(number.starts_with('-'));
+    let mut group_end = number.find('.').unwrap_or(number.len());
+    while group_end > first_digit + 3 {
+        group_end -= 3;
+        text.insert(group_end, ',');
     }
-    let sign = if integer.starts_with('-') { "-" } else { "" };
-    match fraction {
-        Some(fraction) => format!("{sign}{text}.{fraction}"),
-        None => format!("{sign}{text}"),
-    }
+    text
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn example_report() -> Report {
@@ -224,11 +236,8 @@ mod tests {
         report.add_error_count("duplicated", "duplicated", 2);
         assert!(!report.is_success());
         assert!(report.to_table().ends_with("problem: duplicated: 2\n"));
-        assert!(
-            report
-                .to_json()
-                .contains("\"problems\":[\"duplicated: 2\"]")
-        );
+        let json = report.to_json();
+        assert!(json.contains("\"problems\":[\"duplicated: 2\"]"));
     }
 
     #[test]

@@ -117,12 +117,8 @@ mod tests {
     fn late_message_is_out_of_order_not_lost() {
         let mut tracker = CompleteTracker::default();
         let arrivals = receive_all(&mut tracker, &[0, 5, 3, 1, 2, 4]);
-        assert_eq!(
-            arrivals,
-            [
-                InOrder, InOrder, OutOfOrder, OutOfOrder, OutOfOrder, OutOfOrder
-            ]
-        );
+        assert_eq!(arrivals[..2], [InOrder; 2]);
+        assert_eq!(arrivals[2..], [OutOfOrder; 4]);
         assert_eq!(tracker.lost(6), 0);
         assert!(tracker.missing.is_empty());
     }

@@ -35,8 +35,6 @@ impl SourceAddresses {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

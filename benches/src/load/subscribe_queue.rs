@@ -102,8 +102,6 @@ fn write_subscribe<'a>(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use quorate_mqtt::codec::decode;
     use quorate_mqtt::codec::frame::{Split, split};
     use quorate_mqtt::packet::{Diagnostics, Packet, ReasonCodes};

@@ -1,5 +1,5 @@
 //! The `backlog` scenario: measures how quickly a broker finds the few messages that a persistent
-//! session needs among many stored ones. `Target` describes the broker under test.
+//! session needs among many stored ones.
 //!
 //! While all subscribers are offline, `publishing` sends messages of which only a few match the
 //! measured clients' filter. One more offline session subscribes to everything, so the broker must
@@ -8,7 +8,7 @@
 mod publishing;
 mod resuming;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -16,17 +16,13 @@ use publishing::{BacklogPublishers, Workload};
 use quorate_model::retained::QoS;
 use resuming::ResumingClients;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::options::Target;
-use super::super::payload_header::PayloadHeader;
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
 use super::client_group::{ClientGroup, ClientOptions};
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::options::Target;
+use crate::load::payload_header::PayloadHeader;
+use crate::load::pool::ConnectionPool;
+use crate::load::report::Report;
 
-/// Session expiry interval for MQTT 5. In MQTT 3.1.1, the broker decides how long a session lasts.
-const SESSION_EXPIRY_S: u32 = 3_600;
 /// Time for the broker to finish background work after the publishing phase.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -74,139 +70,38 @@ impl Backlog {
         let prefix = format!("quorate-bench/{}/backlog", std::process::id());
         let matching_topic = format!("{prefix}/matching");
         let mut pool = ConnectionPool::new(target.address()?, version)?;
-        let mut catch_all = create_offline_sessions(target, &mut pool, 1, &format!("{prefix}/#"))?;
-        let mut group = create_offline_sessions(target, &mut pool, self.clients, &matching_topic)?;
+        let mut create_offline = |name: &str, count: usize, filter: &str| -> Result<ClientGroup> {
+            let mut group =
+                ClientGroup::new(target, name, count, ClientOptions::persistent(target));
+            group.connect_all(&mut pool, target.concurrent)?;
+            group.set_filters(QoS::AtLeastOnce, 1, |_| vec![filter.to_owned()]);
+            group.subscribe_all(&mut pool)?;
+            group.close_all(&mut pool);
+            Ok(group)
+        };
+        let mut catch_all = create_offline("backlog-catch-all", 1, &format!("{prefix}/#"))?;
+        let mut group = create_offline("backlog", self.clients, &matching_topic)?;
 
-        let mut report = Report::new("backlog");
-        report.add_text("mqtt", "MQTT", version.to_string());
+        let mut report = Report::for_target("backlog", target);
         let workload = Workload {
             topics: [matching_topic, format!("{prefix}/other")],
             messages: self.messages,
             matching: self.matching,
             payload_bytes: self.payload,
         };
-        let publishers = BacklogPublishers::new(target, workload, self.publishers, self.inflight);
-        self.publish(target, publishers, &mut report)?;
+        BacklogPublishers::new(target, workload, self.publishers, self.inflight)
+            .run(&mut report)?;
 
         std::thread::sleep(SETTLE_TIME);
         // Despite its name, `--publish-port` is where the clients resume in this scenario. It may
         // belong to another node of the cluster.
         let mut pool = ConnectionPool::new(target.publish_address()?, version)?;
         let client_ids = (0..self.clients).map(|client| group.client_id(client).to_owned());
-        let mut resuming = ResumingClients::new(target, client_ids.collect(), SESSION_EXPIRY_S);
-        let start = Instant::now();
-        resuming.run(&mut pool, u64::from(self.matching))?;
-        let rate = f64::from(self.matching) * self.clients as f64 / start.elapsed().as_secs_f64();
-        let (first_message, last_message) = (
-            resuming.first_message_latency(),
-            resuming.last_message_latency(),
-        );
-        // Percentiles are given per mille: 500 is the median and 1,000 the maximum.
-        let key = "connack_p50_us";
-        report.add_percentile(
-            key,
-            "CONNECT to CONNACK p50, µs",
-            resuming.connack_latency(),
-            500,
-        );
-        let key = "first_message_p50_us";
-        report.add_percentile(key, "CONNECT to first message p50, µs", first_message, 500);
-        let key = "first_message_max_us";
-        report.add_percentile(
-            key,
-            "CONNECT to first message max, µs",
-            first_message,
-            1_000,
-        );
-        let key = "all_messages_p50_us";
-        report.add_percentile(key, "CONNECT to last message p50, µs", last_message, 500);
-        let key = "all_messages_max_us";
-        report.add_percentile(key, "CONNECT to last message max, µs", last_message, 1_000);
-        let key = "returned_per_s";
-        // The last argument is the number of decimal places.
-        report.add_number(key, "backlog messages delivered per second", rate, 0);
+        let resuming = ResumingClients::new(target, client_ids.collect());
+        resuming.run(&mut pool, u64::from(self.matching), &mut report)?;
 
-        for group in [&mut group, &mut catch_all] {
-            delete_sessions(group, &mut pool, target.concurrent)?;
-        }
+        group.delete_sessions(&mut pool, target.concurrent)?;
+        catch_all.delete_sessions(&mut pool, target.concurrent)?;
         Ok(report)
     }
-
-    /// Runs the publishing phase and adds its metrics to `report`. Percentiles are given per mille,
-    /// and the last argument of `add_number` is the number of decimal places.
-    fn publish(
-        &self,
-        target: &Target,
-        mut publishers: BacklogPublishers,
-        report: &mut Report,
-    ) -> Result<()> {
-        let broker_written_bytes = || {
-            target
-                .broker_processes()
-                .map(ProcessSet::written_bytes)
-                .transpose()
-        };
-        let mut pool = ConnectionPool::new(target.address()?, target.version())?;
-        publishers.connect(&mut pool)?;
-        let (before, start) = (broker_written_bytes()?, Instant::now());
-        publishers.run(&mut pool)?;
-        let (after, seconds) = (broker_written_bytes()?, start.elapsed().as_secs_f64());
-        let messages = f64::from(self.messages);
-        report.add_count("published", "published", self.messages.into());
-        let rate = messages / seconds;
-        report.add_number("published_per_s", "published per second", rate, 0);
-        let pubacks = publishers.puback_latency();
-        report.add_percentile("puback_p50_us", "PUBACK p50, µs", pubacks, 500);
-        report.add_percentile("puback_p99_us", "PUBACK p99, µs", pubacks, 990);
-        if let Some((before, after)) = before.zip(after) {
-            let bytes = after.saturating_sub(before) as f64 / messages;
-            let key = "broker_written_bytes";
-            report.add_number(key, "written to disk per message, bytes", bytes, 0);
-        }
-        Ok(())
-    }
-}
-
-/// Connects `count` clients with persistent sessions, subscribes them to `filter` and closes their
-/// connections.
-fn create_offline_sessions(
-    target: &Target,
-    pool: &mut ConnectionPool,
-    count: usize,
-    filter: &str,
-) -> Result<ClientGroup> {
-    let options = ClientOptions {
-        clean_start: false,
-        session_expiry_s: target.version().is_v5().then_some(SESSION_EXPIRY_S),
-        ..ClientOptions::DEFAULT
-    };
-    let name = match filter.ends_with('#') {
-        true => "backlog-catch-all",
-        false => "backlog",
-    };
-    let mut group = ClientGroup::new(target, name, count, options);
-    for client in 0..count {
-        // One filter per SUBSCRIBE packet.
-        let subscriptions = SubscribeQueue::new(vec![filter.to_owned()], QoS::AtLeastOnce, 1);
-        group.set_subscriptions(client, subscriptions);
-    }
-    group.connect_all(pool, target.concurrent)?;
-    group.subscribe_all(pool)?;
-    // Close without DISCONNECT: in MQTT 5 the group sends it with a session expiry of 0, which
-    // would end these sessions.
-    group.close_all(pool, false)?;
-    Ok(group)
-}
-
-/// Deletes the group's sessions from the broker by reconnecting with Clean Start, with at most
-/// `concurrent` connection attempts at a time.
-fn delete_sessions(
-    group: &mut ClientGroup,
-    pool: &mut ConnectionPool,
-    concurrent: usize,
-) -> Result<()> {
-    group.set_options(ClientOptions::DEFAULT);
-    group.connect_all(pool, concurrent)?;
-    // `true`: send DISCONNECT first.
-    group.close_all(pool, true)
 }

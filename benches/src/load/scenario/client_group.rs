@@ -3,24 +3,25 @@
 //! has failed or stalled.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use quorate_model::retained::QoS;
 use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Disconnect, Packet};
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
 
-use super::super::handler::{ClientHandler, CloseCause};
-use super::super::histogram::Histogram;
-use super::super::options::{LONG_KEEP_ALIVE_S, Target};
-use super::super::pool::ConnectionPool;
-use super::super::progress::{Goal, Progress};
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
-use super::super::traffic::Counters;
+use crate::load::handler::{ClientHandler, CloseCause};
+use crate::load::histogram::Histogram;
+use crate::load::options::{LONG_KEEP_ALIVE_S, Target};
+use crate::load::pool::ConnectionPool;
+use crate::load::progress::{Goal, Progress};
+use crate::load::subscribe_queue::SubscribeQueue;
+use crate::load::traffic::Counters;
 
+/// Session expiry interval for MQTT 5. In MQTT 3.1.1, the broker decides how long a session lasts.
+pub(super) const SESSION_EXPIRY_S: u32 = 3_600;
 /// Time for the broker to close the connection after a DISCONNECT, before the client closes it.
 const CLOSE_TIMEOUT_NS: u64 = 1_000_000_000;
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,14 +31,12 @@ pub(super) const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 /// index in the `ConnectionPool`.
 #[derive(Debug)]
 pub(super) struct ClientGroup {
-    /// The broker under test and how to connect to it.
     target: Target,
     version: Version,
     options: ClientOptions,
     clients: Vec<Client>,
     /// Clients that have sent DISCONNECT, with the send time in nanoseconds; oldest first.
     disconnecting: VecDeque<(usize, u64)>,
-    /// Records the connections that closed unexpectedly.
     pub(super) counters: Counters,
     /// Time from opening the socket to receiving CONNACK.
     pub(super) connect_latency: Histogram,
@@ -71,8 +70,7 @@ struct Client {
     client_id: String,
     state: ClientState,
     connect_start_ns: u64,
-    /// The filters to subscribe to, and how many of them have been sent and granted.
-    subscriptions: Option<SubscribeQueue>,
+    subscriptions: SubscribeQueue,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +89,14 @@ impl ClientOptions {
         disconnect_immediately: false,
         subscribe_pipeline: 1,
     };
+
+    pub(super) fn persistent(target: &Target) -> Self {
+        Self {
+            clean_start: false,
+            session_expiry_s: target.version().is_v5().then_some(SESSION_EXPIRY_S),
+            ..Self::DEFAULT
+        }
+    }
 }
 
 impl ClientGroup {
@@ -100,7 +106,7 @@ impl ClientGroup {
             client_id: format!("{prefix}-{index}"),
             state: ClientState::Disconnected,
             connect_start_ns: 0,
-            subscriptions: None,
+            subscriptions: SubscribeQueue::new(Vec::new(), QoS::AtMostOnce, 1),
         });
         Self {
             target: target.clone(),
@@ -118,17 +124,20 @@ impl ClientGroup {
         }
     }
 
-    pub(super) fn set_options(&mut self, options: ClientOptions) {
-        self.options = options;
-    }
-
     pub(super) fn client_id(&self, client: usize) -> &str {
         &self.clients[client].client_id
     }
 
-    /// Sets the filters that `subscribe_all` will subscribe this client to.
-    pub(super) fn set_subscriptions(&mut self, client: usize, subscriptions: SubscribeQueue) {
-        self.clients[client].subscriptions = Some(subscriptions);
+    /// Sets the filters that `subscribe_all` will subscribe each client to.
+    pub(super) fn set_filters(
+        &mut self,
+        qos: QoS,
+        per_packet: usize,
+        filters: impl Fn(usize) -> Vec<String>,
+    ) {
+        for (index, client) in self.clients.iter_mut().enumerate() {
+            client.subscriptions = SubscribeQueue::new(filters(index), qos, per_packet);
+        }
     }
 
     /// Connects all clients, at most `concurrent` at a time. With `disconnect_immediately`, also
@@ -151,8 +160,6 @@ impl ClientGroup {
                 pool.open(next_client)?;
                 next_client += 1;
             }
-            // One iteration of the pool's event loop, which calls the `ClientHandler` methods
-            // below.
             pool.turn(self, Some(POLL_TIMEOUT))?;
             self.close_overdue(pool);
             watchdog.check(self.connected + self.disconnected, &self.counters)?;
@@ -165,39 +172,26 @@ impl ClientGroup {
 
     /// Subscribes every client to its filters and waits for all SUBACKs.
     pub(super) fn subscribe_all(&mut self, pool: &mut ConnectionPool) -> Result<()> {
-        let queues = self
-            .clients
-            .iter()
-            .filter_map(|client| client.subscriptions.as_ref());
+        let queues = self.clients.iter().map(|client| &client.subscriptions);
         let filter_count: usize = queues.map(SubscribeQueue::filter_count).sum();
         let mut progress = Progress::new(Goal::Count(filter_count as u64));
-        let version = self.version;
         for (index, client) in self.clients.iter_mut().enumerate() {
-            let (Some(subscriptions), Some(out)) =
-                (&mut client.subscriptions, pool.output_buffer(index))
-            else {
+            let Some(out) = pool.output_buffer(index) else {
                 continue;
             };
             // Fill the pipeline. From then on, each SUBACK triggers the next SUBSCRIBE.
             for _ in 0..self.options.subscribe_pipeline.max(1) {
-                subscriptions.write_next(version, out);
+                client.subscriptions.write_next(self.version, out);
             }
         }
         let mut watchdog = Watchdog::start();
-        let is_done = |client: &Client| {
-            client
-                .subscriptions
-                .as_ref()
-                .is_none_or(|queue| queue.is_done())
-        };
+        let is_done = |client: &Client| client.subscriptions.is_done();
         while !self.clients.iter().all(is_done) {
             pool.turn(self, Some(POLL_TIMEOUT))?;
-            watchdog.check(self.filters_granted, &self.counters)?;
-            progress.update(self.filters_granted as u64, || {
-                format!(
-                    "{} of {filter_count} filters subscribed",
-                    self.filters_granted
-                )
+            let granted = self.filters_granted;
+            watchdog.check(granted, &self.counters)?;
+            progress.update(granted as u64, || {
+                format!("{granted} of {filter_count} filters subscribed")
             });
         }
         Ok(())
@@ -215,7 +209,11 @@ impl ClientGroup {
                 keep_alive_s => start.elapsed().as_secs_f64() * 2.0 / f64::from(keep_alive_s),
             };
             let pings_due = (ping_rounds * self.clients.len() as f64) as usize;
-            self.ping(pool, pings_sent..pings_due);
+            for ping in pings_sent..pings_due {
+                if let Some(out) = pool.output_buffer(ping % self.clients.len()) {
+                    encode(self.version, &Packet::PingReq, out);
+                }
+            }
             pings_sent = pings_due;
             pool.turn(self, Some(POLL_TIMEOUT))?;
             progress.update(0, || format!("holding {} connections", self.connected));
@@ -223,43 +221,36 @@ impl ClientGroup {
         Ok(())
     }
 
-    /// Sends one PINGREQ per index. Indices wrap around the clients.
-    fn ping(&self, pool: &mut ConnectionPool, indices: Range<usize>) {
-        for index in indices {
-            if let Some(out) = pool.output_buffer(index % self.clients.len()) {
-                encode(self.version, &Packet::PingReq, out);
-            }
-        }
-    }
-
-    /// Closes all connections, optionally sending DISCONNECT first.
-    pub(super) fn close_all(
-        &mut self,
-        pool: &mut ConnectionPool,
-        send_disconnect: bool,
-    ) -> Result<()> {
-        if send_disconnect {
-            for client in 0..self.clients.len() {
-                if let Some(out) = pool.output_buffer(client) {
-                    self.write_disconnect(out);
-                }
-                self.clients[client].state = ClientState::Disconnecting;
-            }
-            // Flush the DISCONNECT packets, without waiting for the broker to close.
-            pool.turn(self, Some(Duration::ZERO))?;
-        }
+    /// Closes all connections without DISCONNECT, so that persistent sessions remain.
+    pub(super) fn close_all(&mut self, pool: &mut ConnectionPool) {
         for (index, client) in self.clients.iter_mut().enumerate() {
             pool.close(index);
             client.state = ClientState::Disconnected;
         }
+    }
+
+    pub(super) fn disconnect_all(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+        for client in 0..self.clients.len() {
+            if let Some(out) = pool.output_buffer(client) {
+                self.write_disconnect(out);
+            }
+            self.clients[client].state = ClientState::Disconnecting;
+        }
+        // Flush the DISCONNECT packets, without waiting for the broker to close.
+        pool.turn(self, Some(Duration::ZERO))?;
+        self.close_all(pool);
         Ok(())
     }
 
-    pub(super) fn report_failures(&self, report: &mut Report) {
-        report.add_error_count("closed", "closed by the broker", self.counters.closed);
-        if let Some(failure) = self.counters.first_failure() {
-            report.add_problem(failure);
-        }
+    /// Deletes the clients' sessions from the broker by connecting with Clean Start.
+    pub(super) fn delete_sessions(
+        &mut self,
+        pool: &mut ConnectionPool,
+        concurrent: usize,
+    ) -> Result<()> {
+        self.options = ClientOptions::DEFAULT;
+        self.connect_all(pool, concurrent)?;
+        self.disconnect_all(pool)
     }
 
     /// Number of clients that `connect_all` no longer waits for.
@@ -331,25 +322,18 @@ impl ClientHandler for ClientGroup {
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::ConnectRefused(connack.reason));
-            }
             Packet::ConnAck(connack) => {
                 self.resumed += usize::from(connack.session_present);
                 self.on_connack(client, now_ns, out);
             }
             Packet::SubAck(suback) => {
-                if let Some(subscriptions) = &mut self.clients[client].subscriptions {
-                    let granted_before = subscriptions.granted();
-                    subscriptions.on_suback(suback)?;
-                    self.filters_granted += subscriptions.granted() - granted_before;
-                    subscriptions.write_next(self.version, out);
-                }
+                let subscriptions = &mut self.clients[client].subscriptions;
+                let granted_before = subscriptions.granted();
+                subscriptions.on_suback(suback)?;
+                self.filters_granted += subscriptions.granted() - granted_before;
+                subscriptions.write_next(self.version, out);
             }
             Packet::PingResp => {}
-            Packet::Disconnect(disconnect) => {
-                return Err(CloseCause::Disconnected(disconnect.reason));
-            }
             other => return Err(CloseCause::UnexpectedPacket(other.name())),
         }
         Ok(())

@@ -3,12 +3,10 @@
 
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
-use quorate_mqtt::reason::ReasonCode;
 
-use super::super::handler::CloseCause;
-use super::super::options::Target;
-use super::super::subscribe_queue::SubscribeQueue;
-use super::super::traffic::write_ack;
+use crate::load::options::Target;
+use crate::load::subscribe_queue::SubscribeQueue;
+use crate::load::traffic::{acknowledge, write_ack};
 
 /// The MQTT state of the slow subscribers (indices below `slow_count`) and the flapping ones (the
 /// rest). They acknowledge messages but do not verify them. The scenario drives their sockets.
@@ -17,9 +15,7 @@ pub(super) struct FaultySubscribers {
     target: Target,
     clients: Vec<Client>,
     slow_count: usize,
-    /// Round-robin counter that selects the next flapping subscriber.
-    next_flap: usize,
-    /// Number of times that a flapping subscriber was picked to disconnect.
+    /// Number of times that a flapping subscriber was picked to disconnect; selects the next one.
     pub(super) flap_count: u64,
     /// Number of times that the broker closed a slow subscriber's connection.
     pub(super) slow_closed: u64,
@@ -28,7 +24,6 @@ pub(super) struct FaultySubscribers {
 #[derive(Clone, Debug)]
 struct Client {
     client_id: String,
-    /// The filter to subscribe to, and whether its SUBSCRIBE has been sent on this connection.
     subscriptions: SubscribeQueue,
     is_closed: bool,
 }
@@ -43,7 +38,6 @@ impl FaultySubscribers {
         let pid = std::process::id();
         let clients = (0..slow_count + flapping_count).map(|index| Client {
             client_id: format!("quorate-bench-{pid}-faulty-{index}"),
-            // One filter per SUBSCRIBE packet.
             subscriptions: SubscribeQueue::new(vec![filter.to_owned()], QoS::AtLeastOnce, 1),
             is_closed: false,
         });
@@ -51,7 +45,6 @@ impl FaultySubscribers {
             target: target.clone(),
             clients: clients.collect(),
             slow_count,
-            next_flap: 0,
             flap_count: 0,
             slow_closed: 0,
         }
@@ -73,40 +66,28 @@ impl FaultySubscribers {
     /// Picks the next flapping subscriber to disconnect, round-robin. `None` if there are none.
     pub(super) fn next_to_flap(&mut self) -> Option<usize> {
         let flapping_count = self.clients.len() - self.slow_count;
-        let offset = self.next_flap.checked_rem(flapping_count)?;
-        self.next_flap += 1;
+        let offset = (self.flap_count as usize).checked_rem(flapping_count)?;
         self.flap_count += 1;
         Some(self.slow_count + offset)
     }
 
-    /// Starts a new connection by appending CONNECT to `out`, the bytes to send to the broker.
     pub(super) fn on_open(&mut self, index: usize, out: &mut Vec<u8>) {
         let client = &mut self.clients[index];
         client.subscriptions.restart();
         self.target.write_connect(&client.client_id, out);
     }
 
-    /// Subscribes after a successful CONNACK and acknowledges messages. Never fails.
-    pub(super) fn on_packet(
-        &mut self,
-        index: usize,
-        packet: &Packet<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<(), CloseCause> {
+    /// Subscribes after CONNACK and acknowledges messages.
+    pub(super) fn on_packet(&mut self, index: usize, packet: &Packet<'_>, out: &mut Vec<u8>) {
         let version = self.target.version();
         match packet {
-            Packet::ConnAck(connack) if connack.reason == ReasonCode::Success => {
+            Packet::ConnAck(_) => {
                 self.clients[index].subscriptions.write_next(version, out);
             }
-            Packet::Publish(publish) => match (publish.qos, publish.packet_id) {
-                (QoS::AtLeastOnce, Some(id)) => write_ack(version, Packet::PubAck, id, out),
-                (QoS::ExactlyOnce, Some(id)) => write_ack(version, Packet::PubRec, id, out),
-                _ => {}
-            },
+            Packet::Publish(publish) => acknowledge(version, publish, out),
             Packet::PubRel(pubrel) => write_ack(version, Packet::PubComp, pubrel.packet_id, out),
             _ => {}
         }
-        Ok(())
     }
 
     pub(super) fn on_close(&mut self, index: usize) {
@@ -119,7 +100,6 @@ impl FaultySubscribers {
 mod tests {
     use clap::Parser;
 
-    use super::super::super::options::Target;
     use super::*;
 
     #[derive(Parser)]
@@ -134,9 +114,7 @@ mod tests {
         let mut subscribers = FaultySubscribers::new(&target, "a/#", 2, 3);
         let order: Vec<_> = (0..4).map(|_| subscribers.next_to_flap()).collect();
         assert_eq!(order, [Some(2), Some(3), Some(4), Some(2)]);
-        assert_eq!(
-            FaultySubscribers::new(&target, "a/#", 2, 0).next_to_flap(),
-            None
-        );
+        let mut only_slow = FaultySubscribers::new(&target, "a/#", 2, 0);
+        assert_eq!(only_slow.next_to_flap(), None);
     }
 }

@@ -7,13 +7,11 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::options::{LONG_KEEP_ALIVE_S, Target};
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
 use super::client_group::{ClientGroup, ClientOptions};
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::options::{LONG_KEEP_ALIVE_S, Target};
+use crate::load::pool::ConnectionPool;
+use crate::load::report::Report;
 
 /// Time for the broker to finish setting up the connections before its memory is read.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -49,61 +47,38 @@ impl Idle {
             ..ClientOptions::DEFAULT
         };
         let mut group = ClientGroup::new(target, "idle", self.connections, options);
-        // The broker's resource usage is `None` unless `--broker-pid` was given.
-        let broker_memory = || {
-            target
-                .broker_processes()
-                .map(ProcessSet::resident_bytes)
-                .transpose()
-        };
-        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
 
-        let memory_before = broker_memory()?;
+        let meter = target.start_meter()?;
         group.connect_all(&mut pool, target.concurrent)?;
         if self.subscribe {
-            for client in 0..self.connections {
-                let filter = format!("quorate-bench/idle/{client}");
-                // One filter per SUBSCRIBE packet.
-                let subscriptions = SubscribeQueue::new(vec![filter], QoS::AtMostOnce, 1);
-                group.set_subscriptions(client, subscriptions);
-            }
+            let filters = |client| vec![format!("quorate-bench/idle/{client}")];
+            group.set_filters(QoS::AtMostOnce, 1, filters);
             group.subscribe_all(&mut pool)?;
         }
         group.hold(&mut pool, SETTLE_TIME)?;
-        let memory_after = broker_memory()?;
-        let cpu_before = broker_cpu_s()?;
+        let setup = meter.stop()?;
+        let meter = target.start_meter()?;
         group.hold(&mut pool, Duration::from_secs_f64(self.hold))?;
-        let cpu_after = broker_cpu_s()?;
+        let idle = meter.stop()?;
 
-        // Each metric has a key and a label. `add_number` also takes the number of decimal places.
-        let mut report = Report::new("idle");
-        report.add_text("mqtt", "MQTT", target.version().to_string());
+        let mut report = Report::for_target("idle", target);
         report.add_count("connections", "connections", group.connected as u64);
-        report.add_count(
-            "subscriptions",
-            "subscriptions",
-            group.filters_granted as u64,
-        );
+        let subscriptions = group.filters_granted as u64;
+        report.add_count("subscriptions", "subscriptions", subscriptions);
         report.add_latency_percentiles(&group.connect_latency);
-        group.report_failures(&mut report);
-        if let Some((before, after)) = memory_before.zip(memory_after) {
-            report.add_count(
-                "broker_resident_before",
-                "broker memory before, bytes",
-                before,
-            );
+        group.counters.report_failures(&mut report);
+        if let Some((before, after)) = setup.broker_memory {
+            let key = "broker_resident_before";
+            report.add_count(key, "broker memory before, bytes", before);
             report.add_count("broker_resident_after", "broker memory after, bytes", after);
             let per_connection = after.saturating_sub(before) / self.connections as u64;
             let key = "broker_bytes_per_connection";
             report.add_count(key, "broker memory per connection, bytes", per_connection);
         }
         report.add_number("hold_seconds", "hold time, s", self.hold, 1);
-        if let Some((before, after)) = cpu_before.zip(cpu_after) {
-            let key = "broker_cpu_s";
-            report.add_number(key, "broker CPU time while idle, s", after - before, 2);
-        }
-        // `true`: send DISCONNECT before closing.
-        group.close_all(&mut pool, true)?;
+        let label = "broker CPU time while idle, s";
+        report.add_optional("broker_cpu_s", label, idle.broker_cpu_s, 2);
+        group.disconnect_all(&mut pool)?;
         Ok(report)
     }
 }

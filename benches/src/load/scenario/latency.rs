@@ -5,11 +5,9 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 
-use super::super::options::{PublishOptions, Target};
-use super::super::report::Report;
-use super::super::schedule::Schedule;
-use super::super::traffic::Pacing;
 use super::plan::{PAIRS_INFLIGHT, TrafficPlan};
+use crate::load::options::{PublishOptions, Target};
+use crate::load::report::Report;
 
 /// Measure message latency at a fixed rate, from each message's scheduled send time
 #[derive(Args, Clone, Debug)]
@@ -28,14 +26,11 @@ impl Latency {
     pub fn run(&self, target: &Target) -> Result<Report> {
         ensure!(self.pairs > 0, "--pairs must be at least 1");
         ensure!(self.rate > 0, "--rate must be at least 1");
-        // `PAIRS_INFLIGHT` is the default limit on unacknowledged messages per publisher.
-        let plan = TrafficPlan::new("latency", target, &self.publish_options, PAIRS_INFLIGHT)?;
-        let mut plan = plan.with_qos(self.publish_options.qos_or(QoS::AtLeastOnce));
+        let mut plan = TrafficPlan::new("latency", target, &self.publish_options, PAIRS_INFLIGHT)?;
+        plan.qos = self.publish_options.qos_or(QoS::AtLeastOnce);
+        plan.fixed_rate = Some(self.rate);
         plan.add_pairs(self.pairs);
-        let mut report = plan.run_with_pacing("latency", |now_ns| Pacing::FixedRate {
-            schedule: Schedule::new(now_ns, self.rate),
-            busy_poll: true,
-        })?;
+        let mut report = plan.run()?;
         report.add_count("rate_per_s", "target messages per second", self.rate.into());
         Ok(report)
     }

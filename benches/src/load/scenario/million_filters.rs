@@ -7,12 +7,11 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::topic::index::FilterIndex;
 
-use super::super::options::{PublishOptions, Target};
-use super::super::process::ProcessSet;
-use super::super::report::Report;
-use super::super::traffic::{DeliveryMode, Message, Pacing, RunLimits, SequenceCheck, measure};
 use super::plan::{DEFAULT_INFLIGHT, TrafficPlan, add_traffic_metrics};
 use crate::filter_mix::FilterMix;
+use crate::load::options::{PublishOptions, Target};
+use crate::load::report::Report;
+use crate::load::traffic::{DeliveryMode, measure};
 
 const SEED: u64 = 7;
 
@@ -50,10 +49,6 @@ impl MillionFilters {
         );
         let mut plan =
             TrafficPlan::new("million", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        // A flow is a set of clients that share one window, which limits how far its publishers run
-        // ahead of its subscribers. All clients here belong to flow 0. `PerMessage` means that each
-        // message has its own number of receivers.
-        plan.add_flow(DeliveryMode::PerMessage, self.connections, self.publishers);
         let mut mix = FilterMix::new(SEED);
         let filters = mix.filters(self.filters);
         let topics = self.topics_with_matches(&mut mix, &filters);
@@ -61,80 +56,46 @@ impl MillionFilters {
             topics.len() >= self.publishers,
             "fewer matching topics than publishers: raise --filters or --topics"
         );
-        for index in 0..self.connections {
-            let client_filters = filters.iter().skip(index).step_by(self.connections);
-            let client_filters = client_filters.cloned().collect();
-            // A subscriber gets only some messages of each publisher (numbered from 0), so its
-            // check must tolerate gaps in their sequence numbers.
-            plan.add_subscriber(
-                0,
-                index,
-                client_filters,
-                SequenceCheck::sparse(0, self.publishers),
-            );
-        }
+        plan.add_flow(
+            DeliveryMode::PerMessage,
+            self.connections,
+            self.publishers,
+            |index| {
+                let client_filters = filters.iter().skip(index).step_by(self.connections);
+                client_filters.cloned().collect()
+            },
+        );
         for index in 0..self.publishers {
             let client_topics = topics.iter().skip(index).step_by(self.publishers);
             let messages =
                 client_topics.map(|(topic, matches)| plan.build_message(topic, *matches));
-            let messages: Vec<Message> = messages.collect();
-            plan.add_cycling_publisher(0, messages);
+            let messages = messages.collect();
+            plan.add_cycling_publisher(messages);
         }
         let matches: u64 = topics.iter().map(|(_, matches)| u64::from(*matches)).sum();
         let matches_per_message = matches as f64 / topics.len() as f64;
         drop((filters, topics));
-        self.run_plan(plan, target, matches_per_message)
-    }
 
-    fn run_plan(
-        &self,
-        plan: TrafficPlan<'_>,
-        target: &Target,
-        matches_per_message: f64,
-    ) -> Result<Report> {
-        // The broker's resource usage is `None` unless `--broker-pid` was given.
-        let broker_memory = || {
-            target
-                .broker_processes()
-                .map(ProcessSet::resident_bytes)
-                .transpose()
-        };
-        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
-        let mut pool = plan.create_pool()?;
-        let mut traffic = plan.into_traffic();
-        // The broker's memory and CPU time, before and after subscribing.
-        let before = (broker_memory()?, broker_cpu_s()?);
-        traffic.set_up(&mut pool)?;
-        let after = (broker_memory()?, broker_cpu_s()?);
-        // Publish as fast as the window allows, `burst` messages at a time at QoS 0.
-        let burst = self.publish_options.burst;
-        traffic.set_pacing(Pacing::Windowed { burst });
-        let limits = RunLimits::from_options(&self.publish_options);
-        let measurement = measure(&mut pool, &mut traffic, target, limits)?;
+        let meter = target.start_meter()?;
+        let (mut pool, mut traffic) = plan.connect()?;
+        let setup = meter.stop()?;
+        let measurement = measure(&mut pool, &mut traffic, &self.publish_options)?;
         traffic.tear_down(&mut pool)?;
 
-        // Each metric has a key and a label. `add_number` also takes the number of decimal places.
-        let mut report = Report::new("million");
-        report.add_text("mqtt", "MQTT", target.version().to_string());
-        report.add_count("filters", "filters", self.filters as u64);
+        let filters = self.filters as u64;
+        let mut report = Report::for_target("million", target);
+        report.add_count("filters", "filters", filters);
         let key = "matches_per_message";
         report.add_number(key, "matching filters per message", matches_per_message, 2);
-        if let Some((before, after)) = before.0.zip(after.0) {
-            let bytes = after.saturating_sub(before) as f64 / self.filters as f64;
-            let key = "broker_bytes_per_filter";
-            report.add_number(key, "broker memory per filter, bytes", bytes, 1);
-        }
-        if let Some((before, after)) = before.1.zip(after.1) {
-            let cpu_us = (after - before) / self.filters as f64 * 1e6;
-            let key = "broker_cpu_us_per_subscribe";
-            report.add_number(key, "broker CPU time per filter, µs", cpu_us, 2);
-        }
+        let (key, bytes) = ("broker_bytes_per_filter", setup.broker_bytes_per(filters));
+        report.add_optional(key, "broker memory per filter, bytes", bytes, 1);
+        let cpu_us = setup.broker_cpu_us_per(filters);
+        let key = "broker_cpu_us_per_subscribe";
+        report.add_optional(key, "broker CPU time per filter, µs", cpu_us, 2);
         add_traffic_metrics(&mut report, target, &traffic, &measurement);
-        if let Some(cpu_s) = measurement.broker_cpu_s {
-            let cpu_us = cpu_s / measurement.published as f64 * 1e6;
-            let key = "broker_cpu_us_per_publish";
-            report.add_number(key, "broker CPU time per publish, µs", cpu_us, 2);
-        }
+        let cpu_us = measurement.usage.broker_cpu_us_per(measurement.published);
+        let key = "broker_cpu_us_per_publish";
+        report.add_optional(key, "broker CPU time per publish, µs", cpu_us, 2);
         Ok(report)
     }
 
@@ -187,9 +148,7 @@ mod tests {
             .flat_map(|filter| TopicFilter::new(&**filter))
             .collect();
         for (topic, matches) in topics {
-            let Ok(topic) = TopicName::new(topic) else {
-                panic!("invalid topic name");
-            };
+            let topic = TopicName::new(topic).unwrap();
             let expected = parsed.iter().filter(|filter| filter.matches(&topic));
             assert_eq!(expected.count(), matches as usize, "{topic:?}");
             assert!(matches > 0);

@@ -3,15 +3,16 @@
 use anyhow::Result;
 use quorate_model::retained::QoS;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::options::{PublishOptions, Target};
-use super::super::pool::ConnectionPool;
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
-use super::super::template::PublishTemplate;
-use super::super::traffic::{
-    DeliveryMode, Flow, Measurement, Message, Pacing, Publisher, RunLimits, SequenceCheck,
-    Subscriber, Traffic, measure,
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::options::{PublishOptions, Target};
+use crate::load::pool::ConnectionPool;
+use crate::load::report::Report;
+use crate::load::schedule::Schedule;
+use crate::load::subscribe_queue::SubscribeQueue;
+use crate::load::template::PublishTemplate;
+use crate::load::traffic::{
+    DeliveryMode, Flow, Measurement, Message, Pacing, Publisher, SequenceCheck, Subscriber,
+    Traffic, measure,
 };
 
 /// Default for `--inflight`, the maximum unacknowledged messages per publisher.
@@ -21,14 +22,15 @@ pub(super) const PAIRS_INFLIGHT: u16 = 10;
 /// Maximum number of topic filters in one SUBSCRIBE.
 const FILTERS_PER_PACKET: usize = 50;
 
-/// Builder for a scenario's publishers and subscribers. Each client belongs to a `Flow`: a group of
-/// publishers and their subscribers, in which publishing pauses while the subscribers lag by a full
-/// *window* of messages. Flows are indexed in the order in which they are added.
+/// Builder for a scenario's publishers and subscribers, one `Flow` at a time.
 pub(super) struct TrafficPlan<'a> {
-    /// The broker under test and how to connect to it.
-    pub(super) target: &'a Target,
-    pub(super) options: &'a PublishOptions,
+    name: &'a str,
+    target: &'a Target,
+    options: &'a PublishOptions,
+    /// Applies to the clients that are added afterwards.
     pub(super) qos: QoS,
+    /// Total messages per second. Without it, `run` publishes as fast as flow control allows.
+    pub(super) fixed_rate: Option<u32>,
     /// Maximum unacknowledged QoS 1 or 2 messages per publisher.
     inflight: u16,
     /// Prefix of topics and client IDs. It contains the process ID, so that runs do not interfere.
@@ -40,14 +42,16 @@ pub(super) struct TrafficPlan<'a> {
 
 impl<'a> TrafficPlan<'a> {
     pub(super) fn new(
-        name: &str,
+        name: &'a str,
         target: &'a Target,
         options: &'a PublishOptions,
         default_inflight: u16,
     ) -> Result<Self> {
         options.validate()?;
         Ok(Self {
+            name,
             target,
+            fixed_rate: None,
             options,
             qos: options.qos_or(QoS::AtMostOnce),
             inflight: options.inflight.unwrap_or(default_inflight),
@@ -58,69 +62,52 @@ impl<'a> TrafficPlan<'a> {
         })
     }
 
-    pub(super) fn with_qos(mut self, qos: QoS) -> Self {
-        self.qos = qos;
-        self
-    }
-
-    /// Adds a flow with the given numbers of subscribers and publishers; the clients themselves are
-    /// added separately. `delivery` says which of the subscribers receive each message.
+    /// Adds a flow and its subscribers; `filters` takes a subscriber's index in the flow. The
+    /// caller adds the flow's publishers next.
     pub(super) fn add_flow(
         &mut self,
         delivery: DeliveryMode,
         subscribers: usize,
         publishers: usize,
+        filters: impl Fn(usize) -> Vec<String>,
     ) {
+        let first_publisher = self.publishers.len() as u32;
+        let check = match delivery {
+            DeliveryMode::AllSubscribers => SequenceCheck::complete(first_publisher, publishers),
+            _ => SequenceCheck::sparse(first_publisher, publishers),
+        };
+        for index in 0..subscribers {
+            let client_id = client_id(&self.prefix, "subscriber", self.subscribers.len());
+            self.subscribers.push(Subscriber {
+                client_id,
+                subscriptions: SubscribeQueue::new(filters(index), self.qos, FILTERS_PER_PACKET),
+                flow_index: self.flows.len(),
+                index_in_flow: index,
+                check: check.clone(),
+            });
+        }
         let window = self.options.window_for(publishers, self.qos, self.inflight);
         self.flows.push(Flow::new(delivery, subscribers, window));
-    }
-
-    /// Adds a subscriber to the flow with index `flow`. `check` verifies the sequence numbers of
-    /// the messages that it receives.
-    pub(super) fn add_subscriber(
-        &mut self,
-        flow: usize,
-        index_in_flow: usize,
-        filters: Vec<String>,
-        check: SequenceCheck,
-    ) {
-        let client_id = client_id(&self.prefix, "subscriber", self.subscribers.len());
-        self.subscribers.push(Subscriber {
-            client_id,
-            subscriptions: SubscribeQueue::new(filters, self.qos, FILTERS_PER_PACKET),
-            flow_index: flow,
-            index_in_flow,
-            check,
-        });
     }
 
     /// Adds `count` flows, each with one publisher and one subscriber on their own topic.
     pub(super) fn add_pairs(&mut self, count: usize) {
         for pair in 0..count {
-            self.add_flow(DeliveryMode::AllSubscribers, 1, 1);
             let filter = format!("{}/pair/{pair}", self.prefix);
-            // The flow's only subscriber expects every message of one publisher, whose ID is
-            // `pair`.
-            self.add_subscriber(
-                pair,
-                0,
-                vec![filter],
-                SequenceCheck::complete(pair as u32, 1),
-            );
-            self.add_publisher(pair, &format!("pair/{pair}"));
+            self.add_flow(DeliveryMode::AllSubscribers, 1, 1, |_| vec![filter.clone()]);
+            self.add_publisher(&format!("pair/{pair}"));
         }
     }
 
-    /// Adds a publisher for `topic`, which is relative to `prefix`.
-    pub(super) fn add_publisher(&mut self, flow: usize, topic: &str) {
+    /// Adds a publisher for `topic`, which is relative to `prefix`, to the latest flow.
+    pub(super) fn add_publisher(&mut self, topic: &str) {
         let topic = format!("{}/{topic}", self.prefix);
         let message = self.build_message(&topic, 1);
-        self.add_cycling_publisher(flow, vec![message]);
+        self.add_cycling_publisher(vec![message]);
     }
 
-    /// Adds a publisher that cycles through `messages`.
-    pub(super) fn add_cycling_publisher(&mut self, flow: usize, messages: Vec<Message>) {
-        let publisher_id = self.publishers.len() as u32;
+    pub(super) fn add_cycling_publisher(&mut self, messages: Vec<Message>) {
+        let (publisher_id, flow) = (self.publishers.len() as u32, self.flows.len() - 1);
         let client_id = client_id(&self.prefix, "publisher", self.publishers.len());
         let publisher = Publisher::new(client_id, publisher_id, flow, messages, self.inflight);
         self.publishers.push(publisher);
@@ -137,60 +124,39 @@ impl<'a> TrafficPlan<'a> {
         }
     }
 
-    /// Runs the scenario as fast as flow control allows.
-    pub(super) fn run(self, name: &str) -> Result<Report> {
-        // The number of messages per socket write at QoS 0.
-        let burst = self.options.burst;
-        self.run_with_pacing(name, |_| Pacing::Windowed { burst })
-    }
-
-    /// Runs the scenario with custom pacing. `pacing` is called with the current time in
-    /// nanoseconds once all clients are ready, so that a schedule does not start during setup.
-    pub(super) fn run_with_pacing(
-        self,
-        name: &str,
-        pacing: impl FnOnce(u64) -> Pacing,
-    ) -> Result<Report> {
+    pub(super) fn run(self) -> Result<Report> {
         let (target, options) = (self.target, self.options);
-        let qos = self.qos;
-        let mut pool = self.create_pool()?;
-        let mut traffic = self.into_traffic();
-        traffic.set_up(&mut pool)?;
-        traffic.set_pacing(pacing(pool.now_ns()));
-        let measurement = measure(
-            &mut pool,
-            &mut traffic,
-            target,
-            RunLimits::from_options(options),
-        )?;
-        traffic.tear_down(&mut pool)?;
-
-        let mut report = Report::new(name);
-        report.add_text("mqtt", "MQTT", target.version().to_string());
+        let (qos, fixed_rate) = (self.qos, self.fixed_rate);
+        let mut report = Report::for_target(self.name, target);
         report.add_count("qos", "QoS", qos as u64);
         report.add_count("payload_bytes", "payload, bytes", options.payload as u64);
-        report.add_count("publishers", "publishers", traffic.publisher_count() as u64);
-        report.add_count(
-            "subscribers",
-            "subscribers",
-            traffic.subscriber_count() as u64,
-        );
+        report.add_count("publishers", "publishers", self.publishers.len() as u64);
+        report.add_count("subscribers", "subscribers", self.subscribers.len() as u64);
+        let (mut pool, mut traffic) = self.connect()?;
+        if let Some(rate) = fixed_rate {
+            // The schedule must not start during setup.
+            traffic.pacing = Pacing::FixedRate {
+                schedule: Schedule::new(pool.now_ns(), rate),
+                busy_poll: true,
+            };
+        }
+        let measurement = measure(&mut pool, &mut traffic, options)?;
+        traffic.tear_down(&mut pool)?;
         add_traffic_metrics(&mut report, target, &traffic, &measurement);
         Ok(report)
     }
 
-    /// Creates the connection pool and raises the open file limit to fit all clients.
-    pub(super) fn create_pool(&self) -> Result<ConnectionPool> {
+    /// Connects and subscribes all clients. The traffic starts with windowed pacing.
+    pub(super) fn connect(self) -> Result<(ConnectionPool, Traffic)> {
         raise_fd_limit(self.publishers.len() + self.subscribers.len())?;
         let mut pool = ConnectionPool::new(self.target.address()?, self.target.version())?;
         // Publishers are indexed after the subscribers, and connect to `--publish-port`.
         pool.set_alternate_target(self.subscribers.len(), self.target.publish_address()?);
-        Ok(pool)
-    }
-
-    /// Converts the plan into the running state of its clients.
-    pub(super) fn into_traffic(self) -> Traffic {
-        Traffic::new(self.target, self.subscribers, self.publishers, self.flows)
+        let mut traffic = Traffic::new(self.target, self.subscribers, self.publishers, self.flows);
+        let burst = self.options.burst;
+        traffic.pacing = Pacing::Windowed { burst };
+        traffic.set_up(&mut pool)?;
+        Ok((pool, traffic))
     }
 }
 
@@ -201,61 +167,31 @@ pub(super) fn add_traffic_metrics(
     traffic: &Traffic,
     measurement: &Measurement,
 ) {
-    let per_second = |count: u64| count as f64 / measurement.seconds;
-    let counters = traffic.counters();
-    // The last argument of `add_number` is the number of decimal places.
-    report.add_number("seconds", "duration, s", measurement.seconds, 2);
+    let usage = &measurement.usage;
+    let per_second = |count: u64| count as f64 / usage.seconds;
+    report.add_number("seconds", "duration, s", usage.seconds, 2);
     report.add_count("published", "published", measurement.published);
     report.add_count("delivered", "delivered", measurement.delivered);
     let rate = per_second(measurement.published);
     report.add_number("published_per_s", "published per second", rate, 0);
     let rate = per_second(measurement.delivered);
     report.add_number("delivered_per_s", "delivered per second", rate, 0);
-    report.add_latency_percentiles(traffic.latency());
-    report.add_error_count("lost", "lost", traffic.lost());
-    report.add_error_count("duplicated", "duplicated", counters.duplicated);
-    report.add_count(
-        "redelivered",
-        "redelivered with DUP set",
-        counters.redelivered,
-    );
-    report.add_error_count("out_of_order", "out of order", counters.out_of_order);
-    report.add_error_count("closed", "closed by the broker", counters.closed);
-    if let Some(failure) = counters.first_failure() {
-        report.add_problem(failure);
-    }
+    traffic.report_checks(report);
     if measurement.delivered == 0 {
         report.add_problem("nothing was delivered");
     }
-    if let (Some(cpu_s), Some(per_million)) = (
-        measurement.broker_cpu_s,
-        measurement.broker_cpu_s_per_million(),
-    ) {
-        report.add_number("broker_cpu_s", "broker CPU time, s", cpu_s, 2);
-        let key = "broker_cpu_s_per_million";
-        report.add_number(
-            key,
-            "broker CPU time per million delivered, s",
-            per_million,
-            3,
-        );
-    }
-    if let Some(bytes) = target
-        .broker_processes()
-        .and_then(|processes| processes.resident_bytes().ok())
-    {
+    report.add_broker_cpu(usage);
+    // Microseconds per message are seconds per million.
+    let per_million = usage.broker_cpu_us_per(measurement.delivered);
+    let label = "broker CPU time per million delivered, s";
+    report.add_optional("broker_cpu_s_per_million", label, per_million, 3);
+    if let Some(Ok(bytes)) = target.broker_processes().map(|set| set.resident_bytes()) {
         report.add_count("broker_resident_bytes", "broker memory, bytes", bytes);
     }
-    let generator_cpu = measurement.generator_cpu_s;
-    report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
-    let per_million = generator_cpu / measurement.delivered as f64 * 1e6;
-    let key = "own_cpu_s_per_million";
-    report.add_number(
-        key,
-        "generator CPU time per million delivered, s",
-        per_million,
-        3,
-    );
+    report.add_generator_cpu(usage);
+    let per_million = usage.generator_cpu_s / measurement.delivered as f64 * 1e6;
+    let label = "generator CPU time per million delivered, s";
+    report.add_number("own_cpu_s_per_million", label, per_million, 3);
 }
 
 /// Builds a client ID without slashes, which rumqttd rejects.

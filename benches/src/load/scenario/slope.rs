@@ -20,14 +20,10 @@ mod tests {
 
     #[test]
     fn computes_least_squares_slope() {
-        assert_eq!(
-            slope_per_s(&[(0.0, 5.0), (1.0, 8.0), (2.0, 11.0)]),
-            Some(3.0)
-        );
-        assert_eq!(
-            slope_per_s(&[(0.0, 1.0), (1.0, 4.0), (2.0, 1.0)]),
-            Some(0.0)
-        );
+        let rising = [(0.0, 5.0), (1.0, 8.0), (2.0, 11.0)];
+        assert_eq!(slope_per_s(&rising), Some(3.0));
+        let peak = [(0.0, 1.0), (1.0, 4.0), (2.0, 1.0)];
+        assert_eq!(slope_per_s(&peak), Some(0.0));
         assert_eq!(slope_per_s(&[(1.0, 4.0)]), None);
         assert_eq!(slope_per_s(&[]), None);
     }

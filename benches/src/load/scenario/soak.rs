@@ -9,18 +9,17 @@ use clap::Args;
 use quorate_model::retained::QoS;
 use quorate_mqtt::packet::Packet;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::handler::{ClientHandler, CloseCause};
-use super::super::options::{PublishOptions, Target};
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::progress::{Goal, Progress};
-use super::super::report::Report;
-use super::super::schedule::Schedule;
-use super::super::traffic::{DeliveryMode, Pacing, SequenceCheck, Traffic};
 use super::faulty_subscribers::FaultySubscribers;
 use super::plan::{DEFAULT_INFLIGHT, TrafficPlan};
 use super::slope::slope_per_s;
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::handler::{ClientHandler, CloseCause};
+use crate::load::options::{PublishOptions, Target};
+use crate::load::pool::ConnectionPool;
+use crate::load::progress::{Goal, Progress};
+use crate::load::report::Report;
+use crate::load::schedule::Schedule;
+use crate::load::traffic::{DeliveryMode, Pacing, Traffic};
 
 const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const SLOW_READ_INTERVAL: Duration = Duration::from_millis(100);
@@ -61,7 +60,6 @@ pub struct Soak {
 struct SoakClients {
     /// The publishers and the healthy subscribers.
     traffic: Traffic,
-    /// The slow and flapping subscribers.
     faulty: FaultySubscribers,
 }
 
@@ -76,51 +74,29 @@ impl Soak {
         );
         let publish_options = PublishOptions::with_payload(self.payload);
         let mut plan = TrafficPlan::new("soak", target, &publish_options, DEFAULT_INFLIGHT)?;
-        // A flow is a group of publishers and the subscribers of their messages. All healthy
-        // clients share one flow; the `0` passed to `add_subscriber` and `add_publisher` is its
-        // index.
-        plan.add_flow(
-            DeliveryMode::AllSubscribers,
-            self.subscribers,
-            self.publishers,
-        );
         let filter = format!("{}/#", plan.prefix);
-        // `plan.qos` applies to the clients added after it is set.
         plan.qos = QoS::ExactlyOnce;
-        for index in 0..self.subscribers {
-            // Expect every message of all publishers, starting at publisher 0.
-            let check = SequenceCheck::complete(0, self.publishers);
-            plan.add_subscriber(0, index, vec![filter.clone()], check);
-        }
+        let (delivery, filters) = (DeliveryMode::AllSubscribers, |_| vec![filter.clone()]);
+        plan.add_flow(delivery, self.subscribers, self.publishers, filters);
         for index in 0..self.publishers {
             plan.qos = QOS_LEVELS[index % QOS_LEVELS.len()];
-            plan.add_publisher(0, &format!("device/{index}"));
+            plan.add_publisher(&format!("device/{index}"));
         }
         let faulty = FaultySubscribers::new(target, &filter, self.slow, self.flapping);
-        let mut pool = plan.create_pool()?;
-        let mut clients = SoakClients {
-            traffic: plan.into_traffic(),
-            faulty,
-        };
-        let first_faulty = clients.traffic.client_count();
-        raise_fd_limit(first_faulty + self.slow + self.flapping)?;
-        clients.traffic.set_up(&mut pool)?;
+        raise_fd_limit(self.subscribers + self.publishers + faulty.len())?;
+        let (mut pool, traffic) = plan.connect()?;
+        let mut clients = SoakClients { traffic, faulty };
         clients.connect_faulty(&mut pool)?;
-        let schedule = Schedule::new(pool.now_ns(), self.rate);
-        let busy_poll = false;
-        clients.traffic.set_pacing(Pacing::FixedRate {
-            schedule,
-            busy_poll,
-        });
-        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
-        let cpu_before = broker_cpu_s()?;
+        clients.traffic.pacing = Pacing::FixedRate {
+            schedule: Schedule::new(pool.now_ns(), self.rate),
+            busy_poll: false,
+        };
+        let meter = target.start_meter()?;
         let samples = self.run_load(&mut pool, &mut clients, target)?;
-        let cpu_after = broker_cpu_s()?;
+        let usage = meter.stop()?;
         clients.drain(&mut pool)?;
         let mut report = self.build_report(target, &clients, &samples);
-        if let Some((before, after)) = cpu_before.zip(cpu_after) {
-            report.add_number("broker_cpu_s", "broker CPU time, s", after - before, 2);
-        }
+        report.add_broker_cpu(&usage);
         clients.traffic.tear_down(&mut pool)?;
         Ok(report)
     }
@@ -138,7 +114,6 @@ impl Soak {
         let start = Instant::now();
         let (mut last_sample, mut last_slow_read, mut last_flap) = (start, start, start);
         while start.elapsed().as_secs_f64() < self.seconds && !clients.has_failed() {
-            // Publish every message that is due, however many there are.
             clients.traffic.publish_pending(pool, u64::MAX);
             pool.turn(clients, Some(Duration::from_millis(1)))?;
             if last_slow_read.elapsed() >= SLOW_READ_INTERVAL {
@@ -156,10 +131,8 @@ impl Soak {
                     samples.push((start.elapsed().as_secs_f64(), bytes));
                 }
             }
-            // The bar tracks time, so the count of completed items is ignored.
-            progress.update(0, || {
-                format!("{} delivered", clients.traffic.counters().delivered)
-            });
+            let delivered = clients.traffic.counters.delivered;
+            progress.update(0, || format!("{delivered} delivered"));
         }
         Ok(samples)
     }
@@ -170,58 +143,27 @@ impl Soak {
         clients: &SoakClients,
         samples: &[(f64, f64)],
     ) -> Report {
-        let counters = clients.traffic.counters();
-        let mut report = Report::new("soak");
-        report.add_text("mqtt", "MQTT", target.version().to_string());
+        let counters = &clients.traffic.counters;
+        let mut report = Report::for_target("soak", target);
         report.add_number("seconds", "duration, s", self.seconds, 0);
         report.add_count("published", "published", counters.published);
-        report.add_count(
-            "delivered",
-            "delivered to healthy subscribers",
-            counters.delivered,
-        );
-        report.add_latency_percentiles(clients.traffic.latency());
-        report.add_error_count("lost", "lost", clients.traffic.lost());
-        report.add_error_count("duplicated", "duplicated", counters.duplicated);
-        report.add_count(
-            "redelivered",
-            "redelivered with DUP set",
-            counters.redelivered,
-        );
-        report.add_error_count("out_of_order", "out of order", counters.out_of_order);
-        report.add_error_count("closed", "closed by the broker", counters.closed);
-        if let Some(failure) = counters.first_failure() {
-            report.add_problem(failure);
-        }
-        let faulty = &clients.faulty;
-        report.add_count(
-            "vanished",
-            "flapping subscriber reconnects",
-            faulty.flap_count,
-        );
-        let key = "slow_closed";
-        report.add_count(
-            key,
-            "slow subscribers closed by the broker",
-            faulty.slow_closed,
-        );
+        let label = "delivered to healthy subscribers";
+        report.add_count("delivered", label, counters.delivered);
+        clients.traffic.report_checks(&mut report);
+        let label = "flapping subscriber reconnects";
+        report.add_count("vanished", label, clients.faulty.flap_count);
+        let label = "slow subscribers closed by the broker";
+        report.add_count("slow_closed", label, clients.faulty.slow_closed);
         if let (Some(first), Some(last)) = (samples.first(), samples.last()) {
-            report.add_count(
-                "broker_resident_first",
-                "broker memory at start, bytes",
-                first.1 as u64,
-            );
-            report.add_count(
-                "broker_resident_last",
-                "broker memory at end, bytes",
-                last.1 as u64,
-            );
+            let label = "broker memory at start, bytes";
+            report.add_count("broker_resident_first", label, first.1 as u64);
+            let label = "broker memory at end, bytes";
+            report.add_count("broker_resident_last", label, last.1 as u64);
         }
         // Ignore the first half of the run, in which the broker's buffers are still filling.
-        if let Some(slope) = slope_per_s(&samples[samples.len() / 2..]) {
-            let label = "memory growth in the second half, bytes/s";
-            report.add_number("broker_resident_growth_per_s", label, slope, 0);
-        }
+        let slope = slope_per_s(&samples[samples.len() / 2..]);
+        let label = "memory growth in the second half, bytes/s";
+        report.add_optional("broker_resident_growth_per_s", label, slope, 0);
         report
     }
 }
@@ -229,11 +171,9 @@ impl Soak {
 impl SoakClients {
     /// Whether the connection of a healthy client has failed, which ends the run.
     fn has_failed(&self) -> bool {
-        self.traffic.counters().first_failure().is_some()
+        self.traffic.counters.first_failure().is_some()
     }
 
-    /// Opens the connections of the slow and flapping subscribers. `make_slow` stops the pool from
-    /// reading a socket by itself, so that only `read_slowly` does.
     fn connect_faulty(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let first_faulty = self.traffic.client_count();
         for index in 0..self.faulty.len() {
@@ -303,7 +243,10 @@ impl ClientHandler for SoakClients {
     ) -> Result<(), CloseCause> {
         match client.checked_sub(self.traffic.client_count()) {
             None => self.traffic.on_packet(client, packet, now_ns, out),
-            Some(index) => self.faulty.on_packet(index, packet, out),
+            Some(index) => {
+                self.faulty.on_packet(index, packet, out);
+                Ok(())
+            }
         }
     }
 

@@ -1,19 +1,15 @@
 //! The `subscribe` scenario: measures the broker's subscription rate and its CPU time and memory
 //! per filter.
 
-use std::time::Instant;
-
 use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::options::Target;
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
 use super::client_group::{ClientGroup, ClientOptions};
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::options::Target;
+use crate::load::pool::ConnectionPool;
+use crate::load::report::Report;
 
 /// Subscribe to many distinct filters on a few connections, as fast as the broker grants them
 #[derive(Args, Clone, Debug)]
@@ -44,72 +40,31 @@ impl Subscribe {
             ..ClientOptions::DEFAULT
         };
         let mut group = ClientGroup::new(target, "subscribe", self.connections, options);
-        for client in 0..self.connections {
+        group.set_filters(QoS::AtMostOnce, self.per_packet, |client| {
             let indices = (client..self.filters).step_by(self.connections);
-            let filters = indices.map(unique_filter).collect();
-            let subscriptions = SubscribeQueue::new(filters, QoS::AtMostOnce, self.per_packet);
-            group.set_subscriptions(client, subscriptions);
-        }
-        // Both return `None` unless the broker's processes were given with `--broker-pid`.
-        let broker_memory = || {
-            target
-                .broker_processes()
-                .map(ProcessSet::resident_bytes)
-                .transpose()
-        };
-        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
-
-        // `concurrent` limits the number of simultaneous connection attempts.
+            indices.map(unique_filter).collect()
+        });
         group.connect_all(&mut pool, target.concurrent)?;
-        // Broker memory (`.0`), broker CPU time (`.1`) and this load generator's CPU time (`.2`).
-        let before = (
-            broker_memory()?,
-            broker_cpu_s()?,
-            ProcessSet::current().cpu_s()?,
-        );
-        let start = Instant::now();
+        let meter = target.start_meter()?;
         group.subscribe_all(&mut pool)?;
-        let seconds = start.elapsed().as_secs_f64();
-        let after = (
-            broker_memory()?,
-            broker_cpu_s()?,
-            ProcessSet::current().cpu_s()?,
-        );
+        let usage = meter.stop()?;
 
-        let granted = group.filters_granted as f64;
-        // Each entry has a key, a label and a value; `add_number` also takes the number of decimal
-        // places. In the keys, a "subscribe" is one granted filter, not one SUBSCRIBE packet.
-        let mut report = Report::new("subscribe");
-        report.add_text("mqtt", "MQTT", target.version().to_string());
-        report.add_count(
-            "subscribes",
-            "filters subscribed",
-            group.filters_granted as u64,
-        );
-        report.add_number("seconds", "duration, s", seconds, 2);
-        let rate = granted / seconds;
+        // In the keys, a "subscribe" is one granted filter, not one SUBSCRIBE packet.
+        let granted = group.filters_granted as u64;
+        let mut report = Report::for_target("subscribe", target);
+        report.add_count("subscribes", "filters subscribed", granted);
+        report.add_number("seconds", "duration, s", usage.seconds, 2);
+        let rate = granted as f64 / usage.seconds;
         report.add_number("subscribes_per_s", "filters per second", rate, 0);
-        group.report_failures(&mut report);
-        if let Some((before, after)) = before.0.zip(after.0) {
-            let bytes = after.saturating_sub(before) as f64 / granted;
-            let key = "broker_bytes_per_filter";
-            report.add_number(key, "broker memory per filter, bytes", bytes, 1);
-        }
-        if let Some((before, after)) = before.1.zip(after.1) {
-            let cpu_used = after - before;
-            report.add_number("broker_cpu_s", "broker CPU time, s", cpu_used, 2);
-            let key = "broker_cpu_us_per_subscribe";
-            report.add_number(
-                key,
-                "broker CPU time per filter, µs",
-                cpu_used / granted * 1e6,
-                2,
-            );
-        }
-        let generator_cpu = after.2 - before.2;
-        report.add_number("own_cpu_s", "generator CPU time, s", generator_cpu, 2);
-        // `true` sends a DISCONNECT first.
-        group.close_all(&mut pool, true)?;
+        group.counters.report_failures(&mut report);
+        let (key, bytes) = ("broker_bytes_per_filter", usage.broker_bytes_per(granted));
+        report.add_optional(key, "broker memory per filter, bytes", bytes, 1);
+        report.add_broker_cpu(&usage);
+        let cpu_us = usage.broker_cpu_us_per(granted);
+        let key = "broker_cpu_us_per_subscribe";
+        report.add_optional(key, "broker CPU time per filter, µs", cpu_us, 2);
+        report.add_generator_cpu(&usage);
+        group.disconnect_all(&mut pool)?;
         Ok(report)
     }
 }

@@ -7,14 +7,14 @@ use clap::Args;
 use quorate_mqtt::packet::Packet;
 use quorate_mqtt::reason::ReasonCode;
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::handler::{ClientHandler, CloseCause};
-use super::super::histogram::Histogram;
-use super::super::options::Target;
-use super::super::pool::ConnectionPool;
-use super::super::report::Report;
-use super::super::traffic::Counters;
 use super::client_group::{POLL_TIMEOUT, Watchdog};
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::handler::{ClientHandler, CloseCause};
+use crate::load::histogram::Histogram;
+use crate::load::options::Target;
+use crate::load::pool::ConnectionPool;
+use crate::load::report::Report;
+use crate::load::traffic::Counters;
 
 /// Connect each client ID again on --publish-port while its first connection is still open
 #[derive(Args, Clone, Debug)]
@@ -31,7 +31,6 @@ pub struct Takeover {
 struct TakeoverClients<'a> {
     target: &'a Target,
     clients: usize,
-    /// When each connection was opened.
     connect_start_ns: Vec<u64>,
     /// Number of successful CONNACKs so far, including those of connections that have since closed.
     connected: usize,
@@ -59,7 +58,6 @@ impl Takeover {
             takeover_latency: Histogram::default(),
             counters: Counters::default(),
         };
-        // The watchdog fails the run if a connection fails or the count passed to it stops growing.
         let mut watchdog = Watchdog::start();
         // Two phases, each a range of connection indices and a limit on concurrent connection
         // attempts.
@@ -73,7 +71,6 @@ impl Takeover {
                     state.connect_start_ns[client] = pool.now_ns();
                     pool.open(client)?;
                 }
-                // One iteration of the event loop, which calls the `ClientHandler` methods.
                 pool.turn(&mut state, Some(POLL_TIMEOUT))?;
                 watchdog.check(state.connected, &state.counters)?;
             }
@@ -82,8 +79,7 @@ impl Takeover {
             pool.turn(&mut state, Some(POLL_TIMEOUT))?;
             watchdog.check(state.connected + state.taken_over, &state.counters)?;
         }
-        let mut report = Report::new("takeover");
-        report.add_text("mqtt", "MQTT", target.version().to_string());
+        let mut report = Report::for_target("takeover", target);
         report.add_count("taken_over", "clients taken over", state.taken_over as u64);
         report.add_latency_percentiles(&state.takeover_latency);
         Ok(report)
@@ -105,9 +101,6 @@ impl ClientHandler for TakeoverClients<'_> {
         _: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                Err(CloseCause::ConnectRefused(connack.reason))
-            }
             Packet::ConnAck(_) => {
                 self.connected += 1;
                 if client >= self.clients {
@@ -116,7 +109,6 @@ impl ClientHandler for TakeoverClients<'_> {
                 }
                 Ok(())
             }
-            Packet::Disconnect(disconnect) => Err(CloseCause::Disconnected(disconnect.reason)),
             other => Err(CloseCause::UnexpectedPacket(other.name())),
         }
     }

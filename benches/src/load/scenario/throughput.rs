@@ -1,18 +1,14 @@
 //! Throughput scenarios for four topologies: many-to-few (`fan-in`), one-to-many (`fan-out`),
 //! one-to-one (`pairs`) and a shared subscription (`shared`).
-//!
-//! A *flow* is a group of publishers and subscribers with a common flow-control window: publishing
-//! pauses while the subscribers lag too far behind. `pairs` has one flow per pair. The others have
-//! only flow 0, which is the first argument of their `add_subscriber` and `add_publisher` calls.
 
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::super::options::{PublishOptions, Target};
-use super::super::report::Report;
-use super::super::sequence_set::SequenceSet;
-use super::super::traffic::{DeliveryMode, SequenceCheck};
 use super::plan::{DEFAULT_INFLIGHT, PAIRS_INFLIGHT, TrafficPlan};
+use crate::load::options::{PublishOptions, Target};
+use crate::load::report::Report;
+use crate::load::sequence_set::SequenceSet;
+use crate::load::traffic::DeliveryMode;
 
 /// Many publishers, each on its own topic; every subscriber receives all messages through a
 /// wildcard
@@ -66,23 +62,11 @@ impl FanIn {
         ensure!(self.publishers > 0, "--publishers must be at least 1");
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("fan-in", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        plan.add_flow(
-            DeliveryMode::AllSubscribers,
-            self.subscribers,
-            self.publishers,
-        );
         let filter = format!("{}/#", plan.prefix);
-        for index in 0..self.subscribers {
-            // The subscriber must receive every message of all publishers, whose IDs start at 0.
-            plan.add_subscriber(
-                0,
-                index,
-                vec![filter.clone()],
-                SequenceCheck::complete(0, self.publishers),
-            );
-        }
-        (0..self.publishers).for_each(|index| plan.add_publisher(0, &format!("device/{index}")));
-        plan.run("fan-in")
+        let (delivery, filters) = (DeliveryMode::AllSubscribers, |_| vec![filter.clone()]);
+        plan.add_flow(delivery, self.subscribers, self.publishers, filters);
+        (0..self.publishers).for_each(|index| plan.add_publisher(&format!("device/{index}")));
+        plan.run()
     }
 }
 
@@ -91,19 +75,11 @@ impl FanOut {
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan =
             TrafficPlan::new("fan-out", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        plan.add_flow(DeliveryMode::AllSubscribers, self.subscribers, 1);
         let filter = format!("{}/news", plan.prefix);
-        for index in 0..self.subscribers {
-            // The subscriber must receive every message of the only publisher, whose ID is 0.
-            plan.add_subscriber(
-                0,
-                index,
-                vec![filter.clone()],
-                SequenceCheck::complete(0, 1),
-            );
-        }
-        plan.add_publisher(0, "news");
-        plan.run("fan-out")
+        let filters = |_| vec![filter.clone()];
+        plan.add_flow(DeliveryMode::AllSubscribers, self.subscribers, 1, filters);
+        plan.add_publisher("news");
+        plan.run()
     }
 }
 
@@ -112,7 +88,7 @@ impl Pairs {
         ensure!(self.pairs > 0, "--pairs must be at least 1");
         let mut plan = TrafficPlan::new("pairs", target, &self.publish_options, PAIRS_INFLIGHT)?;
         plan.add_pairs(self.pairs);
-        plan.run("pairs")
+        plan.run()
     }
 }
 
@@ -121,23 +97,14 @@ impl Shared {
         ensure!(self.publishers > 0, "--publishers must be at least 1");
         ensure!(self.subscribers > 0, "--subscribers must be at least 1");
         let mut plan = TrafficPlan::new("shared", target, &self.publish_options, DEFAULT_INFLIGHT)?;
-        // `seen` records which messages of each publisher have reached any subscriber.
         let delivery = DeliveryMode::SharedSubscription {
             first_publisher: 0,
             seen: vec![SequenceSet::default(); self.publishers],
         };
-        plan.add_flow(delivery, self.subscribers, self.publishers);
         let filter = format!("$share/group/{}/#", plan.prefix);
-        for index in 0..self.subscribers {
-            // Each subscriber gets only some of the messages, so its check allows gaps.
-            plan.add_subscriber(
-                0,
-                index,
-                vec![filter.clone()],
-                SequenceCheck::sparse(0, self.publishers),
-            );
-        }
-        (0..self.publishers).for_each(|index| plan.add_publisher(0, &format!("device/{index}")));
-        plan.run("shared")
+        let filters = |_| vec![filter.clone()];
+        plan.add_flow(delivery, self.subscribers, self.publishers, filters);
+        (0..self.publishers).for_each(|index| plan.add_publisher(&format!("device/{index}")));
+        plan.run()
     }
 }

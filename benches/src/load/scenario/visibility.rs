@@ -2,24 +2,21 @@
 //! As soon as a subscriber gets its SUBACK, its paired publisher, optionally on another node,
 //! publishes to the new topic. That message must arrive.
 
-use std::time::Instant;
-
 use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_model::retained::QoS;
 use quorate_mqtt::codec::{SubscriptionIds, encode};
 use quorate_mqtt::packet::{Packet, Publish, PublishProperties};
 
-use super::super::fd_limit::raise_fd_limit;
-use super::super::handler::{ClientHandler, CloseCause};
-use super::super::histogram::Histogram;
-use super::super::options::Target;
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::report::Report;
-use super::super::subscribe_queue::SubscribeQueue;
-use super::super::traffic::Counters;
 use super::client_group::{POLL_TIMEOUT, Watchdog};
+use crate::load::fd_limit::raise_fd_limit;
+use crate::load::handler::{ClientHandler, CloseCause};
+use crate::load::histogram::Histogram;
+use crate::load::options::Target;
+use crate::load::pool::ConnectionPool;
+use crate::load::report::{P50, P99, Report};
+use crate::load::subscribe_queue::SubscribeQueue;
+use crate::load::traffic::Counters;
 
 /// Measure the time from SUBSCRIBE to SUBACK and to the first message, which is published on
 /// --publish-port as soon as the SUBACK arrives
@@ -44,14 +41,12 @@ struct PairedClients<'a> {
     suback_latency: Histogram,
     /// Time from sending a SUBSCRIBE to receiving the message on the new topic.
     message_latency: Histogram,
-    /// Records connection failures.
     counters: Counters,
 }
 
 struct Subscriber {
     /// The topics to subscribe to, in order. Cleared when the last message has arrived.
     topics: Vec<String>,
-    /// Writes a SUBSCRIBE for each of `topics` in turn, and counts those that were granted.
     subscriptions: SubscribeQueue,
     subscribe_sent_ns: u64,
 }
@@ -65,16 +60,13 @@ impl Visibility {
         );
         raise_fd_limit(2 * self.pairs)?;
         let mut pool = ConnectionPool::new(target.address()?, target.version())?;
-        // The publishers, from index `pairs` on, connect to the publish address.
         pool.set_alternate_target(self.pairs, target.publish_address()?);
         let mut clients = PairedClients::new(target, self);
-        // Fails the run if progress stalls or a connection fails.
         let mut watchdog = Watchdog::start();
         for client in 0..2 * self.pairs {
             pool.open(client)?;
         }
         while clients.connected < 2 * self.pairs {
-            // One iteration of the event loop, which calls the `ClientHandler` methods.
             pool.turn(&mut clients, Some(POLL_TIMEOUT))?;
             watchdog.check(clients.connected, &clients.counters)?;
         }
@@ -84,8 +76,7 @@ impl Visibility {
                 clients.subscribe_next(subscriber, now_ns, out);
             }
         }
-        let broker_cpu_s = || target.broker_processes().map(ProcessSet::cpu_s).transpose();
-        let (cpu_before, start) = (broker_cpu_s()?, Instant::now());
+        let meter = target.start_meter()?;
         let mut watchdog = Watchdog::start();
         while !clients.subscribers.iter().all(Subscriber::is_done) {
             for subscriber in std::mem::take(&mut clients.awaiting_publish) {
@@ -97,45 +88,16 @@ impl Visibility {
             let done = clients.suback_latency.count() + clients.message_latency.count();
             watchdog.check(done as usize, &clients.counters)?;
         }
-        let (cpu_after, seconds) = (broker_cpu_s()?, start.elapsed().as_secs_f64());
+        let usage = meter.stop()?;
         let filters = clients.message_latency.count();
-        let mut report = Report::new("visibility");
-        // Each metric has a machine-readable key and a label. The last argument of `add_number` is
-        // the number of decimal places.
-        report.add_text("mqtt", "MQTT", target.version().to_string());
+        let mut report = Report::for_target("visibility", target);
         report.add_count("filters", "filters", filters);
-        let rate = filters as f64 / seconds;
+        let rate = filters as f64 / usage.seconds;
         report.add_number("filters_per_s", "filters per second", rate, 0);
-        // Percentiles are given in thousandths.
-        report.add_percentile(
-            "suback_p50_us",
-            "SUBACK p50, µs",
-            &clients.suback_latency,
-            500,
-        );
-        report.add_percentile(
-            "suback_p99_us",
-            "SUBACK p99, µs",
-            &clients.suback_latency,
-            990,
-        );
-        report.add_percentile(
-            "message_p50_us",
-            "message p50, µs",
-            &clients.message_latency,
-            500,
-        );
-        report.add_percentile(
-            "message_p99_us",
-            "message p99, µs",
-            &clients.message_latency,
-            990,
-        );
-        if let Some((before, after)) = cpu_before.zip(cpu_after) {
-            let cpu_us = (after - before) / filters as f64 * 1e6;
-            let key = "broker_cpu_us_per_filter";
-            report.add_number(key, "broker CPU time per filter, µs", cpu_us, 1);
-        }
+        report.add_percentiles("suback", "SUBACK", &clients.suback_latency, &[P50, P99]);
+        report.add_percentiles("message", "message", &clients.message_latency, &[P50, P99]);
+        let (key, cpu_us) = ("broker_cpu_us_per_filter", usage.broker_cpu_us_per(filters));
+        report.add_optional(key, "broker CPU time per filter, µs", cpu_us, 1);
         Ok(report)
     }
 }
@@ -147,7 +109,6 @@ impl<'a> PairedClients<'a> {
             let topics = indices.map(|index| format!("quorate-bench/visible/{index}"));
             let topics: Vec<String> = topics.collect();
             Subscriber {
-                // One filter per SUBSCRIBE.
                 subscriptions: SubscribeQueue::new(topics.clone(), QoS::AtMostOnce, 1),
                 topics,
                 subscribe_sent_ns: 0,
@@ -212,9 +173,6 @@ impl ClientHandler for PairedClients<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::ConnectRefused(connack.reason));
-            }
             Packet::ConnAck(_) => self.connected += 1,
             Packet::SubAck(suback) => {
                 let subscriber = &mut self.subscribers[client];

@@ -1,6 +1,7 @@
 //! Message and failure counters of a load generator run.
 
-use super::super::handler::CloseCause;
+use crate::load::handler::CloseCause;
+use crate::load::report::Report;
 
 /// Totals over all clients since the start of the run.
 #[derive(Clone, Debug, Default)]
@@ -30,5 +31,12 @@ impl Counters {
     /// Describes the first connection that closed unexpectedly.
     pub fn first_failure(&self) -> Option<&str> {
         self.first_failure.as_deref()
+    }
+
+    pub fn report_failures(&self, report: &mut Report) {
+        report.add_error_count("closed", "closed by the broker", self.closed);
+        if let Some(failure) = self.first_failure() {
+            report.add_problem(failure);
+        }
     }
 }

@@ -1,9 +1,9 @@
 //! End-to-end flow control for the load generator. Publishers pause while their subscribers lag by
 //! a full window, so the broker never has a reason to drop messages.
 
-use super::super::payload_header::PayloadHeader;
-use super::super::sequence::Arrival;
-use super::super::sequence_set::SequenceSet;
+use crate::load::payload_header::PayloadHeader;
+use crate::load::sequence::Arrival;
+use crate::load::sequence_set::SequenceSet;
 
 /// Delivery accounting for a group of publishers and their subscribers.
 #[derive(Clone, Debug)]
@@ -103,12 +103,7 @@ impl Flow {
     /// Recomputes the credit from the deliveries completed so far.
     pub fn update_credit(&mut self) {
         let completed = match self.mode {
-            DeliveryMode::AllSubscribers => self
-                .completed
-                .iter()
-                .min()
-                .copied()
-                .unwrap_or(self.expected),
+            DeliveryMode::AllSubscribers => *self.completed.iter().min().unwrap_or(&self.expected),
             DeliveryMode::SharedSubscription { .. } | DeliveryMode::PerMessage => {
                 self.completed_total
             }

@@ -31,7 +31,7 @@ use quorate_mqtt::packet::{Acknowledgement, Disconnect, Packet, Publish};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 use quorate_mqtt::version::Version;
-pub use run::{Measurement, RunLimits, measure};
+pub use run::{Measurement, measure};
 pub use subscriber::{SequenceCheck, Subscriber};
 
 use super::handler::{ClientHandler, CloseCause};
@@ -40,8 +40,10 @@ use super::options::Target;
 use super::payload_header::PayloadHeader;
 use super::pool::ConnectionPool;
 use super::progress::{Goal, Progress};
+use super::report::Report;
 use super::schedule::Schedule;
 use super::sequence::Arrival;
+use super::subscribe_queue::SubscribeQueue;
 
 const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -49,14 +51,13 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// indexed from 0 and the publishers follow them.
 #[derive(Debug)]
 pub struct Traffic {
-    /// The broker under test and how to connect to it.
     target: Target,
     version: Version,
     subscribers: Vec<Subscriber>,
     publishers: Vec<Publisher>,
     flows: Vec<Flow>,
-    pacing: Pacing,
-    counters: Counters,
+    pub pacing: Pacing,
+    pub counters: Counters,
     /// Time from publish to delivery, in nanoseconds.
     latency: Histogram,
     /// Number of connected publishers plus subscribers whose filters have all been granted.
@@ -103,49 +104,30 @@ impl Traffic {
         }
     }
 
-    pub fn set_pacing(&mut self, pacing: Pacing) {
-        self.pacing = pacing;
-    }
-
     pub fn client_count(&self) -> usize {
         self.subscribers.len() + self.publishers.len()
     }
 
-    pub fn subscriber_count(&self) -> usize {
-        self.subscribers.len()
-    }
-
-    pub fn publisher_count(&self) -> usize {
-        self.publishers.len()
-    }
-
-    pub fn counters(&self) -> &Counters {
-        &self.counters
-    }
-
-    pub fn latency(&self) -> &Histogram {
-        &self.latency
-    }
-
-    /// Returns the number of expected deliveries that have not arrived. Depending on the scenario,
-    /// either each subscriber or its flow counts the losses; the other reports 0.
-    pub fn lost(&self) -> u64 {
-        let subscribers = self.subscribers.iter();
-        let lost_by_subscribers: u64 = subscribers
-            .map(|subscriber| subscriber.check.lost(&self.publishers))
-            .sum();
+    /// Adds the latency and the results of the delivery checks.
+    pub fn report_checks(&self, report: &mut Report) {
+        // Either each subscriber or its flow counts the losses; the other reports 0.
+        let checks = self.subscribers.iter().map(|subscriber| &subscriber.check);
+        let lost_by_subscribers: u64 = checks.map(|check| check.lost(&self.publishers)).sum();
         let lost_by_flows: u64 = self.flows.iter().map(Flow::lost).sum();
-        lost_by_subscribers + lost_by_flows
+        let counters = &self.counters;
+        report.add_latency_percentiles(&self.latency);
+        report.add_error_count("lost", "lost", lost_by_subscribers + lost_by_flows);
+        report.add_error_count("duplicated", "duplicated", counters.duplicated);
+        let label = "redelivered with DUP set";
+        report.add_count("redelivered", label, counters.redelivered);
+        report.add_error_count("out_of_order", "out of order", counters.out_of_order);
+        counters.report_failures(report);
     }
 
     /// Connects and subscribes all subscribers, then connects the publishers.
     pub fn set_up(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let subscriber_count = self.subscribers.len();
-        let filter_counts = self
-            .subscribers
-            .iter()
-            .map(|subscriber| subscriber.subscriptions.filter_count());
-        let steps = self.client_count() + filter_counts.sum::<usize>();
+        let steps = self.client_count() + self.count_filters(SubscribeQueue::filter_count);
         let mut progress = Progress::new(Goal::Count(steps as u64));
         self.connect(pool, 0..subscriber_count, &mut progress)?;
         self.connect(pool, subscriber_count..self.client_count(), &mut progress)
@@ -169,13 +151,12 @@ impl Traffic {
                 pool.open(next_client)?;
                 next_client += 1;
             }
-            // One iteration of the pool's event loop, which calls the `ClientHandler` methods
-            // below.
             pool.turn(self, Some(Duration::from_millis(100)))?;
             if let Some(failure) = self.counters.first_failure() {
                 bail!("{failure} (while connecting and subscribing)");
             }
-            let (ready_clients, granted) = (self.ready_clients, self.subscriptions_granted());
+            let granted = self.count_filters(SubscribeQueue::granted);
+            let ready_clients = self.ready_clients;
             progress.update((ready_clients + granted) as u64, || {
                 format!("{ready_clients} clients ready, {granted} filters subscribed")
             });
@@ -188,11 +169,9 @@ impl Traffic {
         Ok(())
     }
 
-    fn subscriptions_granted(&self) -> usize {
-        let subscribers = self.subscribers.iter();
-        subscribers
-            .map(|subscriber| subscriber.subscriptions.granted())
-            .sum()
+    fn count_filters(&self, count: fn(&SubscribeQueue) -> usize) -> usize {
+        let clients = self.subscribers.iter();
+        clients.map(|client| count(&client.subscriptions)).sum()
     }
 
     /// Sends DISCONNECT on all connections and closes them.
@@ -204,7 +183,6 @@ impl Traffic {
                 encode(self.version, &disconnect, out);
             }
         }
-        // Flush the DISCONNECT packets.
         pool.turn(self, Some(Duration::ZERO))?;
         (0..self.client_count()).for_each(|client| pool.close(client));
         Ok(())
@@ -295,7 +273,6 @@ impl Traffic {
             PayloadHeader::from_payload(publish.payload).ok_or(CloseCause::UnknownMessage)?;
         let subscriber = &mut self.subscribers[client];
         let flow = &mut self.flows[subscriber.flow_index];
-        // Classify the message by its sequence number. `None` means an unexpected publisher.
         let arrival = subscriber.check.on_arrival(header);
         let arrival = arrival.ok_or(CloseCause::UnknownMessage)?;
         // The flow also detects duplicates across the members of a shared subscription.
@@ -314,12 +291,7 @@ impl Traffic {
                 }
             }
         }
-        let version = self.version;
-        match (publish.qos, publish.packet_id) {
-            (QoS::AtLeastOnce, Some(id)) => write_ack(version, Packet::PubAck, id, out),
-            (QoS::ExactlyOnce, Some(id)) => write_ack(version, Packet::PubRec, id, out),
-            _ => {}
-        }
+        acknowledge(self.version, publish, out);
         Ok(())
     }
 
@@ -354,6 +326,16 @@ impl Traffic {
     }
 }
 
+/// Appends the PUBACK or PUBREC that `publish` calls for, if any.
+#[inline]
+pub(in crate::load) fn acknowledge(version: Version, publish: &Publish<'_>, out: &mut Vec<u8>) {
+    match (publish.qos, publish.packet_id) {
+        (QoS::AtLeastOnce, Some(id)) => write_ack(version, Packet::PubAck, id, out),
+        (QoS::ExactlyOnce, Some(id)) => write_ack(version, Packet::PubRec, id, out),
+        _ => {}
+    }
+}
+
 /// Appends a successful acknowledgement; `packet` selects the type, such as `Packet::PubAck`.
 pub(in crate::load) fn write_ack(
     version: Version,
@@ -382,15 +364,6 @@ impl ClientHandler for Traffic {
         now_ns: u64,
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
-        match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::ConnectRefused(connack.reason));
-            }
-            Packet::Disconnect(disconnect) => {
-                return Err(CloseCause::Disconnected(disconnect.reason));
-            }
-            _ => {}
-        }
         match client.checked_sub(self.subscribers.len()) {
             None => self.on_subscriber_packet(client, packet, now_ns, out),
             Some(index) => {

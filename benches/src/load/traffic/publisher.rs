@@ -1,9 +1,5 @@
 //! A publishing client of the load generator: numbers its messages and runs the sender's side of
 //! the QoS 1 and QoS 2 handshakes.
-//!
-//! Each publisher belongs to a `Flow`, a set of publishers and their subscribers. The flow's
-//! *window* limits how far the subscribers may lag, and its *credit* is how many more messages fit
-//! in the window.
 
 use std::collections::VecDeque;
 
@@ -11,18 +7,17 @@ use quorate_model::retained::QoS;
 use quorate_mqtt::packet::{Acknowledgement, Packet};
 use quorate_mqtt::version::Version;
 
-use super::super::handler::CloseCause;
-use super::super::packet_ids::{AckState, PacketIds};
-use super::super::payload_header::PayloadHeader;
-use super::super::template::PublishTemplate;
 use super::flow::Flow;
 use super::write_ack;
+use crate::load::handler::CloseCause;
+use crate::load::packet_ids::{AckState, PacketIds};
+use crate::load::payload_header::PayloadHeader;
+use crate::load::template::PublishTemplate;
 
 /// A client that publishes a fixed list of messages in a cycle.
 #[derive(Clone, Debug)]
 pub struct Publisher {
     pub client_id: String,
-    /// Index of the `Flow` whose flow-control window limits this publisher.
     pub flow_index: usize,
     /// Identifies this publisher in payload headers.
     id: u32,

@@ -1,95 +1,62 @@
-//! Runs the phases of a benchmark's message load (warm-up, measurement, draining) and returns the
-//! message counts and CPU time of the measured interval.
-//!
-//! The load generator is this process. Its `ConnectionPool` holds the client sockets, `Traffic`
-//! decides what the clients publish and counts what they receive, and `Target` describes the broker
-//! under test.
+//! Runs the phases of a message load (warm-up, measurement, draining) and returns the message
+//! counts and resource usage of the measured interval.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::super::options::{PublishOptions, Target};
-use super::super::pool::ConnectionPool;
-use super::super::process::ProcessSet;
-use super::super::progress::{Goal, Progress};
 use super::{Counters, Pacing, Traffic};
+use crate::load::options::PublishOptions;
+use crate::load::pool::ConnectionPool;
+use crate::load::process::Usage;
+use crate::load::progress::{Goal, Progress};
 
 /// A phase is abandoned if no message arrives for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How long the warm-up and the measurement last.
-#[derive(Clone, Copy, Debug)]
-pub struct RunLimits {
-    pub warm_up: Duration,
-    pub duration: Duration,
-    /// If set, the measurement ends after this many messages and `duration` is ignored.
-    pub messages: Option<u64>,
-}
-
-/// The counters and CPU times at one instant.
-#[derive(Clone, Debug)]
-struct Snapshot {
-    time: Instant,
-    counters: Counters,
-    /// `None` if the broker's processes are not known.
-    broker_cpu_s: Option<f64>,
-    generator_cpu_s: f64,
-}
-
 /// Totals over the measured interval, which excludes the warm-up.
 #[derive(Clone, Copy, Debug)]
 pub struct Measurement {
-    pub seconds: f64,
     pub published: u64,
     pub delivered: u64,
-    pub broker_cpu_s: Option<f64>,
-    pub generator_cpu_s: f64,
-}
-
-impl RunLimits {
-    pub fn from_options(options: &PublishOptions) -> Self {
-        Self {
-            warm_up: options.warm_up_duration(),
-            duration: options.duration(),
-            messages: options.messages,
-        }
-    }
+    pub usage: Usage,
 }
 
 /// Warms up, measures, and then waits for the messages still in flight.
 pub fn measure(
     pool: &mut ConnectionPool,
     traffic: &mut Traffic,
-    target: &Target,
-    limits: RunLimits,
+    options: &PublishOptions,
 ) -> Result<Measurement> {
-    // What the progress bar counts towards.
-    let goal = match limits.messages {
-        Some(messages) => Goal::Count(messages),
-        None => Goal::Time(limits.warm_up + limits.duration),
-    };
+    let warm_up = Duration::from_secs_f64(options.warm_up);
+    let duration = Duration::from_secs_f64(options.seconds);
+    let goal = options
+        .messages
+        .map_or(Goal::Time(warm_up + duration), Goal::Count);
     let mut run = Run::new(pool, traffic, goal);
     let warm_up_start = Instant::now();
-    run.publish(u64::MAX, |_| warm_up_start.elapsed() >= limits.warm_up)?;
-    let start = Snapshot::capture(run.traffic, target)?;
-    // Discard the latencies recorded during the warm-up.
+    run.publish(u64::MAX, |_| warm_up_start.elapsed() >= warm_up)?;
     run.traffic.latency.clear();
-    let max_messages = limits.messages.unwrap_or(u64::MAX);
-    let published_before = start.counters.published;
-    run.publish(max_messages, |counters| match limits.messages {
-        Some(messages) => counters.published - published_before >= messages,
-        None => start.time.elapsed() >= limits.duration,
+    let before = run.traffic.counters.clone();
+    let (meter, start) = (run.traffic.target.start_meter()?, Instant::now());
+    let max_messages = options.messages.unwrap_or(u64::MAX);
+    run.publish(max_messages, |counters| match options.messages {
+        Some(messages) => counters.published - before.published >= messages,
+        None => start.elapsed() >= duration,
     })?;
     // With a message count, the measurement includes delivering them all. With a duration, it ends
     // on time.
-    if limits.messages.is_some() {
+    if options.messages.is_some() {
         run.drain()?;
     }
-    let end = Snapshot::capture(run.traffic, target)?;
+    let measurement = Measurement {
+        published: run.traffic.counters.published - before.published,
+        delivered: run.traffic.counters.delivered - before.delivered,
+        usage: meter.stop()?,
+    };
     run.drain()?;
-    Ok(end.since(&start))
+    Ok(measurement)
 }
 
 /// Drives the event loop once all clients are connected and subscribed.
@@ -107,12 +74,8 @@ impl<'a> Run<'a> {
         // A fixed rate needs frequent wake-ups to publish on schedule. Windowed publishers send
         // until flow control stops them, and can only continue when a packet arrives.
         let poll_timeout = match traffic.pacing {
-            Pacing::FixedRate {
-                busy_poll: true, ..
-            } => Duration::ZERO,
-            Pacing::FixedRate {
-                busy_poll: false, ..
-            } => Duration::from_millis(1),
+            Pacing::FixedRate { busy_poll, .. } if busy_poll => Duration::ZERO,
+            Pacing::FixedRate { .. } => Duration::from_millis(1),
             Pacing::Windowed { .. } => POLL_TIMEOUT,
         };
         Self {
@@ -168,39 +131,5 @@ impl<'a> Run<'a> {
     fn is_stuck(&self) -> bool {
         self.last_delivery.0.elapsed() > STALL_TIMEOUT
             || self.traffic.counters.first_failure().is_some()
-    }
-}
-
-impl Snapshot {
-    fn capture(traffic: &Traffic, target: &Target) -> Result<Self> {
-        Ok(Self {
-            time: Instant::now(),
-            counters: traffic.counters.clone(),
-            broker_cpu_s: target
-                .broker_processes()
-                .map(ProcessSet::cpu_s)
-                .transpose()?,
-            generator_cpu_s: ProcessSet::current().cpu_s()?,
-        })
-    }
-
-    fn since(&self, start: &Self) -> Measurement {
-        let broker_cpu = self.broker_cpu_s.zip(start.broker_cpu_s);
-        Measurement {
-            seconds: self.time.duration_since(start.time).as_secs_f64(),
-            published: self.counters.published - start.counters.published,
-            delivered: self.counters.delivered - start.counters.delivered,
-            broker_cpu_s: broker_cpu.map(|(end, start)| end - start),
-            generator_cpu_s: self.generator_cpu_s - start.generator_cpu_s,
-        }
-    }
-}
-
-impl Measurement {
-    /// Returns the broker's CPU seconds per million delivered messages, if its CPU time was
-    /// measured.
-    pub fn broker_cpu_s_per_million(&self) -> Option<f64> {
-        let per_message = self.broker_cpu_s? / self.delivered as f64;
-        Some(per_message * 1e6)
     }
 }

@@ -1,95 +1,73 @@
 //! A subscribing client of the load generator, and its per-publisher checks for lost, duplicated
 //! and reordered messages.
 
-use super::super::payload_header::PayloadHeader;
-use super::super::sequence::{Arrival, CompleteTracker, SparseTracker};
-use super::super::subscribe_queue::SubscribeQueue;
 use super::publisher::Publisher;
+use crate::load::payload_header::PayloadHeader;
+use crate::load::sequence::{Arrival, CompleteTracker, SparseTracker};
+use crate::load::subscribe_queue::SubscribeQueue;
 
 /// A client that subscribes and verifies the messages it receives.
 #[derive(Clone, Debug)]
 pub struct Subscriber {
     pub client_id: String,
-    /// The filters to subscribe to, and how many of them have been sent and acknowledged.
     pub subscriptions: SubscribeQueue,
-    /// Index of this subscriber's `Flow`, a group of publishers and their subscribers. A flow's
-    /// publishers pause while its subscribers lag too far behind.
     pub flow_index: usize,
     /// Position among the subscribers of its `Flow`.
     pub index_in_flow: usize,
     pub check: SequenceCheck,
 }
 
-/// Checks the sequence numbers that a subscriber receives. `trackers[i]` follows the publisher
-/// whose ID is `first_publisher + i`.
+/// Checks the sequence numbers that a subscriber receives. Tracker `i` follows the publisher whose
+/// ID is `first_publisher + i`.
 #[derive(Clone, Debug)]
-pub enum SequenceCheck {
-    /// The subscriber should receive every message of these publishers.
-    Complete {
-        first_publisher: u32,
-        trackers: Vec<CompleteTracker>,
-    },
-    /// Gaps are allowed: the subscription is shared, or its filters match only some messages.
-    Sparse {
-        first_publisher: u32,
-        trackers: Vec<SparseTracker>,
-    },
+pub struct SequenceCheck {
+    first_publisher: u32,
+    trackers: Trackers,
+}
+
+#[derive(Clone, Debug)]
+enum Trackers {
+    Complete(Vec<CompleteTracker>),
+    Sparse(Vec<SparseTracker>),
 }
 
 impl SequenceCheck {
+    /// The subscriber should receive every message of these publishers.
     pub fn complete(first_publisher: u32, publishers: usize) -> Self {
-        let trackers = vec![CompleteTracker::default(); publishers];
-        Self::Complete {
+        Self {
             first_publisher,
-            trackers,
+            trackers: Trackers::Complete(vec![CompleteTracker::default(); publishers]),
         }
     }
 
+    /// Gaps are allowed: the subscription is shared, or its filters match only some messages.
     pub fn sparse(first_publisher: u32, publishers: usize) -> Self {
-        let trackers = vec![SparseTracker::default(); publishers];
-        Self::Sparse {
+        Self {
             first_publisher,
-            trackers,
+            trackers: Trackers::Sparse(vec![SparseTracker::default(); publishers]),
         }
     }
 
     /// Classifies a received message. Returns `None` if it comes from an unexpected publisher.
     #[inline]
     pub fn on_arrival(&mut self, header: PayloadHeader) -> Option<Arrival> {
-        match self {
-            Self::Complete {
-                first_publisher,
-                trackers,
-            } => {
-                let index = header.publisher.checked_sub(*first_publisher)? as usize;
-                Some(trackers.get_mut(index)?.on_arrival(header.sequence))
-            }
-            Self::Sparse {
-                first_publisher,
-                trackers,
-            } => {
-                let index = header.publisher.checked_sub(*first_publisher)? as usize;
-                Some(trackers.get_mut(index)?.on_arrival(header.sequence))
-            }
-        }
+        let index = header.publisher.checked_sub(self.first_publisher)? as usize;
+        Some(match &mut self.trackers {
+            Trackers::Complete(trackers) => trackers.get_mut(index)?.on_arrival(header.sequence),
+            Trackers::Sparse(trackers) => trackers.get_mut(index)?.on_arrival(header.sequence),
+        })
     }
 
     /// Returns how many published messages have not arrived. A sparse check cannot tell and returns
     /// 0.
     pub fn lost(&self, publishers: &[Publisher]) -> u64 {
-        let Self::Complete {
-            first_publisher,
-            trackers,
-        } = self
-        else {
+        let Trackers::Complete(trackers) = &self.trackers else {
             return 0;
         };
-        let published = publishers[*first_publisher as usize..]
-            .iter()
-            .map(Publisher::published);
-        let pairs = trackers.iter().zip(published);
+        let publishers = &publishers[self.first_publisher as usize..];
+        let pairs = trackers.iter().zip(publishers);
         pairs
-            .map(|(tracker, published)| tracker.lost(published))
+            .map(|(tracker, publisher)| tracker.lost(publisher.published()))
             .sum()
     }
 }

@@ -1,7 +1,7 @@
 //! The publishing phase of the `backlog` scenario: sends QoS 1 messages for offline sessions as
 //! fast as the broker acknowledges them, and records the PUBACK latency.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_model::retained::QoS;
@@ -13,7 +13,9 @@ use crate::load::options::Target;
 use crate::load::packet_ids::{AckState, PacketIds};
 use crate::load::payload_header::PayloadHeader;
 use crate::load::pool::ConnectionPool;
+use crate::load::process::ProcessSet;
 use crate::load::progress::{Goal, Progress};
+use crate::load::report::{P50, P99, Report};
 use crate::load::scenario::client_group::{POLL_TIMEOUT, Watchdog};
 use crate::load::template::PublishTemplate;
 use crate::load::traffic::Counters;
@@ -41,7 +43,6 @@ pub(super) struct BacklogPublishers {
     published: u32,
     acknowledged: u32,
     puback_latency: Histogram,
-    /// Used only to record connections that close unexpectedly.
     counters: Counters,
 }
 
@@ -91,26 +92,36 @@ impl BacklogPublishers {
         }
     }
 
-    pub(super) const fn puback_latency(&self) -> &Histogram {
-        &self.puback_latency
-    }
-
-    pub(super) fn connect(&mut self, pool: &mut ConnectionPool) -> Result<()> {
-        // The watchdog fails the run if a connection closes unexpectedly, or if the count passed to
-        // `check` stops growing.
+    /// Connects, publishes the workload and adds the metrics of this phase to `report`.
+    pub(super) fn run(mut self, report: &mut Report) -> Result<()> {
+        let mut pool = ConnectionPool::new(self.target.address()?, self.target.version())?;
         let mut watchdog = Watchdog::start();
         (0..self.publishers.len()).try_for_each(|client| pool.open(client))?;
         while self.connected < self.publishers.len() {
-            // A turn is one iteration of the pool's event loop, which calls the `ClientHandler`
-            // methods below.
-            pool.turn(self, Some(POLL_TIMEOUT))?;
+            pool.turn(&mut self, Some(POLL_TIMEOUT))?;
             watchdog.check(self.connected, &self.counters)?;
+        }
+        let broker = self.target.broker_processes();
+        let written_bytes = || broker.as_ref().map(ProcessSet::written_bytes).transpose();
+        let (before, start) = (written_bytes()?, Instant::now());
+        self.publish(&mut pool)?;
+        let (after, seconds) = (written_bytes()?, start.elapsed().as_secs_f64());
+
+        let messages = f64::from(self.workload.messages);
+        report.add_count("published", "published", self.workload.messages.into());
+        let rate = messages / seconds;
+        report.add_number("published_per_s", "published per second", rate, 0);
+        report.add_percentiles("puback", "PUBACK", &self.puback_latency, &[P50, P99]);
+        if let Some((before, after)) = before.zip(after) {
+            let bytes = after.saturating_sub(before) as f64 / messages;
+            let key = "broker_written_bytes";
+            report.add_number(key, "written to disk per message, bytes", bytes, 0);
         }
         Ok(())
     }
 
     /// Publishes until every message is acknowledged, then closes the connections.
-    pub(super) fn run(&mut self, pool: &mut ConnectionPool) -> Result<()> {
+    fn publish(&mut self, pool: &mut ConnectionPool) -> Result<()> {
         let messages = self.workload.messages;
         let mut progress = Progress::new(Goal::Count(messages.into()));
         let now_ns = pool.now_ns();
@@ -165,7 +176,6 @@ impl BacklogPublishers {
             return Err(CloseCause::MessageRefused(puback.reason));
         }
         let (publisher, id) = (&mut self.publishers[client], puback.packet_id);
-        // Release the packet ID. This fails if the ID was not awaiting a PUBACK.
         publisher
             .packet_ids
             .advance(id, AckState::PubAck, AckState::Free)?;
@@ -178,10 +188,8 @@ impl BacklogPublishers {
 
 impl ClientHandler for BacklogPublishers {
     fn on_open(&mut self, client: usize, out: &mut Vec<u8>) {
-        let id = format!(
-            "quorate-bench-{}-backlog-publisher-{client}",
-            std::process::id()
-        );
+        let pid = std::process::id();
+        let id = format!("quorate-bench-{pid}-backlog-publisher-{client}");
         self.target.write_connect(&id, out);
     }
 
@@ -193,23 +201,15 @@ impl ClientHandler for BacklogPublishers {
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::ConnectRefused(connack.reason));
-            }
             Packet::ConnAck(connack) => {
-                if let Some(receive_maximum) = connack.capabilities.receive_maximum {
-                    self.publishers[client]
-                        .packet_ids
-                        .limit(receive_maximum.get());
+                if let Some(maximum) = connack.capabilities.receive_maximum {
+                    self.publishers[client].packet_ids.limit(maximum.get());
                 }
                 self.connected += 1;
             }
             Packet::PubAck(puback) => {
                 self.on_puback(client, puback, now_ns)?;
                 self.fill_window(client, now_ns, out);
-            }
-            Packet::Disconnect(disconnect) => {
-                return Err(CloseCause::Disconnected(disconnect.reason));
             }
             other => return Err(CloseCause::UnexpectedPacket(other.name())),
         }

@@ -1,8 +1,9 @@
 //! The resume phase of the `backlog` scenario: reconnects clients with persistent sessions and
 //! times the delivery of the messages that were stored while they were offline.
 
+use std::time::Instant;
+
 use anyhow::Result;
-use quorate_model::retained::QoS;
 use quorate_mqtt::codec::encode;
 use quorate_mqtt::packet::{Connect, Packet, Publish};
 
@@ -11,91 +12,81 @@ use crate::load::histogram::Histogram;
 use crate::load::options::Target;
 use crate::load::payload_header::PayloadHeader;
 use crate::load::pool::ConnectionPool;
-use crate::load::scenario::client_group::{POLL_TIMEOUT, Watchdog};
+use crate::load::report::{MAX, P50, Report};
+use crate::load::scenario::client_group::{POLL_TIMEOUT, SESSION_EXPIRY_S, Watchdog};
 use crate::load::sequence_set::SequenceSet;
-use crate::load::traffic::{Counters, write_ack};
+use crate::load::traffic::{Counters, acknowledge};
 
 /// Clients that resume their sessions and receive their backlog.
 #[derive(Debug)]
 pub(super) struct ResumingClients {
-    /// The broker under test and the options for connecting to it.
     target: Target,
-    /// The session expiry interval to request; MQTT 5 only.
-    expiry_s: u32,
     clients: Vec<Client>,
     /// Messages received by all clients together, excluding duplicates.
     received: u64,
-    /// Time from opening the socket to CONNACK. The next two histograms have the same starting
-    /// point.
+    /// Both latencies are measured from opening the socket.
     connack_latency: Histogram,
     first_message_latency: Histogram,
-    last_message_latency: Histogram,
-    /// Records connection failures.
     counters: Counters,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Client {
     id: String,
     connect_start_ns: u64,
     received: u64,
-    /// Sequence numbers of the messages received so far, to detect duplicates.
     seen: SequenceSet,
     /// Arrival time of the latest message that was not a duplicate.
     last_message_ns: u64,
 }
 
 impl ResumingClients {
-    pub(super) fn new(target: &Target, ids: Vec<String>, expiry_s: u32) -> Self {
+    pub(super) fn new(target: &Target, ids: Vec<String>) -> Self {
         let client = |id| Client {
             id,
-            connect_start_ns: 0,
-            received: 0,
-            seen: SequenceSet::default(),
-            last_message_ns: 0,
+            ..Client::default()
         };
         Self {
             target: target.clone(),
-            expiry_s,
             clients: ids.into_iter().map(client).collect(),
             received: 0,
             connack_latency: Histogram::default(),
             first_message_latency: Histogram::default(),
-            last_message_latency: Histogram::default(),
             counters: Counters::default(),
         }
     }
 
-    pub(super) const fn connack_latency(&self) -> &Histogram {
-        &self.connack_latency
-    }
-
-    pub(super) const fn first_message_latency(&self) -> &Histogram {
-        &self.first_message_latency
-    }
-
-    pub(super) const fn last_message_latency(&self) -> &Histogram {
-        &self.last_message_latency
-    }
-
     /// Reconnects all clients and waits until each has received `expected` messages.
-    pub(super) fn run(&mut self, pool: &mut ConnectionPool, expected: u64) -> Result<()> {
+    pub(super) fn run(
+        mut self,
+        pool: &mut ConnectionPool,
+        expected: u64,
+        report: &mut Report,
+    ) -> Result<()> {
+        let start = Instant::now();
         for client in 0..self.clients.len() {
             self.clients[client].connect_start_ns = pool.now_ns();
             pool.open(client)?;
         }
-        // Fails the run if a connection fails or messages stop arriving.
         let mut watchdog = Watchdog::start();
         while self.received < expected * self.clients.len() as u64 {
-            // One iteration of the event loop, which calls the `ClientHandler` methods.
-            pool.turn(self, Some(POLL_TIMEOUT))?;
+            pool.turn(&mut self, Some(POLL_TIMEOUT))?;
             watchdog.check(self.received as usize, &self.counters)?;
         }
-        for client in &self.clients {
-            self.last_message_latency
-                .record(client.last_message_ns - client.connect_start_ns);
-        }
         (0..self.clients.len()).for_each(|client| pool.close(client));
+        let rate = expected as f64 * self.clients.len() as f64 / start.elapsed().as_secs_f64();
+        let mut last_message_latency = Histogram::default();
+        for client in &self.clients {
+            last_message_latency.record(client.last_message_ns - client.connect_start_ns);
+        }
+        let label = "CONNECT to CONNACK";
+        report.add_percentiles("connack", label, &self.connack_latency, &[P50]);
+        let (key, label) = ("first_message", "CONNECT to first message");
+        report.add_percentiles(key, label, &self.first_message_latency, &[P50, MAX]);
+        let (key, label) = ("all_messages", "CONNECT to last message");
+        report.add_percentiles(key, label, &last_message_latency, &[P50, MAX]);
+        let label = "backlog messages delivered per second";
+        report.add_number("returned_per_s", label, rate, 0);
         Ok(())
     }
 
@@ -126,7 +117,7 @@ impl ClientHandler for ResumingClients {
         let version = self.target.version();
         let connect = Connect {
             clean_start: false,
-            session_expiry_s: version.is_v5().then_some(self.expiry_s),
+            session_expiry_s: version.is_v5().then_some(SESSION_EXPIRY_S),
             ..self.target.connect_packet(&self.clients[client].id)
         };
         encode(version, &Packet::Connect(connect), out);
@@ -140,21 +131,13 @@ impl ClientHandler for ResumingClients {
         out: &mut Vec<u8>,
     ) -> Result<(), CloseCause> {
         match packet {
-            Packet::ConnAck(connack) if connack.reason.is_error() => {
-                return Err(CloseCause::ConnectRefused(connack.reason));
-            }
             Packet::ConnAck(_) => {
                 let connect_start_ns = self.clients[client].connect_start_ns;
                 self.connack_latency.record(now_ns - connect_start_ns);
             }
             Packet::Publish(publish) => {
                 self.record_message(client, publish, now_ns)?;
-                if let (QoS::AtLeastOnce, Some(id)) = (publish.qos, publish.packet_id) {
-                    write_ack(self.target.version(), Packet::PubAck, id, out);
-                }
-            }
-            Packet::Disconnect(disconnect) => {
-                return Err(CloseCause::Disconnected(disconnect.reason));
+                acknowledge(self.target.version(), publish, out);
             }
             other => return Err(CloseCause::UnexpectedPacket(other.name())),
         }
