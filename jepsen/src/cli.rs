@@ -1,11 +1,5 @@
 //! Command line of the `jepsen` fault-injection harness: parses arguments, runs the chosen
 //! subcommand and maps its verdict to an exit code.
-//!
-//! A run follows a *plan*: the settings, client scripts and faults. The workload decides what the
-//! clients do, and the nemesis which faults occur. The cluster consists of cores, which run Raft,
-//! and replicants, which do not. Everything that happens is recorded in a *history*, which is then
-//! checked for violations. The verdict is valid, invalid, or *unknown* if no violation was found
-//! but the run exercised too little to be conclusive.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -220,7 +214,6 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
             };
             let plan = results::read_json::<Plan>(&plan)?;
             validate_settings(&plan.settings)?;
-            // `with_scripts` generates the client scripts if the plan file has none.
             let mut plan = plan.validated()?.with_scripts();
             let binary = prepare(&binary, &mut plan.settings.tier, arguments)?;
             run_plan(&plan, &binary, &out)
@@ -243,24 +236,17 @@ fn execute(command: Command, arguments: &[OsString]) -> anyhow::Result<Validity>
 
 /// Applies the command line's validation to settings from a plan file, which may be hand-written.
 fn validate_settings(settings: &Settings) -> anyhow::Result<()> {
-    let numeric_flags = [
-        ("--cores", u64::from(settings.cores)),
-        ("--replicants", u64::from(settings.replicants)),
-        ("--clients", u64::from(settings.clients)),
-        ("--rate", u64::from(settings.rate)),
-        ("--time", settings.time),
+    let flags = [
+        format!("--cores={}", settings.cores),
+        format!("--replicants={}", settings.replicants),
+        format!("--clients={}", settings.clients),
+        format!("--rate={}", settings.rate),
+        format!("--time={}", settings.time),
+        format!("--workload={}", settings.workload),
+        format!("--nemesis={}", settings.nemesis),
     ];
-    let string_flags = [
-        ("--workload", settings.workload.clone()),
-        ("--nemesis", settings.nemesis.clone()),
-    ];
-    let numeric_flags = numeric_flags.map(|(name, value)| (name, value.to_string()));
-    let flags = numeric_flags.into_iter().chain(string_flags);
-    let flags = flags.map(|(name, value)| format!("{name}={value}"));
-    let command_line = ["jepsen", "run"]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(flags);
+    let flags = flags.iter().map(String::as_str);
+    let command_line = ["jepsen", "run"].into_iter().chain(flags);
     if let Err(error) = Cli::try_parse_from(command_line) {
         let message = error.to_string();
         let first_line = message.lines().next().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Terminal output of the fault-injection test program. Unlike `println!`, these functions ignore
-//! write errors, so a closed pipe does not abort a run.
+//! Terminal output. Unlike `println!`, it ignores write errors, so a closed pipe does not abort a
+//! run.
 
 use std::fmt::Display;
 use std::io::Write;

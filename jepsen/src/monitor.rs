@@ -1,8 +1,5 @@
-//! Monitors the nodes during a fault-injection run and adds two kinds of event to the run's
-//! history, which is checked afterwards.
-//!
-//! Leader changes are polled from the admin API. The revision (Raft log index) and digest (hash) of
-//! each node's *view*, its copy of the replicated state, are read from the node's log file.
+//! Adds two kinds of event to the history: leader changes, polled from the admin API, and the
+//! revision and digest of each node's view, read from its log file.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -69,8 +66,6 @@ impl Monitor {
     pub(crate) fn read_views(&mut self, cluster: &Cluster) {
         let logs = self.logs.iter_mut().zip(&cluster.nodes);
         for (log, node) in logs.filter(|(_, node)| node.is_member) {
-            // Skip the lines from before the node joined, which describe its own single-node
-            // cluster.
             log.offset = log.offset.max(node.log_start_offset);
             // On a read error, try again at the next poll.
             let Ok(text) = log.read_new_lines() else {

@@ -1,5 +1,4 @@
-//! The results directory of one run of the `jepsen` fault-injection harness, and helpers to read
-//! and write its JSON files.
+//! The results directory of one run, and helpers to read and write its JSON files.
 //!
 //! ```text
 //! results/2030-01-01T12-00-00-mixed-all-process-17/
@@ -21,20 +20,14 @@ use crate::plan::Settings;
 pub(crate) struct ResultsDir(pub(crate) PathBuf);
 
 impl ResultsDir {
-    /// Creates a new directory under `parent`, named after the current time, the workload, the kind
-    /// of faults (`nemesis`), how the nodes are isolated from each other (`tier`) and the seed.
+    /// Creates a new directory under `parent`, named after the current time and the settings.
     pub(crate) fn new(parent: &Path, settings: &Settings) -> anyhow::Result<Self> {
         let now = OffsetDateTime::now_utc();
         let (date, (hour, minute, second)) = (now.date(), now.to_hms());
-        let Settings {
-            workload,
-            nemesis,
-            seed,
-            tier,
-            ..
-        } = settings;
+        let (workload, nemesis) = (&settings.workload, &settings.nemesis);
+        let (tier, seed) = (settings.tier.name(), settings.seed);
         let time = format!("{date}T{hour:02}-{minute:02}-{second:02}");
-        let name = format!("{time}-{workload}-{nemesis}-{}-{seed}", tier.name());
+        let name = format!("{time}-{workload}-{nemesis}-{tier}-{seed}");
         fs::create_dir_all(parent)
             .with_context(|| format!("cannot create {}", parent.display()))?;
         let mut path = parent.join(&name);
@@ -53,22 +46,18 @@ impl ResultsDir {
         Ok(Self(path))
     }
 
-    /// The load and faults that were generated from the seed.
     pub(crate) fn plan(&self) -> PathBuf {
         self.0.join("plan.json")
     }
 
-    /// Identifies the executable under test.
     pub(crate) fn binary(&self) -> PathBuf {
         self.0.join("binary.json")
     }
 
-    /// The recorded client operations and faults.
     pub(crate) fn history(&self) -> PathBuf {
         self.0.join("history.jsonl")
     }
 
-    /// The results of checking the history.
     pub(crate) fn verdict(&self) -> PathBuf {
         self.0.join("verdict.json")
     }
@@ -77,7 +66,6 @@ impl ResultsDir {
         self.0.join("report.html")
     }
 
-    /// The directory for the node logs.
     pub(crate) fn node_logs(&self) -> PathBuf {
         self.0.join("nodes")
     }

@@ -1,6 +1,4 @@
-//! Executes one test *plan* (a script of operations for each MQTT client, and a schedule of faults)
-//! against a cluster. Records the *history*, the event log that the property checkers analyse
-//! afterwards.
+//! Executes a plan against a cluster and records the history.
 //!
 //! ```text
 //! form cluster ─> load with faults ─> heal ─> converge ─> dump state ─> final publishes
@@ -36,14 +34,11 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 struct Run<'a> {
     plan: &'a Plan,
     cluster: &'a mut Cluster,
-    /// Writes the history.
     recorder: &'a Recorder,
-    /// Polls the nodes and their logs, and adds what it observes to the history.
     monitor: Monitor,
     clients: JoinSet<()>,
     /// For each client, whether it is connected and has no outstanding requests.
     clients_ready: Vec<watch::Receiver<bool>>,
-    /// When progress was last printed.
     last_progress: Instant,
 }
 
@@ -60,13 +55,8 @@ pub(crate) async fn run(
     recorder.record(Event::Phase(Phase::Load));
     let (mut clients, mut clients_ready) = (JoinSet::new(), Vec::new());
     for script in &plan.scripts {
-        let endpoints = Arc::clone(&endpoints);
-        let (client, is_ready) = Client::new(
-            script.clone(),
-            endpoints,
-            recorder.clone(),
-            phase_rx.clone(),
-        );
+        let (script, endpoints) = (script.clone(), Arc::clone(&endpoints));
+        let (client, is_ready) = Client::new(script, endpoints, recorder.clone(), phase_rx.clone());
         clients.spawn(client.run());
         clients_ready.push(is_ready);
     }
@@ -86,13 +76,11 @@ pub(crate) async fn run(
         run.await_quiet().await?;
         run.record_state_dumps().await;
         run.read_retained(&endpoints).await;
-        // Each client now publishes one more message to each of its topics.
         run.enter_phase(&phase_tx, Phase::FinalPublish);
         // Ignore a timeout here: the checkers report any operation that is still incomplete.
         run.await_convergence().await?;
         run.await_quiet().await?;
     }
-    // Collect the state digests that the nodes have logged, for the checkers to compare.
     run.monitor.read_views(run.cluster);
     run.enter_phase(&phase_tx, Phase::Finished);
     Ok(())
@@ -117,26 +105,20 @@ impl Run<'_> {
                 .await?;
             let active_fault =
                 ActiveFault::inject(index as u32, fault, self.cluster, self.recorder).await?;
-            console::print_err(format_args!(
-                "  {:>5.1} s  {}",
-                self.recorder.elapsed_secs(),
-                active_fault.description
-            ));
+            self.print_event(&active_fault.description);
             let active_fault = last_fault.insert(active_fault);
             self.observe_fault_until(Some(active_fault), instant_at(fault.end_ms))
                 .await?;
             active_fault.heal(self.cluster).await?;
-            console::print_err(format_args!(
-                "  {:>5.1} s  fault healed",
-                self.recorder.elapsed_secs()
-            ));
+            self.print_event("fault healed");
         }
-        self.observe_fault_until(
-            last_fault.as_mut(),
-            // `time` is the duration of the load, in seconds.
-            instant_at(self.plan.settings.time * 1_000),
-        )
-        .await
+        let end = instant_at(self.plan.settings.time * 1_000);
+        self.observe_fault_until(last_fault.as_mut(), end).await
+    }
+
+    fn print_event(&self, event: &str) {
+        let seconds = self.recorder.elapsed_secs();
+        console::print_err(format_args!("  {seconds:>5.1} s  {event}"));
     }
 
     /// Like `supervise_until`, but also looks for evidence that the fault took effect, and records
@@ -160,7 +142,6 @@ impl Run<'_> {
     async fn supervise_until(&mut self, deadline: Instant) -> anyhow::Result<()> {
         while Instant::now() < deadline {
             sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
-            // Abort the run if the history could not be written.
             self.recorder.check()?;
             self.monitor.poll(self.cluster).await;
             while let Some(result) = self.clients.try_join_next() {
@@ -191,18 +172,14 @@ impl Run<'_> {
         ));
     }
 
-    /// Waits until the nodes have converged (all are healthy and have applied the same Raft index)
-    /// and all clients are ready. Returns `false` on timeout.
+    /// Waits until the nodes have converged and all clients are ready. Returns `false` on timeout.
     async fn await_convergence(&mut self) -> anyhow::Result<bool> {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
             self.supervise_until(Instant::now() + POLL_INTERVAL).await?;
             let problem = self.cluster.convergence_problem().await;
-            let unready = self
-                .clients_ready
-                .iter()
-                .filter(|is_ready| !*is_ready.borrow())
-                .count();
+            let clients = self.clients_ready.iter();
+            let unready = clients.filter(|is_ready| !*is_ready.borrow()).count();
             let problem = match (problem, unready) {
                 (None, 0) => return Ok(true),
                 (None, unready) => format!("{unready} clients are not ready"),
@@ -233,11 +210,7 @@ impl Run<'_> {
     async fn read_retained(&self, endpoints: &[MqttEndpoint]) {
         let steps = self.plan.scripts.iter().flat_map(|script| &script.steps);
         let topics = steps.filter_map(|step| match &step.op {
-            Op::Publish {
-                topic,
-                retain: true,
-                ..
-            } => Some(topic.clone()),
+            Op::Publish { topic, retain, .. } if *retain => Some(topic.clone()),
             _ => None,
         });
         let topics: BTreeSet<String> = topics.collect();
@@ -249,8 +222,7 @@ impl Run<'_> {
         }
     }
 
-    /// Records the routes (topic filters, with the nodes that have subscribers for them) and the
-    /// clients that each member lists through its admin API.
+    /// Records the routes and the clients that each member lists through its admin API.
     async fn record_state_dumps(&self) {
         for node in self.cluster.nodes.iter().filter(|node| node.is_member) {
             let dump = self.dump_state(node).await;

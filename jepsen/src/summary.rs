@@ -11,8 +11,7 @@ use crate::plan::Plan;
 use crate::results::{self, ResultsDir};
 use crate::verdict::{Validity, Verdict};
 
-/// Totals for the runs that share a workload, nemesis (kind of fault) and tier (how the nodes are
-/// run: as plain processes, in network namespaces, or as root with loop devices too).
+/// Totals for the runs that share a workload, nemesis and tier.
 #[derive(Default)]
 struct Row {
     runs: usize,

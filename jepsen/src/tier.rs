@@ -1,5 +1,5 @@
-//! Tiers: the levels of isolation at which the harness (this fault-injection test program) can run
-//! a cluster. Higher tiers need more privileges and inject more realistic faults.
+//! Tiers: the levels of isolation at which the harness can run a cluster. Higher tiers need more
+//! privileges and inject more realistic faults.
 //!
 //! This module checks each tier's requirements and re-executes the harness in the namespaces that
 //! the tier needs.
@@ -140,7 +140,6 @@ impl Tier {
     pub(crate) fn enter(self, arguments: &[OsString]) -> anyhow::Result<Self> {
         if let Some(tier_name) = std::env::var_os(ACTIVE_TIER_ENV) {
             let tier_name = tier_name.to_string_lossy();
-            // `false` makes the match case-sensitive.
             return Self::from_str(&tier_name, false).map_err(anyhow::Error::msg);
         }
         let tier = self.resolve()?;

@@ -1,5 +1,4 @@
-//! Runs all property checkers on the recorded history of a fault-injection test run, and classifies
-//! the run as valid, invalid or unknown.
+//! Runs all property checkers on a history, and classifies the run as valid, invalid or unknown.
 
 use std::fmt;
 use std::fs::File;
@@ -36,7 +35,6 @@ pub(crate) struct Verdict {
     pub(crate) totals: RunTotals,
 }
 
-/// The duration of a run and the amount of activity in it.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct RunTotals {
     pub(crate) seconds: f64,
@@ -46,7 +44,6 @@ pub(crate) struct RunTotals {
     pub(crate) faults: usize,
 }
 
-/// The result of checking one property.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PropertyResult {
     pub(crate) name: String,
@@ -56,8 +53,6 @@ pub(crate) struct PropertyResult {
 }
 
 impl Verdict {
-    /// Checks `history`, the record of what happened. `plan` lists the operations that were
-    /// scheduled, and is used to tell whether enough of them succeeded.
     pub(crate) fn analyse(plan: &Plan, history: &IndexedHistory) -> Self {
         let properties = properties::ALL.iter().map(|property| PropertyResult {
             name: property.name.to_owned(),
@@ -104,7 +99,6 @@ impl RunTotals {
             .iter()
             .map(|session| session.received.len());
         Self {
-            // Times in the history are in microseconds.
             seconds: history.end as f64 / 1e6,
             operations: history.operations_invoked,
             received: received_counts.sum(),
@@ -151,9 +145,7 @@ fn inconclusive_reasons(
     {
         reasons.push("No client ever connected.".to_owned());
     }
-    // A complete run always checks these three properties, whatever its workload: all nodes hold
-    // the same replicated state, that state has no leftover entries, and the cluster recovers from
-    // the faults.
+    // A complete run always checks these properties, whatever its workload.
     for name in ["equal views", "no stale entries", "recovery"] {
         if properties
             .iter()

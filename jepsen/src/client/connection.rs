@@ -1,9 +1,5 @@
-//! One MQTT connection of a test client. Records each request in the *history*, the log of
-//! operations that is checked after the run, then passes it to a driver task: rumqttc for clean
-//! sessions, or the hand-written `raw` driver for persistent ones.
-//!
-//! An operation is recorded with `invoke` when it starts. As in Jepsen, it completes as `ok` if it
-//! succeeded, or as `info` if its outcome is unknown.
+//! One MQTT connection of a test client. Records each request in the history, then passes it to a
+//! driver task: rumqttc for clean sessions, or the hand-written `raw` driver for persistent ones.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,6 +8,7 @@ use std::time::Duration;
 use quorate_checkers::history::{Action, Message, Response};
 use rumqttc::v5::AsyncClient;
 use rumqttc::v5::mqttbytes::QoS;
+use rumqttc::v5::mqttbytes::v5::LastWill;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -50,9 +47,7 @@ pub(super) struct Connection {
     pub(super) state: watch::Receiver<ConnectionState>,
     sender: RequestSender,
     driver: AbortHandle,
-    /// Identifies the connection in the history.
     connection_id: u32,
-    /// Client-side state of a persistent session, including its unacknowledged publishes.
     session: Option<Arc<Mutex<SessionState>>>,
 }
 
@@ -68,6 +63,11 @@ pub(super) fn to_qos(level: u8) -> QoS {
         1 => QoS::AtLeastOnce,
         _ => QoS::ExactlyOnce,
     }
+}
+
+pub(super) fn to_last_will(will: &Message) -> LastWill {
+    let (payload, qos) = (payload::encode(&will.id), to_qos(will.qos));
+    LastWill::new(will.topic.as_str(), payload, qos, will.retain, None)
 }
 
 /// Locks `mutex`, ignoring poisoning.
@@ -86,10 +86,8 @@ impl Connection {
             is_persistent: options.session.is_some(),
             will: options.will.clone(),
         });
-        let tracker = Arc::new(Mutex::new(RequestTracker::new(
-            recorder.clone(),
-            connection_id,
-        )));
+        let tracker = RequestTracker::new(recorder.clone(), connection_id);
+        let tracker = Arc::new(Mutex::new(tracker));
         let (state_tx, state_rx) = watch::channel(ConnectionState::Connecting);
         let reporter = raw::StateReporter {
             connect_operation: operation,
@@ -126,8 +124,6 @@ impl Connection {
             // On a timeout the outcome is unknown: the node may have accepted the CONNECT.
             if *connection.state.borrow() == ConnectionState::Connecting {
                 connection.driver.abort();
-                // Setting `is_closed` tells the tracker that the history already accounts for the
-                // end of the connection, so it is not also recorded as lost.
                 let mut tracker = lock(&connection.tracker);
                 tracker.is_closed = true;
                 recorder.info(operation, "timed out waiting for CONNACK");
@@ -144,14 +140,14 @@ impl Connection {
     /// Whether all requests have been acknowledged. Publishes are ignored unless
     /// `include_publishes` is set.
     pub(super) fn is_idle(&self, include_publishes: bool) -> bool {
-        // A persistent session's sent publishes are tracked by the session rather than by
-        // `tracker`, because they outlive the connection.
-        let is_session_idle = self
-            .session
-            .as_ref()
-            .map(|session| lock(session).unacked_count() == 0);
-        lock(&self.tracker).is_idle(include_publishes)
-            && (!include_publishes || is_session_idle != Some(false))
+        let is_session_idle = !include_publishes || self.session_unacked() == 0;
+        lock(&self.tracker).is_idle(include_publishes) && is_session_idle
+    }
+
+    /// A persistent session tracks its sent publishes itself, because they outlive the connection.
+    fn session_unacked(&self) -> usize {
+        let session = self.session.as_ref();
+        session.map_or(0, |session| lock(session).unacked_count())
     }
 
     /// Whether all reads started by `read_retained` have completed.
@@ -160,10 +156,7 @@ impl Connection {
     }
 
     pub(super) fn publish(&self, message: Message) {
-        let session_pending = self
-            .session
-            .as_ref()
-            .map_or(0, |session| lock(session).unacked_count());
+        let session_pending = self.session_unacked();
         let mut tracker = lock(&self.tracker);
         if tracker.pending_count() + session_pending >= MAX_PENDING_REQUESTS {
             return;
@@ -173,14 +166,9 @@ impl Connection {
             message: message.clone(),
         });
         let qos = message.qos;
-        self.submit(
-            &mut tracker,
-            PendingRequest::Publish { operation, qos },
-            || raw::Request::Publish {
-                operation,
-                message: message.clone(),
-            },
-        );
+        let request = raw::Request::Publish { operation, message };
+        let pending = PendingRequest::Publish { operation, qos };
+        self.submit(&mut tracker, pending, request);
     }
 
     pub(super) fn subscribe(&self, filter: &str, qos: u8) {
@@ -191,10 +179,9 @@ impl Connection {
             qos,
         });
         let pending = PendingRequest::Subscribe { operation };
-        self.submit(&mut tracker, pending, || raw::Request::Subscribe {
-            filter: filter.to_owned(),
-            qos,
-        });
+        let filter = filter.to_owned();
+        let request = raw::Request::Subscribe { filter, qos };
+        self.submit(&mut tracker, pending, request);
     }
 
     pub(super) fn unsubscribe(&self, filter: &str) {
@@ -204,9 +191,8 @@ impl Connection {
             filter: filter.to_owned(),
         });
         let pending = PendingRequest::Unsubscribe { operation };
-        self.submit(&mut tracker, pending, || raw::Request::Unsubscribe {
-            filter: filter.to_owned(),
-        });
+        let filter = filter.to_owned();
+        self.submit(&mut tracker, pending, raw::Request::Unsubscribe { filter });
     }
 
     /// Reads the retained message of `topic` by subscribing to it, unless a read of that topic is
@@ -221,45 +207,36 @@ impl Connection {
             topic: topic.to_owned(),
         });
         tracker.start_read(topic, operation);
-        let pending = PendingRequest::ReadRetained {
-            topic: topic.to_owned(),
-        };
-        self.submit(&mut tracker, pending, || raw::Request::Subscribe {
-            filter: topic.to_owned(),
-            qos: 1,
-        });
+        let (filter, topic) = (topic.to_owned(), topic.to_owned());
+        let pending = PendingRequest::ReadRetained { topic };
+        let request = raw::Request::Subscribe { filter, qos: 1 };
+        self.submit(&mut tracker, pending, request);
     }
 
     /// Passes a request to the driver, or records it as failed if the driver's queue is full or
-    /// closed. `pending` is the tracker's entry for it, and `request` builds it in the raw driver's
-    /// form, which is translated for rumqttc. The tracker stays locked so that its queue has the
-    /// same order as the driver's.
-    fn submit(
-        &self,
-        tracker: &mut RequestTracker,
-        pending: PendingRequest,
-        request: impl Fn() -> raw::Request,
-    ) {
+    /// closed. The tracker stays locked so that its queue has the same order as the driver's.
+    fn submit(&self, tracker: &mut RequestTracker, pending: PendingRequest, request: raw::Request) {
         tracker.enqueue(pending);
-        let is_queued = match &self.sender {
-            RequestSender::Raw(requests) => requests.try_send(request()).is_ok(),
-            RequestSender::Rumqttc(requests) => match request() {
-                raw::Request::Publish { message, .. } => {
-                    let payload = payload::encode(&message.id);
-                    let level = to_qos(message.qos);
-                    requests.try_publish(message.topic, level, message.retain, payload)
-                }
-                raw::Request::Subscribe { filter, qos: level } => {
-                    requests.try_subscribe(filter, to_qos(level))
-                }
-                raw::Request::Unsubscribe { filter } => requests.try_unsubscribe(filter),
-                raw::Request::Disconnect => requests.try_disconnect(),
-            }
-            .is_ok(),
-        };
-        if !is_queued {
+        if !self.try_send(request) {
             tracker.reject_last();
         }
+    }
+
+    fn try_send(&self, request: raw::Request) -> bool {
+        let client = match &self.sender {
+            RequestSender::Raw(requests) => return requests.try_send(request).is_ok(),
+            RequestSender::Rumqttc(client) => client,
+        };
+        let result = match request {
+            raw::Request::Publish { message, .. } => {
+                let payload = payload::encode(&message.id);
+                client.try_publish(message.topic, to_qos(message.qos), message.retain, payload)
+            }
+            raw::Request::Subscribe { filter, qos } => client.try_subscribe(filter, to_qos(qos)),
+            raw::Request::Unsubscribe { filter } => client.try_unsubscribe(filter),
+            raw::Request::Disconnect => client.try_disconnect(),
+        };
+        result.is_ok()
     }
 
     /// Sends DISCONNECT and waits briefly for the node to close the connection.
@@ -275,10 +252,7 @@ impl Connection {
             };
             let operation = tracker.recorder.invoke(action);
             tracker.recorder.ok(operation, Response::Done);
-            match &self.sender {
-                RequestSender::Raw(requests) => requests.try_send(raw::Request::Disconnect).is_ok(),
-                RequestSender::Rumqttc(requests) => requests.try_disconnect().is_ok(),
-            }
+            self.try_send(raw::Request::Disconnect)
         };
         if is_queued {
             // The node closes the connection once it has read the DISCONNECT.

@@ -1,9 +1,7 @@
-//! Scripted MQTT clients that generate the load of a fault-injection test. They record every
-//! operation in the *history*, which checkers verify after the run.
+//! Scripted MQTT clients that generate the load and record every operation in the history.
 //!
 //! After a session takeover, a client keeps its old, *superseded* connection open and publishes
-//! *probes* on it, to detect a node that still serves that connection. Replicants are the nodes
-//! that serve MQTT clients.
+//! *probes* on it, to detect a node that still serves that connection.
 //!
 //! - `connection`: one MQTT connection, backed by one of two drivers.
 //! - `rumqttc_driver`: the driver for clean sessions, built on rumqttc's event loop.
@@ -139,8 +137,6 @@ impl Client {
                 }
                 self.connect().await;
             }
-            // `is_idle` means that every request has been acknowledged. Its argument says whether
-            // publishes count as requests.
             let is_ready = self.connection.as_ref().is_some_and(|connection| {
                 !connection.is_closed() && connection.is_idle(final_publishes_sent)
             });
@@ -170,7 +166,6 @@ impl Client {
         let endpoint = &self.endpoints[self.script.replicant as usize % self.endpoints.len()];
         let will = self.script.has_will.then(|| {
             let topic = format!("will/{}", self.script.client_id);
-            // QoS 1, not retained.
             self.messages.next_message(topic, 1, false)
         });
         let options = ConnectOptions {
@@ -189,13 +184,10 @@ impl Client {
             self.script.replicant += 1;
             return sleep(RETRY_INTERVAL).await;
         };
-        let is_new_session = matches!(
-            *connection.state.borrow(),
-            ConnectionState::Connected {
-                session_present: false
-            }
-        );
-        let must_subscribe = is_new_session || !self.is_subscribed;
+        let new_session = ConnectionState::Connected {
+            session_present: false,
+        };
+        let must_subscribe = *connection.state.borrow() == new_session || !self.is_subscribed;
         for subscription in self.script.subscriptions.iter().filter(|_| must_subscribe) {
             connection.subscribe(&subscription.filter, subscription.qos);
         }
@@ -216,11 +208,8 @@ impl Client {
     /// Executes `step`, or skips it if the client has no connection or the step is too far overdue.
     async fn execute_step(&mut self, step: Step) {
         let due = self.start + Duration::from_millis(step.at_ms);
-        let Some(connection) = self
-            .connection
-            .as_ref()
-            .filter(|_| due.elapsed() < MAX_STEP_DELAY)
-        else {
+        let is_on_time = due.elapsed() < MAX_STEP_DELAY;
+        let Some(connection) = self.connection.as_ref().filter(|_| is_on_time) else {
             return;
         };
         match step.op {
@@ -276,7 +265,6 @@ impl Client {
     /// Removes the current connection, noting whether its subscriptions were all acknowledged.
     fn take_connection(&mut self) -> Option<Connection> {
         let connection = self.connection.take()?;
-        // `false`: ignore unacknowledged publishes.
         self.is_subscribed = connection.is_idle(false);
         Some(connection)
     }

@@ -1,11 +1,7 @@
-//! Hand-written MQTT 5 connection driver for the fault-injection harness's clients with persistent
-//! sessions. It uses only rumqttc's codec.
+//! Hand-written MQTT 5 driver for clients with persistent sessions. It uses only rumqttc's codec.
 //!
 //! Unlike rumqttc's event loop, it carries session state from one broker node to another,
 //! retransmits unacknowledged publishes, and can keep a connection open after a takeover.
-//!
-//! Each operation's outcome is recorded in the *history*, the event log that is checked after the
-//! run. As in Jepsen, `ok` means success and `info` means that the outcome is unknown.
 //!
 //! Two types hold pending requests. `RequestTracker` lasts for one connection: the client queues
 //! each request there when it passes it to the driver, and the tracker records the acknowledgement.
@@ -20,8 +16,7 @@ use bytes::BytesMut;
 use quorate_checkers::history::{Event, Message, Response};
 use rumqttc::v5::mqttbytes::v5::{
     Connect, ConnectProperties, ConnectReturnCode, Disconnect, DisconnectReasonCode, Filter,
-    LastWill, Packet, PingReq, PubAck, PubAckReason, PubComp, PubRec, PubRecReason, PubRel,
-    Publish, Subscribe, Unsubscribe,
+    Packet, PingReq, PubAck, PubComp, PubRec, PubRel, Publish, Subscribe, Unsubscribe,
 };
 use rumqttc::v5::mqttbytes::{Error as CodecError, QoS};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,9 +25,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, interval_at};
 
-use super::connection::{ConnectOptions, ConnectionState, lock, to_qos};
+use super::connection::{ConnectOptions, ConnectionState, lock, to_last_will, to_qos};
 use super::payload;
-use super::tracker::{PendingRequest, RequestTracker};
+use super::tracker::{PendingRequest, RequestTracker, is_accepted};
 
 const KEEP_ALIVE_S: u16 = 10;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,14 +57,12 @@ pub(super) enum Request {
 pub(super) struct StateReporter {
     /// The ID of the connect operation in the history.
     pub(super) connect_operation: u64,
-    /// Matches the connection's requests to their acknowledgements, and holds the history's
-    /// recorder.
     pub(super) tracker: Arc<Mutex<RequestTracker>>,
     pub(super) state: watch::Sender<ConnectionState>,
 }
 
 impl StateReporter {
-    pub(super) fn connected(&mut self, session_present: bool) {
+    pub(super) fn connected(&self, session_present: bool) {
         let tracker = lock(&self.tracker);
         let response = Response::Connected { session_present };
         tracker.recorder.ok(self.connect_operation, response);
@@ -85,7 +78,6 @@ impl StateReporter {
             tracker.is_closed = true;
             tracker.recorder.info(self.connect_operation, reason);
         }
-        // Records the outcome of all the tracker's pending requests as unknown.
         tracker.close(reason);
         self.state.send_replace(ConnectionState::Closed);
     }
@@ -105,12 +97,11 @@ pub(super) struct SessionState {
 
 #[derive(Clone)]
 struct InFlightPublish {
+    /// Ascends in sending order, which retransmission must preserve.
     operation: u64,
     publish: Publish,
     /// Whether PUBREC has arrived, so that only the PUBREL/PUBCOMP exchange remains.
     has_pubrec: bool,
-    /// Position in the original sending order, which retransmission must preserve.
-    sequence: u64,
 }
 
 impl SessionState {
@@ -139,15 +130,22 @@ pub(super) fn start(
 ) -> (mpsc::Sender<Request>, JoinHandle<()>) {
     let (request_tx, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let task = tokio::spawn(async move {
-        let mut driver = match Driver::open(&options, reporter, session).await {
-            Ok(driver) => driver,
-            Err((reporter, error)) => return reporter.closed(&error.to_string()),
+        let stream = match TcpStream::connect(options.address).await {
+            Ok(stream) => stream,
+            Err(error) => return reporter.closed(&error.to_string()),
         };
-        let result = driver.run(request_rx).await;
-        let reason = result.map_or_else(
-            |error| error.to_string(),
-            |()| "the client disconnected".to_owned(),
-        );
+        let mut driver = Driver {
+            stream,
+            input: BytesMut::new(),
+            output: BytesMut::new(),
+            reporter,
+            session,
+            last_received: Instant::now(),
+        };
+        let reason = match driver.run(&options, request_rx).await {
+            Ok(()) => "the client disconnected".to_owned(),
+            Err(error) => error.to_string(),
+        };
         driver.reporter.closed(&reason);
     });
     (request_tx, task)
@@ -163,31 +161,6 @@ struct Driver {
 }
 
 impl Driver {
-    /// Connects and completes the MQTT handshake. On failure, hands `reporter` back so that the
-    /// caller can report the error.
-    async fn open(
-        options: &ConnectOptions,
-        reporter: StateReporter,
-        session: Arc<Mutex<SessionState>>,
-    ) -> Result<Self, (StateReporter, io::Error)> {
-        let stream = match TcpStream::connect(options.address).await {
-            Ok(stream) => stream,
-            Err(error) => return Err((reporter, error)),
-        };
-        let mut driver = Self {
-            stream,
-            input: BytesMut::new(),
-            output: BytesMut::new(),
-            reporter,
-            session,
-            last_received: Instant::now(),
-        };
-        match driver.handshake(options).await {
-            Ok(()) => Ok(driver),
-            Err(error) => Err((driver.reporter, error)),
-        }
-    }
-
     async fn handshake(&mut self, options: &ConnectOptions) -> io::Result<()> {
         self.stream.set_nodelay(true)?;
         let mut properties = ConnectProperties::new();
@@ -198,16 +171,7 @@ impl Driver {
             clean_start: false,
             properties: Some(properties),
         };
-        let will = options.will.as_ref().map(|will| {
-            let payload = payload::encode(&will.id);
-            LastWill::new(
-                will.topic.as_str(),
-                payload,
-                to_qos(will.qos),
-                will.retain,
-                None,
-            )
-        });
+        let will = options.will.as_ref().map(to_last_will);
         self.write_packet(&Packet::Connect(connect, will, None))?;
         self.flush().await?;
         let packet = self.read_packet().await?;
@@ -232,11 +196,8 @@ impl Driver {
         let recorder = lock(&self.reporter.tracker).recorder.clone();
         if !session_present {
             let session = std::mem::take(&mut *session);
-            for pending in session
-                .in_flight
-                .values()
-                .filter(|pending| !pending.has_pubrec)
-            {
+            let in_flight = session.in_flight.values();
+            for pending in in_flight.filter(|pending| !pending.has_pubrec) {
                 recorder.info(pending.operation, "the session was lost");
             }
             return Ok(());
@@ -244,7 +205,7 @@ impl Driver {
         let connection = lock(&self.reporter.tracker).connection_id();
         let mut publishes: Vec<(&u16, &mut InFlightPublish)> =
             session.in_flight.iter_mut().collect();
-        publishes.sort_by_key(|(_, pending)| pending.sequence);
+        publishes.sort_by_key(|(_, pending)| pending.operation);
         for (packet_id, pending) in publishes {
             if pending.has_pubrec {
                 self.write_packet(&Packet::PubRel(PubRel::new(*packet_id, None)))?;
@@ -261,7 +222,12 @@ impl Driver {
     }
 
     /// Serves the connection until it ends. Returns `Ok` only if the client ended it.
-    async fn run(&mut self, mut request_rx: mpsc::Receiver<Request>) -> io::Result<()> {
+    async fn run(
+        &mut self,
+        options: &ConnectOptions,
+        mut request_rx: mpsc::Receiver<Request>,
+    ) -> io::Result<()> {
+        self.handshake(options).await?;
         let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         loop {
             while let Some(packet) = self.decode_packet()? {
@@ -310,7 +276,6 @@ impl Driver {
                         operation,
                         publish: publish.clone(),
                         has_pubrec: false,
-                        sequence: operation,
                     };
                     session.in_flight.insert(packet_id, pending);
                 }
@@ -368,33 +333,18 @@ impl Driver {
                 lock(&session.awaiting_rel).remove(&pubrel.pkid);
                 return self.write_packet(&Packet::PubComp(PubComp::new(pubrel.pkid, None)));
             }
-            Packet::PubAck(ack) => {
-                let pending = session.in_flight.remove(&ack.pkid);
-                let is_accepted = matches!(
-                    ack.reason,
-                    PubAckReason::Success | PubAckReason::NoMatchingSubscribers
-                );
-                return self.record_ack(pending, is_accepted, &packet);
-            }
-            Packet::PubRec(ack) => {
-                let is_accepted = matches!(
-                    ack.reason,
-                    PubRecReason::Success | PubRecReason::NoMatchingSubscribers
-                );
-                let packet_id = ack.pkid;
-                if !is_accepted {
-                    let pending = session.in_flight.remove(&packet_id);
-                    return self.record_ack(pending, false, &packet);
+            Packet::PubRec(ack) if is_accepted(&packet) => {
+                self.write_packet(&Packet::PubRel(PubRel::new(ack.pkid, None)))?;
+                if let Some(pending) = session.in_flight.get_mut(&ack.pkid)
+                    && !std::mem::replace(&mut pending.has_pubrec, true)
+                {
+                    self.record_ack(pending.operation, &packet);
                 }
-                self.write_packet(&Packet::PubRel(PubRel::new(packet_id, None)))?;
-                let Some(pending) = session.in_flight.get_mut(&packet_id) else {
-                    return Ok(());
-                };
-                let had_pubrec = std::mem::replace(&mut pending.has_pubrec, true);
-                let operation = pending.operation;
-                let tracker = lock(&self.reporter.tracker);
-                if !had_pubrec {
-                    tracker.recorder.ok(operation, Response::Done);
+                return Ok(());
+            }
+            Packet::PubAck(PubAck { pkid, .. }) | Packet::PubRec(PubRec { pkid, .. }) => {
+                if let Some(pending) = session.in_flight.remove(pkid) {
+                    self.record_ack(pending.operation, &packet);
                 }
                 return Ok(());
             }
@@ -409,9 +359,6 @@ impl Driver {
             _ => {}
         }
         drop(session);
-        // The tracker records received messages, SUBACKs and UNSUBACKs. The client reads a retained
-        // message by subscribing to its topic. If this packet completes such a read, the tracker
-        // returns the topic, and the driver unsubscribes from it.
         let finished_read = lock(&self.reporter.tracker).handle_packet(&packet);
         if let Some(filter) = finished_read {
             // `ReadCleanup` tracks this UNSUBSCRIBE, which is sent ahead of any queued requests.
@@ -423,26 +370,16 @@ impl Driver {
 
     /// Records the outcome of a publish: `ok` if the node accepted it, otherwise unknown, because
     /// the node may have timed out on a publish that still takes effect later.
-    fn record_ack(
-        &self,
-        pending: Option<InFlightPublish>,
-        is_accepted: bool,
-        packet: &Packet,
-    ) -> io::Result<()> {
+    fn record_ack(&self, operation: u64, ack: &Packet) {
         let tracker = lock(&self.reporter.tracker);
-        match pending {
-            Some(pending) if is_accepted => tracker.recorder.ok(pending.operation, Response::Done),
-            Some(pending) => tracker
-                .recorder
-                .info(pending.operation, format!("{packet:?}")),
-            None => {}
+        match is_accepted(ack) {
+            true => tracker.recorder.ok(operation, Response::Done),
+            false => tracker.recorder.info(operation, format!("{ack:?}")),
         }
-        Ok(())
     }
 
     /// Encodes `packet` into the output buffer; `flush` sends it.
     fn write_packet(&mut self, packet: &Packet) -> io::Result<()> {
-        // `None`: no limit on the packet size.
         let result = packet.write(&mut self.output, None);
         result.map(|_| ()).map_err(io::Error::other)
     }

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use rumqttc::Outgoing;
-use rumqttc::v5::mqttbytes::v5::{LastWill, Packet};
+use rumqttc::v5::mqttbytes::v5::Packet;
 use rumqttc::v5::{AsyncClient, Event, EventLoop, MqttOptions};
 use tokio::task::JoinHandle;
 
-use super::connection::{ConnectOptions, lock, to_qos};
-use super::payload;
+use super::connection::{ConnectOptions, lock, to_last_will};
 use super::raw::StateReporter;
+use super::tracker::PendingRequest;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const REQUEST_QUEUE_CAPACITY: usize = 500;
@@ -28,19 +28,15 @@ pub(super) fn start(
         .set_keep_alive(KEEP_ALIVE)
         .set_outgoing_inflight_upper_limit(MAX_IN_FLIGHT)
         .set_clean_start(true);
-    if let Some(will) = connect.will {
-        let payload = payload::encode(&will.id);
-        let will = LastWill::new(will.topic, payload, to_qos(will.qos), will.retain, None);
-        options.set_last_will(will);
+    if let Some(will) = &connect.will {
+        options.set_last_will(to_last_will(will));
     }
     let (client, event_loop) = AsyncClient::new(options, REQUEST_QUEUE_CAPACITY);
     let driver = tokio::spawn(drive(event_loop, client.clone(), reporter));
     (client, driver)
 }
 
-/// Polls the connection until it closes. Connects and closes go to `reporter`; other packets go to
-/// its `tracker`, which matches requests with their responses for the test's history.
-async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: StateReporter) {
+async fn drive(mut event_loop: EventLoop, client: AsyncClient, reporter: StateReporter) {
     loop {
         match event_loop.poll().await {
             Ok(Event::Incoming(Packet::ConnAck(connack))) => {
@@ -48,13 +44,9 @@ async fn drive(mut event_loop: EventLoop, client: AsyncClient, mut reporter: Sta
             }
             Ok(Event::Incoming(packet)) => {
                 let mut tracker = lock(&reporter.tracker);
-                // A client reads a retained message by subscribing temporarily. If the packet
-                // completes such a read, `handle_packet` returns the filter to unsubscribe from.
-                // `ReadCleanup` represents that UNSUBSCRIBE in the tracker's queue.
                 if let Some(filter) = tracker.handle_packet(&packet) {
-                    tracker.enqueue(super::tracker::PendingRequest::ReadCleanup);
+                    tracker.enqueue(PendingRequest::ReadCleanup);
                     if client.try_unsubscribe(filter).is_err() {
-                        // The UNSUBSCRIBE will not be sent, so take it off the tracker's queue.
                         tracker.reject_last();
                     }
                 }

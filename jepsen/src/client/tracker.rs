@@ -1,9 +1,7 @@
-//! Tracks the pending requests of one MQTT test client's connection and records their outcomes in
-//! the *history*, the log of operations that is checked after a fault-injection run.
+//! Tracks the pending requests of one connection and records their outcomes in the history.
 //!
-//! As in Jepsen, an operation completes with `ok` (it took effect), `fail` (it did not) or `info`
-//! (the outcome is unknown). A *read* fetches a topic's retained message by subscribing, waiting
-//! for the message and unsubscribing. The *driver* is the task that does the connection's I/O.
+//! A *read* fetches a topic's retained message by subscribing, waiting for the message and
+//! unsubscribing. The *driver* is the task that does the connection's I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -53,6 +51,33 @@ pub(super) enum PendingRequest {
     ReadCleanup,
 }
 
+impl PendingRequest {
+    /// The operation that this request's acknowledgement completes, if any.
+    const fn operation(&self) -> Option<u64> {
+        match self {
+            Self::Publish { operation, .. }
+            | Self::Subscribe { operation }
+            | Self::Unsubscribe { operation } => Some(*operation),
+            Self::ReadRetained { .. } | Self::ReadCleanup => None,
+        }
+    }
+}
+
+/// Whether `ack` is a PUBACK or PUBREC that accepts the message.
+pub(super) fn is_accepted(ack: &Packet) -> bool {
+    match ack {
+        Packet::PubAck(ack) => matches!(
+            ack.reason,
+            PubAckReason::Success | PubAckReason::NoMatchingSubscribers
+        ),
+        Packet::PubRec(ack) => matches!(
+            ack.reason,
+            PubRecReason::Success | PubRecReason::NoMatchingSubscribers
+        ),
+        _ => false,
+    }
+}
+
 impl RequestTracker {
     pub(super) const fn new(recorder: Recorder, connection_id: u32) -> Self {
         Self {
@@ -77,20 +102,13 @@ impl RequestTracker {
 
     /// Fails the most recently queued request, which the driver did not accept.
     pub(super) fn reject_last(&mut self) {
-        if let Some(
-            PendingRequest::Publish { operation, .. }
-            | PendingRequest::Subscribe { operation }
-            | PendingRequest::Unsubscribe { operation },
-        ) = self.queued.pop_back()
-        {
-            self.recorder.fail(
-                operation,
-                "the connection's request queue is full or closed",
-            );
+        let request = self.queued.pop_back();
+        if let Some(operation) = request.and_then(|request| request.operation()) {
+            let reason = "the connection's request queue is full or closed";
+            self.recorder.fail(operation, reason);
         }
     }
 
-    /// Whether no read of `topic` is in progress.
     pub(super) fn can_start_read(&self, topic: &str) -> bool {
         !self.reads.contains_key(topic)
     }
@@ -112,7 +130,6 @@ impl RequestTracker {
         !self.has_lost_subscribe && pending.all(is_ignored)
     }
 
-    /// The number of queued and in-flight requests.
     pub(super) fn pending_count(&self) -> usize {
         self.queued.len() + self.in_flight.len()
     }
@@ -145,26 +162,14 @@ impl RequestTracker {
     pub(super) fn handle_packet(&mut self, packet: &Packet) -> Option<String> {
         match packet {
             Packet::Publish(publish) => return self.handle_publish(publish),
-            Packet::PubAck(ack) => {
-                let is_accepted = matches!(
-                    ack.reason,
-                    PubAckReason::Success | PubAckReason::NoMatchingSubscribers
-                );
-                match ack.reason {
-                    PubAckReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
-                    _ => self.complete(ack.pkid, is_accepted, &ack.reason),
-                }
-            }
-            Packet::PubRec(ack) => {
-                let is_accepted = matches!(
-                    ack.reason,
-                    PubRecReason::Success | PubRecReason::NoMatchingSubscribers
-                );
-                match ack.reason {
-                    PubRecReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
-                    _ => self.complete(ack.pkid, is_accepted, &ack.reason),
-                }
-            }
+            Packet::PubAck(ack) => match ack.reason {
+                PubAckReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
+                _ => self.complete(ack.pkid, is_accepted(packet), &ack.reason),
+            },
+            Packet::PubRec(ack) => match ack.reason {
+                PubRecReason::QuotaExceeded => self.fail_quota_exceeded(ack.pkid),
+                _ => self.complete(ack.pkid, is_accepted(packet), &ack.reason),
+            },
             Packet::SubAck(ack) => {
                 let is_granted = |code| matches!(code, &SubscribeReasonCode::Success(_));
                 let is_granted = ack.return_codes.iter().all(is_granted);
@@ -195,22 +200,17 @@ impl RequestTracker {
     /// Records the outcome of the in-flight request that `packet_id` acknowledges. A successful
     /// SUBACK does not complete a read, which still waits for its message.
     fn complete(&mut self, packet_id: u16, is_success: bool, reason: &dyn std::fmt::Debug) {
-        match self.in_flight.remove(&packet_id) {
-            Some(
-                PendingRequest::Publish { operation, .. }
-                | PendingRequest::Subscribe { operation }
-                | PendingRequest::Unsubscribe { operation },
-            ) => match is_success {
-                true => self.recorder.ok(operation, Response::Done),
-                // The node may have timed out on a request that still takes effect later.
-                false => self.recorder.info(operation, format!("{reason:?}")),
-            },
+        let operation = match self.in_flight.remove(&packet_id) {
             Some(PendingRequest::ReadRetained { topic }) if !is_success => {
-                if let Some(operation) = self.reads.remove(&topic) {
-                    self.recorder.info(operation, format!("{reason:?}"));
-                }
+                self.reads.remove(&topic)
             }
-            Some(PendingRequest::ReadRetained { .. } | PendingRequest::ReadCleanup) | None => {}
+            request => request.and_then(|request| request.operation()),
+        };
+        match operation {
+            Some(operation) if is_success => self.recorder.ok(operation, Response::Done),
+            // The node may have timed out on a request that still takes effect later.
+            Some(operation) => self.recorder.info(operation, format!("{reason:?}")),
+            None => {}
         }
     }
 
@@ -244,10 +244,7 @@ impl RequestTracker {
         let in_flight = std::mem::take(&mut self.in_flight).into_values();
         for request in queued.chain(in_flight) {
             self.has_lost_subscribe |= matches!(request, PendingRequest::Subscribe { .. });
-            if let PendingRequest::Publish { operation, .. }
-            | PendingRequest::Subscribe { operation }
-            | PendingRequest::Unsubscribe { operation } = request
-            {
+            if let Some(operation) = request.operation() {
                 self.recorder.info(operation, reason);
             }
         }

@@ -8,14 +8,11 @@ const TRANSPORT_PORT: u16 = 14_370;
 const ADMIN_PORT: u16 = 18_083;
 const MQTT_PORT: u16 = 11_883;
 /// In loopback mode, a node reaches the node with index `i` through a relay on this port plus `i`.
-/// A relay is a UDP proxy in the test harness, which injects network faults.
 const RELAY_BASE_PORT: u16 = 15_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// A Raft member, which stores the cluster state.
     Core,
-    /// A node that serves MQTT clients.
     Replicant,
 }
 

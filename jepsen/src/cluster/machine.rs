@@ -122,19 +122,13 @@ impl Machine {
 
     /// Stops all further writes from reaching the disk. Call this before killing the node.
     pub(crate) fn cut_power(&self) -> anyhow::Result<()> {
-        let loop_disk = self
-            .loop_disk
-            .as_ref()
-            .context("the node has no loop device")?;
-        Ok(loop_disk.cut_power()?)
+        let disk = self.loop_disk.as_ref();
+        Ok(disk.context("the node has no loop device")?.cut_power()?)
     }
 
     pub(crate) fn restore_power(&mut self) -> anyhow::Result<()> {
-        let loop_disk = self
-            .loop_disk
-            .as_mut()
-            .context("the node has no loop device")?;
-        Ok(loop_disk.remount()?)
+        let disk = self.loop_disk.as_mut();
+        Ok(disk.context("the node has no loop device")?.remount()?)
     }
 
     pub(crate) fn remove_data(&self) -> anyhow::Result<()> {

@@ -1,16 +1,16 @@
 //! The cluster under test: its node processes and the network between them. Nodes are identified by
-//! their index in `Cluster::nodes`. Cores are the Raft members; replicants serve MQTT clients.
+//! their index in `Cluster::nodes`.
 //!
-//! - `bootstrap`: starts the nodes and joins them into one cluster.
 //! - `layout`: node names and addresses.
 //! - `machine`: each node's fault-injecting disk and clock.
+//! - `membership`: forms the cluster, and adds and removes nodes.
 //! - `network`: the fault-injecting network.
 //! - `node`: one node process.
 //! - `work_dir`: the temporary directory for node data.
 
-mod bootstrap;
 mod layout;
 mod machine;
+mod membership;
 mod network;
 mod node;
 mod work_dir;
@@ -31,7 +31,7 @@ pub(crate) use self::node::Node;
 use self::work_dir::WorkDir;
 use crate::binary::Binary;
 use crate::client::MqttEndpoint;
-use crate::nemesis::{DiskFault, FaultKind};
+use crate::nemesis::FaultKind;
 use crate::plan::Plan;
 use crate::recorder::Recorder;
 use crate::tier::Tier;
@@ -45,8 +45,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Prepares the nodes and the network for `plan`, the run's settings and fault schedule,
-    /// without starting any node. Node logs go to `log_dir`.
+    /// Prepares the nodes and the network for `plan`, without starting any node.
     pub(crate) async fn new(
         plan: &Plan,
         binary: &Binary,
@@ -54,7 +53,6 @@ impl Cluster {
         recorder: &Recorder,
     ) -> anyhow::Result<Self> {
         let work_dir = WorkDir::new()?;
-        // The cookie is the shared secret that admits nodes to the cluster.
         let secret = format!("jepsen {} {}", recorder.run_id(), std::process::id());
         let cookie = work_dir.path().join("cookie");
         let mut options = OpenOptions::new();
@@ -67,8 +65,6 @@ impl Cluster {
         file.and_then(|mut file| writeln!(file, "{secret:-<32}"))?;
         fs::create_dir_all(log_dir)?;
 
-        // The tier says which privileges the run has. Network namespaces need a user namespace or
-        // root.
         let network_mode = match plan.settings.tier {
             Tier::Userns | Tier::Root => NetworkMode::Namespaces,
             Tier::Process | Tier::Auto => {
@@ -122,7 +118,7 @@ impl Cluster {
 
     /// Index of the extra core that a membership fault can add. Valid only if the plan has such a
     /// fault.
-    pub(crate) const fn spare_core(&self) -> usize {
+    const fn spare_core(&self) -> usize {
         self.nodes.len() - 1
     }
 
@@ -131,17 +127,13 @@ impl Cluster {
         members: Vec<usize>,
     ) -> Vec<(&Node, Result<ClusterStatus, String>)> {
         let requests = members.into_iter().map(|index| async move {
-            let status = self.nodes[index].status().await;
-            (
-                &self.nodes[index],
-                status.map_err(|error| error.to_string()),
-            )
+            let node = &self.nodes[index];
+            (node, node.status().await.map_err(|error| error.to_string()))
         });
         join_all(requests).await
     }
 
-    /// Returns why the cluster has not converged, or `None` if all members are healthy and at the
-    /// same revision (applied Raft index).
+    /// Returns `None` once all members are healthy and at the same revision.
     pub(crate) async fn convergence_problem(&self) -> Option<String> {
         let mut revision = None;
         for (node, status) in self.fetch_statuses(self.members()).await {
@@ -152,12 +144,7 @@ impl Cluster {
             if let Some(problem) = self.health_problem(&status) {
                 return Some(format!("{} reports: {problem}", node.name));
             }
-            // `full_name` is the name in the cluster (`core1@HOST`); `name` is just `core1`.
-            let own_entry = status
-                .nodes
-                .iter()
-                .find(|entry| entry.name == node.full_name);
-            let own_revision = own_entry.and_then(|entry| entry.revision);
+            let own_revision = node.entry_in(&status).and_then(|entry| entry.revision);
             if *revision.get_or_insert(own_revision) != own_revision {
                 return Some(format!(
                     "{} is at a different revision: {own_revision:?}",
@@ -168,19 +155,13 @@ impl Cluster {
         None
     }
 
-    /// Returns the first problem that one node's `status` shows, if any.
     fn health_problem(&self, status: &ClusterStatus) -> Option<String> {
-        // A status is `stale` if the node that reported it reaches no leader or no quorum.
         if status.stale || status.leader.is_none() {
             return Some("no leader with a quorum".to_owned());
         }
         self.members().into_iter().find_map(|index| {
             let node = &self.nodes[index];
-            let entry = status
-                .nodes
-                .iter()
-                .find(|entry| entry.name == node.full_name);
-            let state = entry.map(|entry| entry.state);
+            let state = node.entry_in(status).map(|entry| entry.state);
             let is_healthy = match node.role {
                 Role::Core => matches!(state, Some(NodeState::Leader | NodeState::Follower)),
                 Role::Replicant => state == Some(NodeState::Ready),
@@ -192,10 +173,8 @@ impl Cluster {
     /// Returns the leader's position in `nodes` and its Raft term, according to the core that
     /// reports the highest term.
     pub(crate) async fn leader(&self) -> Option<(usize, u64)> {
-        let responses = self
-            .fetch_statuses(self.members_with_role(Role::Core))
-            .await
-            .into_iter();
+        let cores = self.members_with_role(Role::Core);
+        let responses = self.fetch_statuses(cores).await.into_iter();
         let statuses = responses.filter_map(|(_, status)| status.ok());
         let statuses = statuses.filter(|status| !status.stale && status.leader.is_some());
         let latest = statuses.max_by_key(|status| status.term)?;
@@ -213,23 +192,16 @@ impl Cluster {
     }
 }
 
-/// Gives `node` the clock and disk fault injectors that the plan needs. A shim is a library that
-/// the node loads through `LD_PRELOAD`.
 fn install_fault_injectors(node: &mut Node, plan: &Plan) -> anyhow::Result<()> {
     if plan.has_fault(|kind| matches!(kind, FaultKind::Clock { .. })) {
         node.machine.install_clock_shim()?;
     }
-    let disk_faults = plan.faults.iter().filter_map(|fault| match &fault.kind {
-        FaultKind::Disk { mode, .. } => Some(*mode),
-        _ => None,
-    });
-    let disk_faults: Vec<DiskFault> = disk_faults.collect();
-    if node.role == Role::Core && !disk_faults.is_empty() {
+    if node.role == Role::Core && plan.has_fault(|kind| matches!(kind, FaultKind::Disk { .. })) {
         node.machine.install_disk_shim()?;
-    }
-    // A loop device, which can fill up or lose power, needs root.
-    if node.role == Role::Core && !disk_faults.is_empty() && plan.settings.tier == Tier::Root {
-        node.machine.mount_loop_disk()?;
+        // A loop device, which can fill up or lose power, needs root.
+        if plan.settings.tier == Tier::Root {
+            node.machine.mount_loop_disk()?;
+        }
     }
     Ok(())
 }

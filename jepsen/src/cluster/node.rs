@@ -1,8 +1,5 @@
 //! One node of the test cluster: configures, starts, signals and stops a `quorate node start`
 //! process, and records its starts and exits in the history that the checkers verify.
-//!
-//! A node is either a *core* (a Raft member) or a *replicant*, which follows a core and serves MQTT
-//! clients. The *harness* is this program, which runs the nodes and injects faults.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -12,7 +9,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_admin::api::ClusterStatus;
+use quorate_admin::api::{ClusterStatus, NodeStatus};
 use quorate_admin::{AdminClient, ClientError};
 use quorate_checkers::history::Event;
 use rustix::process::{Pid, Signal, kill_process};
@@ -46,9 +43,7 @@ pub(crate) struct Node {
     /// Whether the node belongs to the test cluster. False for a core that is held in reserve to
     /// join later in the run.
     pub(crate) is_member: bool,
-    /// The node's data directory, and the clock and disk faults injected into it.
     pub(crate) machine: Machine,
-    /// The path of the node's network namespace, if it has one.
     namespace: Option<String>,
     /// The deliberately injected bug to enable, if any.
     pub(super) mutant: Option<String>,
@@ -59,8 +54,6 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Configures, but does not start, node number `index` of `layout`, which assigns the nodes
-    /// their roles and addresses.
     pub(super) fn new(
         index: usize,
         binary: &Binary,
@@ -73,7 +66,6 @@ impl Node {
         let full_name = |node: usize| format!("{}@{}", layout.name(node), layout.ip(node));
         let role = layout.roles[index];
         let dir = work_dir.join(&name);
-        // The secret that all nodes share in order to join the cluster.
         let cookie = work_dir.join("cookie");
         let mut settings = vec![
             format!("node.name={}", full_name(index)),
@@ -215,6 +207,12 @@ impl Node {
         timeout(STATUS_TIMEOUT, client.status())
             .await
             .unwrap_or(Err(timed_out))
+    }
+
+    /// Finds this node in the status that any node reported.
+    pub(super) fn entry_in<'a>(&self, status: &'a ClusterStatus) -> Option<&'a NodeStatus> {
+        let mut entries = status.nodes.iter();
+        entries.find(|entry| entry.name == self.full_name)
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {

@@ -1,9 +1,5 @@
-//! The life cycle of one fault in the fault-injection harness: inject it, confirm that it took
-//! effect, and heal it.
-//!
-//! Faults target cores (Raft members) or replicants (broker nodes outside Raft). Each stage is
-//! recorded in the *history*, the run's event log. A fault that is never confirmed makes the run
-//! inconclusive.
+//! The life cycle of one fault: inject it, confirm that it took effect, and heal it. Each stage is
+//! recorded in the history. A fault that is never confirmed makes the run inconclusive.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +20,8 @@ const MAX_ELECTION_MS: u64 = 4_000;
 /// skew.
 const CLOCK_TOLERANCE_S: i64 = 30;
 
-/// Evidence for a core (Raft member) that detected its full disk before a write failed. It keeps
-/// running and, if it is the leader, keeps its leadership.
+/// Evidence for a core that detected its full disk before a write failed. It keeps running and, if
+/// it is the leader, keeps its leadership.
 const DISK_FULL_EVIDENCE: &str = "the node rejects new messages";
 
 pub(crate) struct ActiveFault {
@@ -85,7 +81,6 @@ impl ActiveFault {
             is_healed: false,
         };
         if let FaultKind::Packet(faults) = &mut active.kind {
-            // Leave out the packet faults that this kind of test network cannot inject.
             *faults = cluster.network.supported_faults(*faults);
         }
         active.description = active.describe(cluster);
@@ -179,7 +174,6 @@ impl ActiveFault {
             cluster.network.set_faults(&faulty_links)?;
         }
         if self.kind == FaultKind::AddCore {
-            // The spare core is an extra node that stays outside the cluster until this fault.
             let result = cluster.add_spare_core().await;
             self.record_admin_command("adding a core", result);
         }
@@ -199,8 +193,6 @@ impl ActiveFault {
                 FaultKind::Disk { mode, .. } => {
                     let machine = &mut node.machine;
                     self.faulted_disk_calls_before = machine.faulted_disk_calls();
-                    // The second argument of `set_disk_fault` says whether the fault can make the
-                    // node exit.
                     match mode {
                         DiskFault::Slow { ms } => {
                             machine.set_disk_fault(&format!("slow {ms}"), false)?;
@@ -220,12 +212,10 @@ impl ActiveFault {
     }
 
     fn record_admin_command(&self, description: &str, result: anyhow::Result<()>) {
-        let error_message = result.err().map(|error| format!("{error:#}"));
+        let error = result.err().map(|error| format!("{error:#}"));
         let description = description.to_owned();
-        self.recorder.record(Event::AdminCommand {
-            description,
-            error: error_message,
-        });
+        self.recorder
+            .record(Event::AdminCommand { description, error });
     }
 
     /// Records the fault as confirmed if there is evidence of its effect; the caller polls this
@@ -303,14 +293,10 @@ impl ActiveFault {
             FaultKind::Packet(_) => {
                 let now = cluster.network.packet_counts()?;
                 let before = &self.packets_before;
-                let (forwarded, dropped) = (
-                    now.forwarded - before.forwarded,
-                    now.dropped - before.dropped,
-                );
-                let (delayed, duplicated) = (
-                    now.delayed - before.delayed,
-                    now.duplicated - before.duplicated,
-                );
+                let forwarded = now.forwarded - before.forwarded;
+                let dropped = now.dropped - before.dropped;
+                let delayed = now.delayed - before.delayed;
+                let duplicated = now.duplicated - before.duplicated;
                 // Require enough traffic to show that the links are lossy rather than cut.
                 (forwarded > 100 && dropped > 0).then(|| {
                     format!(
@@ -347,15 +333,11 @@ impl ActiveFault {
                     .signal(Signal::CONT)
                     .context("cannot resume a paused node")?,
                 FaultKind::Clock { .. } => node.machine.set_clock_offset(0)?,
-                FaultKind::Disk {
-                    mode: DiskFault::PowerLoss,
-                    ..
-                } => node.machine.restore_power()?,
-                FaultKind::Disk {
-                    mode: DiskFault::Full,
-                    ..
-                } => node.machine.set_disk_full(false)?,
-                FaultKind::Disk { .. } => node.machine.set_disk_fault("none", false)?,
+                FaultKind::Disk { mode, .. } => match mode {
+                    DiskFault::PowerLoss => node.machine.restore_power()?,
+                    DiskFault::Full => node.machine.set_disk_full(false)?,
+                    _ => node.machine.set_disk_fault("none", false)?,
+                },
                 _ => {}
             }
             if !node.is_up() {

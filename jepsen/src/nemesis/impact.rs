@@ -1,8 +1,5 @@
-//! Computes which nodes an injected fault affects, and how. The checkers that verify a test run use
-//! this to decide which anomalies the fault excuses.
-//!
-//! A cluster consists of *cores*, which run Raft, and *replicants*, which serve MQTT clients and
-//! depend on a quorum of cores.
+//! Computes which nodes a fault affects, and how. The checkers use this to decide which anomalies
+//! the fault excuses.
 
 use quorate_checkers::history::FaultEffect;
 
@@ -10,7 +7,6 @@ use super::{DiskFault, FaultKind};
 
 /// The cluster's members, as node indices.
 pub(super) struct Members {
-    /// The Raft voters.
     pub(super) cores: Vec<usize>,
     pub(super) all: Vec<usize>,
 }
@@ -56,12 +52,8 @@ pub(super) fn affected_nodes(
 /// Of the two sides of a partition, `side` and all other nodes, returns the one without a majority
 /// of the cores. Returns `side` if neither has a majority.
 fn minority_side(side: &[usize], members: &Members) -> Vec<usize> {
-    let cores_in_side = members
-        .cores
-        .iter()
-        .filter(|core| side.contains(core))
-        .count();
-    if 2 * cores_in_side <= members.cores.len() {
+    let cores_in_side = members.cores.iter().filter(|core| side.contains(core));
+    if 2 * cores_in_side.count() <= members.cores.len() {
         return side.to_vec();
     }
     let others = members.all.iter().filter(|node| !side.contains(node));

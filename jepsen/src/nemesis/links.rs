@@ -49,27 +49,21 @@ mod tests {
     #[test]
     fn partitions_block_the_expected_links() {
         let target = Target::Core(0);
-        let blocked_links = |kind: &FaultKind, targets: &[usize]| -> Vec<Link> {
-            let links = faulty_links(kind, targets, 3);
-            links.into_iter().map(|(link, _)| link).collect()
-        };
         let partition = FaultKind::Partition(vec![target]);
-        assert_eq!(
-            blocked_links(&partition, &[0]),
-            [(0, 1), (0, 2), (1, 0), (2, 0)]
-        );
-        assert_eq!(
-            blocked_links(&FaultKind::DropInbound(target), &[0]),
-            [(1, 0), (2, 0)]
-        );
-        assert_eq!(
-            blocked_links(&FaultKind::DropOutbound(target), &[0]),
-            [(0, 1), (0, 2)]
-        );
         let bridge = FaultKind::Bridge {
             bridge: target,
             side: vec![Target::Core(1)],
         };
-        assert_eq!(blocked_links(&bridge, &[0, 1]), [(1, 2), (2, 1)]);
+        let cases: [(FaultKind, &[usize], &[Link]); 4] = [
+            (partition, &[0], &[(0, 1), (0, 2), (1, 0), (2, 0)]),
+            (FaultKind::DropInbound(target), &[0], &[(1, 0), (2, 0)]),
+            (FaultKind::DropOutbound(target), &[0], &[(0, 1), (0, 2)]),
+            (bridge, &[0, 1], &[(1, 2), (2, 1)]),
+        ];
+        for (kind, targets, expected) in cases {
+            let links = faulty_links(&kind, targets, 3).into_iter();
+            let blocked: Vec<Link> = links.map(|(link, _)| link).collect();
+            assert_eq!(blocked, expected, "{kind:?}");
+        }
     }
 }

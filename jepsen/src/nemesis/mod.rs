@@ -1,18 +1,14 @@
-//! The nemesis is the part of the `jepsen` test harness that injects faults into a running cluster.
-//! It generates a fault schedule from the run's seed, injects each fault, and confirms that it took
-//! effect. This file defines the faults as they appear in the run's `plan.json`. They apply to
-//! cores (Raft members) and replicants (nodes outside Raft that serve MQTT clients).
+//! The nemesis generates a fault schedule from the run's seed, injects each fault, and confirms
+//! that it took effect. This file defines the faults as they appear in `plan.json`.
 //!
 //! - `plan`: generates the schedule.
 //! - `active_fault`: injects, confirms and heals one fault.
 //! - `impact`: computes which nodes a fault affects, for the checkers that verify the run.
 //! - `links`: computes which network links a fault affects.
-//! - `membership`: adds and removes nodes.
 
 mod active_fault;
 mod impact;
 mod links;
-mod membership;
 mod plan;
 
 use std::fmt;

@@ -1,8 +1,5 @@
 //! Generates the fault schedule of a run. Faults never overlap, and the same settings and seed
 //! always give the same schedule.
-//!
-//! A *nemesis* generates one family of faults. Its targets are cores (Raft members) and replicants
-//! (nodes that serve MQTT clients).
 
 use quorate_checkers::rng::Rng;
 
@@ -92,7 +89,6 @@ pub(crate) fn generate_faults(settings: &Settings, rng: &mut Rng) -> Vec<Planned
     let nemeses: Vec<&Nemesis> = nemeses.collect();
     let mut faults = Vec::new();
     let mut start_ms = FIRST_FAULT_MS;
-    // `settings.time` is the duration of the load, in seconds.
     let deadline_ms = settings.time * 1_000 - FINAL_LOAD_MS;
     // `--nemesis none` selects no nemesis. Otherwise, the loop ends when no further fault fits.
     while !nemeses.is_empty() {
@@ -181,7 +177,6 @@ fn bridge(settings: &Settings, rng: &mut Rng) -> FaultKind {
     others.retain(|node| *node != bridge);
     FaultKind::Bridge {
         bridge,
-        // `side` is one group; the remaining nodes, apart from `bridge`, form the other.
         side: random_subset(others, rng),
     }
 }
@@ -210,8 +205,6 @@ fn clock(settings: &Settings, rng: &mut Rng) -> FaultKind {
 }
 
 fn disk(settings: &Settings, rng: &mut Rng) -> FaultKind {
-    // Simulating a power loss needs loop devices, which the harness has only in the `Root` tier,
-    // its mode for running with root privileges.
     let can_lose_power = settings.tier == Tier::Root;
     FaultKind::Disk {
         target: any_core(settings, rng),
@@ -255,7 +248,6 @@ mod tests {
     #[test]
     fn schedule_is_deterministic_sequential_and_ends_before_load() {
         for seed in 0..200 {
-            // The arguments are the workload, the nemesis and the seed.
             let settings = settings("all", "all", seed);
             let plan = Plan::new(settings.clone());
             assert_eq!(plan, Plan::new(settings.clone()));
@@ -265,7 +257,6 @@ mod tests {
                 assert!(is_ordered, "{fault:?}");
                 previous_end_ms = fault.end_ms;
             }
-            // The last fault ends before the load does.
             assert!(previous_end_ms < settings.time * 1_000 && !plan.faults.is_empty());
         }
     }
@@ -274,7 +265,6 @@ mod tests {
     fn every_nemesis_supports_the_smallest_cluster() {
         for nemesis in super::NEMESES {
             for seed in 0..50 {
-                // `qos` is the name of a workload.
                 let mut settings = settings("qos", nemesis.name, seed);
                 (settings.cores, settings.replicants) = (1, 2);
                 assert!(!Plan::new(settings).faults.is_empty());

@@ -1,7 +1,5 @@
-//! Builds the client scripts of a fault-injection test run. A *script* is one MQTT client's
-//! settings and its timed operations (*steps*), which it performs during the *load*, the main phase
-//! of the run. Each *workload*, a pattern of client behaviour, adds its clients through this
-//! builder. All randomness derives from the run's seed.
+//! The API with which workloads add clients and their timed operations (*steps*) to a plan. All
+//! randomness derives from the run's seed.
 
 use quorate_checkers::rng::Rng;
 
@@ -37,8 +35,7 @@ impl<'a> ScriptBuilder<'a> {
         }
     }
 
-    /// Adds a client named after `role` on a random replicant (a node that serves MQTT clients).
-    /// Its script has no steps yet.
+    /// Adds a client named after `role` on a random replicant. Its script has no steps yet.
     pub(crate) fn add_client(&mut self, role: &str) -> &mut Script {
         let number = self.scripts.len() + 1;
         let replicant = self.rng.below(u64::from(self.settings.replicants)) as u32;
@@ -67,7 +64,6 @@ impl<'a> ScriptBuilder<'a> {
         let mut rng = self.rng.fork();
         let mean_interval_ms = (1_000.0 / per_second.max(0.001)) as u64;
         let mut at_ms = WARM_UP_MS;
-        // `time` is the duration of the load, in seconds.
         let end_ms = self.settings.time * 1_000;
         loop {
             // Gaps are uniform between zero and about twice the mean. The `+ 2` ensures that time
@@ -106,6 +102,11 @@ impl<'a> ScriptBuilder<'a> {
     /// Returns `percent` per cent of the workload's clients, but at least `min`.
     pub(crate) fn client_share(&self, percent: u32, min: u32) -> u32 {
         (self.clients * percent / 100).max(min)
+    }
+
+    /// Returns the steps per second of each of `clients` clients that share the workload's rate.
+    pub(crate) fn rate_share(&self, clients: u32) -> f64 {
+        f64::from(self.rate) / f64::from(clients)
     }
 
     pub(super) fn finish(mut self) -> Vec<Script> {

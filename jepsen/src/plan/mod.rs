@@ -1,9 +1,7 @@
 //! The plan of a fault-injection test run: its settings, client scripts and fault schedule. A plan
 //! is generated deterministically from the seed and saved as `plan.json` before the run starts.
 //!
-//! The *workload* decides what the clients do, and the *nemesis* which faults are injected. Faults
-//! target cores (the Raft members) or replicants (the nodes that serve MQTT clients). The *tier* is
-//! how the nodes are isolated from each other; only the `root` tier can simulate a power loss.
+//! The *workload* decides what the clients do, and the *nemesis* which faults are injected.
 //!
 //! - `script`: the operations of one client.
 //! - `builder`: the API with which workloads generate scripts.
@@ -67,7 +65,6 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Whether any planned fault matches `predicate`.
     pub(crate) fn has_fault(&self, predicate: impl Fn(&FaultKind) -> bool) -> bool {
         self.faults.iter().any(|fault| predicate(&fault.kind))
     }
@@ -87,17 +84,13 @@ impl Plan {
     /// contain.
     pub(crate) fn validated(self) -> anyhow::Result<Self> {
         let settings = &self.settings;
-        for PlannedFault {
-            start_ms,
-            end_ms,
-            kind,
-        } in &self.faults
-        {
+        for fault in &self.faults {
+            let (start_ms, end_ms) = (fault.start_ms, fault.end_ms);
             ensure!(
                 start_ms < end_ms,
                 "invalid plan: a fault starts at {start_ms} ms but ends at {end_ms} ms"
             );
-            let FaultKind::Disk { mode, target } = kind else {
+            let FaultKind::Disk { mode, target } = &fault.kind else {
                 continue;
             };
             ensure!(

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Script {
     pub(crate) client_id: String,
-    /// Zero-based index of the replicant (a node that serves MQTT clients) to connect to first.
+    /// Zero-based index of the replicant to connect to first.
     pub(crate) replicant: u32,
     /// How long to wait for CONNACK before trying the next replicant.
     pub(crate) connect_timeout_ms: u64,

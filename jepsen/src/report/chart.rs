@@ -1,5 +1,5 @@
-//! An SVG chart whose x-axis is the time since the start of a fault-injection test run. All charts
-//! in the run's HTML report are built on it.
+//! An SVG chart whose x-axis is the time since the start of the run, the base of all charts in the
+//! report.
 
 use std::fmt::Write;
 use std::ops::Range;
@@ -22,7 +22,7 @@ pub(super) struct Chart {
     body: String,
     time_range: Range<Micros>,
     height: f64,
-    title: String,
+    pub(super) title: String,
 }
 
 impl Chart {
@@ -45,7 +45,6 @@ impl Chart {
         MARGIN_LEFT + (WIDTH - MARGIN_LEFT - MARGIN_RIGHT) * at as f64 / duration as f64
     }
 
-    /// Appends SVG markup to the chart.
     pub(super) fn add(&mut self, markup: std::fmt::Arguments<'_>) {
         // Writing to a string never fails.
         let _ = self.body.write_fmt(markup);
@@ -140,9 +139,5 @@ impl Chart {
             style::CHART,
             self.body
         )
-    }
-
-    pub(super) fn title(&self) -> &str {
-        &self.title
     }
 }

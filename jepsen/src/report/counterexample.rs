@@ -1,9 +1,5 @@
-//! Builds the counterexample shown in the report: the operations and events from a test run's
-//! history that are relevant to a property violation, in chronological order.
-//!
-//! A violation's *subjects* are the message IDs, clients, topics, nodes or revisions (Raft log
-//! indices) that it concerns. As in Jepsen, an operation is recorded as an `Invoke` followed by
-//! `Ok`, `Fail` or, if its outcome is unknown, `Info`.
+//! Selects the operations and events of a history that are relevant to a violation, whose
+//! *subjects* are the message IDs, clients, topics, nodes or revisions that it concerns.
 
 use std::collections::BTreeMap;
 
@@ -275,7 +271,6 @@ impl EventSelector<'_> {
             Event::Crashed { node, cause } => {
                 is_relevant_node(node).then(|| (node.clone(), format!("crashes: {cause}")))
             }
-            // A node reported the hash of its replicated state at a revision.
             Event::View {
                 node,
                 revision,

@@ -1,6 +1,5 @@
-//! Draws the replication chart in the HTML report of a fault-injection run: one row that shows the
-//! Raft leader over time, and one row per node, shaded by how many revisions (Raft entries) it
-//! lagged behind the most advanced node.
+//! Draws the replication chart: one row that shows the leader over time, and one row per node,
+//! shaded by how many revisions it lagged behind the most advanced node.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +17,7 @@ const BUCKETS: u64 = 400;
 
 /// Draws the chart for the whole run, from time 0 to `metrics.end`. Times are in microseconds.
 pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
-    // The `(time, revision)` samples that each node reported of its view (its copy of the
-    // replicated state), by node name.
+    // The `(time, revision)` samples of each node.
     let mut nodes = BTreeMap::<&str, Vec<(u64, u64)>>::new();
     for view in &history.views {
         nodes
@@ -72,19 +70,17 @@ pub(super) fn draw(metrics: &Metrics<'_>, history: &IndexedHistory) -> Chart {
 /// Draws the top row: one bar for each leader's time in office.
 fn draw_leaders(chart: &mut Chart, metrics: &Metrics<'_>, nodes: &BTreeMap<&str, Vec<(u64, u64)>>) {
     for (index, (from, leader, term)) in metrics.leader_changes.iter().enumerate() {
-        let to = metrics
-            .leader_changes
-            .get(index + 1)
-            .map_or(metrics.end, |(at, _, _)| *at);
+        let next_change = metrics.leader_changes.get(index + 1);
+        let to = next_change.map_or(metrics.end, |(at, _, _)| *at);
         let (x, width) = (chart.x(*from), chart.x(to) - chart.x(*from));
         let leader_index = leader
             .as_deref()
             .and_then(|leader| nodes.keys().position(|name| *name == leader));
         // The style sheet defines six fill colours, `f0` to `f5`.
-        let class = leader_index.map_or_else(
-            || "idle".to_owned(),
-            |leader_index| format!("f{}", leader_index % 6),
-        );
+        let class = match leader_index {
+            Some(index) => format!("f{}", index % 6),
+            None => "idle".to_owned(),
+        };
         let name = leader.as_deref().unwrap_or("no leader");
         let name = Escaped(name);
         chart.add(format_args!(

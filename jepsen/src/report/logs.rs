@@ -40,17 +40,12 @@ pub(super) fn read(
             .filter_map(|raw_line| parse_line(raw_line, start_unix_ms))
             .collect();
         let is_in_range = |line: &Line| line.at.is_none_or(|at| at <= until as i64);
-        let end = lines
-            .iter()
-            .rposition(is_in_range)
-            .map_or(lines.len(), |last| last + 1);
+        let last = lines.iter().rposition(is_in_range);
+        let end = last.map_or(lines.len(), |last| last + 1);
         let omitted = end.saturating_sub(MAX_LINES_PER_NODE);
+        let node = path.file_stem().unwrap_or_default();
         logs.push(LogExcerpt {
-            node: path
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned(),
+            node: node.to_string_lossy().into_owned(),
             lines: lines[omitted..end].iter().map(Line::to_string).collect(),
             omitted,
         });
@@ -90,19 +85,16 @@ fn parse_line(raw_line: &str, start_unix_ms: Option<u64>) -> Option<Line> {
         let since_epoch = (time.unix_timestamp_nanos() / 1_000) as i64;
         since_epoch - start_unix_ms as i64 * 1_000
     });
-    let mut formatted = format!("{:<5} {}", field("level"), field("message"));
+    let mut text = format!("{:<5} {}", field("level"), field("message"));
     for (name, value) in &fields {
         if !["timestamp", "level", "message", "target"].contains(&name.as_str()) {
-            formatted += &match value {
+            text += &match value {
                 Value::String(value) => format!("  {name}={value}"),
                 other => format!("  {name}={other}"),
             };
         }
     }
-    Some(Line {
-        at,
-        text: formatted,
-    })
+    Some(Line { at, text })
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Extracts latencies, throughput and leader changes from the history (the recorded events) of a
-//! fault-injection test run, for the charts and tables of the HTML report.
+//! Extracts latencies, throughput and leader changes from the history, for the report.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +51,6 @@ pub(super) struct Metrics<'a> {
 }
 
 impl<'a> Metrics<'a> {
-    /// `entries` are the raw events. `history` holds the same events, indexed for looking up
-    /// connections and faults.
     pub(super) fn from_history(entries: &[Entry], history: &'a IndexedHistory) -> Self {
         let end = history.end.max(1);
         let bucket_of = |at: Micros| (at as usize * BUCKETS / end as usize).min(BUCKETS - 1);
@@ -99,7 +96,6 @@ impl<'a> Metrics<'a> {
                         buckets[bucket_of(invoked_at)].push(entry.at - invoked_at);
                     }
                 }
-                // As in Jepsen, `Info` means that the outcome is unknown.
                 Event::Fail { .. } | Event::Info { .. } => metrics.failed[bucket_of(entry.at)] += 1,
                 Event::Received(_) => metrics.received[bucket_of(entry.at)] += 1,
                 Event::Leader { node, term } => {

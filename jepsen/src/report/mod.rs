@@ -1,5 +1,4 @@
-//! Generates the self-contained HTML report of a fault-injection test run, from its plan, its
-//! recorded history and the checkers' verdict.
+//! Generates the self-contained HTML report of a run from its plan, history and verdict.
 //!
 //! - `page`, `style`, `text`: the HTML document, its CSS and text escaping.
 //! - `metrics`: latency and throughput figures extracted from the history.
@@ -33,8 +32,7 @@ use crate::verdict::Verdict;
 /// Node logs are included up to this long after the first violation.
 const LOG_MARGIN: Micros = 5_000_000;
 
-/// Writes `report.html`, and each of its charts as a separate SVG file. `entries` are the run's
-/// events in order, and `history` holds the same events grouped by subject.
+/// Writes `report.html`, and each of its charts as a separate SVG file.
 pub(crate) fn write(
     results: &ResultsDir,
     plan: &Plan,

@@ -1,5 +1,5 @@
-//! Renders the HTML report of one run of the fault-injection harness: the verdict, first
-//! counterexample, checked properties, faults, per-node statistics, charts and node logs.
+//! Renders the report: the verdict, first counterexample, checked properties, faults, per-node
+//! statistics, charts and node logs.
 
 use std::fmt::Write;
 
@@ -19,19 +19,13 @@ use crate::workload;
 const MAX_VIOLATIONS_PER_PROPERTY: usize = 20;
 
 pub(super) struct Page<'a> {
-    /// The broker executable that was tested.
     pub(super) binary: BinaryInfo,
-    /// The run's settings, client scripts and faults. In the settings, `nemesis` selects the
-    /// faults and `tier` is the level of isolation between nodes. `cores` counts the Raft members,
-    /// and `replicants` the nodes that serve MQTT clients.
     pub(super) plan: &'a Plan,
-    /// The recorded operations and faults, indexed for lookup.
     pub(super) history: &'a IndexedHistory,
     pub(super) verdict: &'a Verdict,
     pub(super) metrics: &'a Metrics<'a>,
     /// Charts by name. The one named `timeline` shows the first counterexample.
     pub(super) charts: &'a [(&'a str, Chart)],
-    /// The raw entries from which `history` was built.
     pub(super) entries: &'a [Entry],
     pub(super) logs: Vec<LogExcerpt>,
 }
@@ -46,10 +40,10 @@ impl Page<'_> {
 
     fn write(&self, html: &mut String) -> std::fmt::Result {
         let validity = self.verdict.validity;
-        let class = match validity {
-            Validity::Valid => "valid",
-            Validity::Invalid => "invalid",
-            Validity::Unknown => "unknown",
+        let (class, headline) = match validity {
+            Validity::Valid => ("valid", "Valid: no violations found"),
+            Validity::Invalid => ("invalid", "Invalid: a property was violated"),
+            Validity::Unknown => ("unknown", "Unknown: the run is inconclusive"),
         };
         let settings = &self.plan.settings;
         write!(
@@ -66,13 +60,9 @@ impl Page<'_> {
         )?;
         write!(
             html,
-            "<h1 class='{class}'>{}</h1><p class='faint'>Workload <b>{}</b>, nemesis <b>{}</b>, seed \
-             <b>{}</b>, tier {}: {} cores, {} replicants, {} clients, {} s of load.</p>",
-            match validity {
-                Validity::Valid => "Valid: no violations found",
-                Validity::Invalid => "Invalid: a property was violated",
-                Validity::Unknown => "Unknown: the run is inconclusive",
-            },
+            "<h1 class='{class}'>{headline}</h1><p class='faint'>Workload <b>{}</b>, nemesis \
+             <b>{}</b>, seed <b>{}</b>, tier {}: {} cores, {} replicants, {} clients, {} s of \
+             load.</p>",
             Escaped(workload::describe(settings)),
             Escaped(&settings.nemesis),
             settings.seed,
@@ -93,7 +83,7 @@ impl Page<'_> {
         self.write_faults(html)?;
         self.write_node_stats(html)?;
         for (_, chart) in self.charts.iter().filter(|(name, _)| *name != "timeline") {
-            write!(html, "<h2>{}</h2>{}", chart.title(), chart.to_inline_svg())?;
+            write!(html, "<h2>{}</h2>{}", chart.title, chart.to_inline_svg())?;
         }
         self.write_logs(html)?;
         write!(
@@ -122,7 +112,7 @@ impl Page<'_> {
             "<h2>{}</h2><p class='faint'>Green: ok. Red: failed. Yellow: indeterminate. Dots are \
              events, such as a received message.</p>{}\
              <details><summary>Show as a table</summary><table>",
-            chart.title(),
+            chart.title,
             chart.to_inline_svg()
         )?;
         for event in counterexample::relevant_events(self.entries, self.history, violation) {
@@ -203,7 +193,6 @@ impl Page<'_> {
         html.write_str("</table>")
     }
 
-    /// Writes the operation counts and latencies of each node.
     fn write_node_stats(&self, html: &mut String) -> std::fmt::Result {
         html.write_str(
             "<h2>Operations by node</h2><table><tr><th>Node</th><th>Operation</th>\
@@ -236,11 +225,8 @@ impl Page<'_> {
              fault may have skewed.</p>",
         )?;
         for log in &self.logs {
-            write!(
-                html,
-                "<details><summary>{}</summary><pre>",
-                Escaped(&log.node)
-            )?;
+            let node = Escaped(&log.node);
+            write!(html, "<details><summary>{node}</summary><pre>")?;
             if log.omitted > 0 {
                 writeln!(html, "... {} earlier lines omitted", log.omitted)?;
             }

@@ -18,10 +18,8 @@ pub(super) fn latency(metrics: &Metrics<'_>) -> Chart {
     let mut chart = Chart::new(title, 0..metrics.end, HEIGHT);
     chart.shade_faults(metrics.faults);
     let y = |latency: Micros| {
-        let decades = (latency as f64 / MIN_LATENCY_US)
-            .max(1.0)
-            .log10()
-            .min(LATENCY_DECADES);
+        let ratio = (latency as f64 / MIN_LATENCY_US).max(1.0);
+        let decades = ratio.log10().min(LATENCY_DECADES);
         MARGIN_TOP + HEIGHT * (1.0 - decades / LATENCY_DECADES)
     };
     for (latency, name) in [
@@ -67,11 +65,9 @@ pub(super) fn rate(metrics: &Metrics<'_>) -> Chart {
     let counts = series.iter().flat_map(|(_, _, counts)| counts.iter());
     let max_rate = counts.map(|count| per_second(*count)).fold(1.0, f64::max);
     // Space the grid lines by the smallest of 1, 2, 5, 10, 20, ... that gives at most six steps.
-    let tick_intervals = (0..9)
+    let mut intervals = (0..9)
         .flat_map(|exponent| [1.0, 2.0, 5.0].map(|interval| interval * 10_f64.powi(exponent)));
-    let interval = tick_intervals
-        .into_iter()
-        .find(|interval| max_rate / interval <= 6.0);
+    let interval = intervals.find(|interval| max_rate / interval <= 6.0);
     let interval = interval.unwrap_or(max_rate);
     let y = |rate: f64| MARGIN_TOP + HEIGHT * (1.0 - rate / max_rate);
     for tick in 0..=(max_rate / interval) as u64 {
@@ -81,10 +77,8 @@ pub(super) fn rate(metrics: &Metrics<'_>) -> Chart {
     for (colour, _, counts) in &series {
         let points = counts.iter().enumerate();
         let points = points.map(|(bucket, count)| {
-            Some((
-                chart.x(metrics.bucket_midpoint(bucket)),
-                y(per_second(*count)),
-            ))
+            let x = chart.x(metrics.bucket_midpoint(bucket));
+            Some((x, y(per_second(*count))))
         });
         let path = path_data(points);
         chart.add(format_args!("<path class='s{colour}' d='{path}'/>"));

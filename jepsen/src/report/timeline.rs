@@ -1,6 +1,5 @@
-//! Draws a timeline chart for the HTML report of a fault-injection run. It shows the recorded
-//! events around a violation that a checker found, with one lane per client or node. Operations are
-//! bars and instantaneous events are dots.
+//! Draws the events around a violation, with one lane per client or node. Operations are bars and
+//! instantaneous events are dots.
 
 use quorate_checkers::history::Entry;
 use quorate_checkers::indexed::IndexedHistory;
@@ -22,17 +21,11 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
     }
     // The chart covers the events, but extends at most `CONTEXT_BEFORE` before the violation and
     // `CONTEXT_AFTER` after it.
-    let start = events
-        .iter()
-        .map(|event| event.start)
-        .min()
-        .unwrap_or(violation.span.start);
+    let first_start = events.iter().map(|event| event.start).min();
+    let start = first_start.unwrap_or(violation.span.start);
     let start = start.max(violation.span.start.saturating_sub(CONTEXT_BEFORE));
-    let end = events
-        .iter()
-        .filter_map(|event| event.end)
-        .max()
-        .unwrap_or(start);
+    let last_end = events.iter().filter_map(|event| event.end).max();
+    let end = last_end.unwrap_or(start);
     // Times are in microseconds, so the chart spans at least a millisecond.
     let end = end
         .min(violation.span.end + CONTEXT_AFTER)
@@ -49,26 +42,17 @@ pub(super) fn draw(entries: &[Entry], history: &IndexedHistory, violation: &Viol
         chart.grid_line(MARGIN_TOP + LANE_HEIGHT * (lane as f64 + 0.5), &name);
     }
     for event in &events {
-        let lane = lanes
-            .iter()
-            .position(|actor| *actor == event.actor)
-            .unwrap_or_default();
-        let y = MARGIN_TOP + LANE_HEIGHT * lane as f64;
+        let lane = lanes.iter().position(|actor| *actor == event.actor);
+        let y = MARGIN_TOP + LANE_HEIGHT * lane.unwrap_or_default() as f64;
         let (x, end_x) = (chart.x(event.start), chart.x(event.end.unwrap_or(end)));
-        // The CSS class that sets the fill colour; `f0` is the first colour of the chart palette.
         let class = match event.outcome {
             Outcome::Succeeded => "good",
             Outcome::Failed => "bad",
             Outcome::Indeterminate => "open",
             Outcome::Instant => "f0",
         };
-        let tooltip = format!(
-            "{}: {} {}",
-            format_seconds(event.start),
-            event.actor,
-            event.description
-        );
-        let tooltip = Escaped(tooltip);
+        let (time, actor) = (format_seconds(event.start), &event.actor);
+        let tooltip = Escaped(format!("{time}: {actor} {}", event.description));
         match event.outcome {
             Outcome::Instant => chart.add(format_args!(
                 "<circle class='{class}' cx='{x:.1}' cy='{:.1}' r='4'><title>{tooltip}</title></circle>",

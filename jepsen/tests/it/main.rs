@@ -1,16 +1,11 @@
 //! End-to-end tests of the `jepsen` fault-injection harness, run through its command line. Its exit
 //! codes are 0 (valid), 1 (invalid), 2 (inconclusive), 254 (usage error) and 255 (failed or
 //! interrupted).
-//!
-//! `jepsen run` starts a cluster of cores (Raft members) and replicants (which serve MQTT clients),
-//! injects the `--nemesis` faults and records a history of operations, which `jepsen check` can
-//! verify again. `--tier process` runs the nodes as plain processes, which needs no privileges. A
-//! mutant is a deliberate bug that the checks must detect.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -47,15 +42,9 @@ fn jepsen_command(dir: &Path, args: &str) -> Command {
 
 /// Runs `jepsen` in `dir` and returns its exit code and combined output.
 fn run(dir: &Path, args: &str) -> (i32, String) {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = jepsen_command(dir, args).output().unwrap();
-    let output = [stdout, stderr]
-        .map(|bytes| String::from_utf8(bytes).unwrap())
-        .concat();
-    (status.code().unwrap(), output)
+    let output = jepsen_command(dir, args).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
 }
 
 fn only_subdirectory(dir: &Path) -> PathBuf {
@@ -63,6 +52,17 @@ fn only_subdirectory(dir: &Path) -> PathBuf {
     let path = entries.next().unwrap().unwrap().path();
     assert!(entries.next().is_none());
     path
+}
+
+fn wait_for<T>(failure: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "{failure}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
 }
 
 /// Counts the processes whose command line contains `pattern`.
@@ -113,31 +113,17 @@ fn interrupted_run_keeps_history_and_cleans_up() {
         dir.path(),
         "run --nemesis pause --time 600 --rate 10 --seed 1 --tier process",
     );
-    let child: Child = command.stderr(Stdio::null()).spawn().unwrap();
-    let pid = Pid::from_child(&child);
-    let mut child = child;
-    let deadline = Instant::now() + TIMEOUT;
-    let run_dir = loop {
-        let results = dir.path().join("results");
-        // Wait until all six nodes of the default cluster are running.
-        if results.exists() && count_processes(dir.path().to_str().unwrap()) >= 6 {
-            break only_subdirectory(&results);
-        }
-        assert!(Instant::now() < deadline, "the cluster did not start");
-        std::thread::sleep(Duration::from_millis(100));
-    };
-    kill_process(pid, Signal::INT).unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    let status = loop {
-        match child.try_wait().unwrap() {
-            Some(status) => break status,
-            None => assert!(
-                Instant::now() < deadline,
-                "the harness did not exit after SIGINT"
-            ),
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    };
+    let mut child = command.stderr(Stdio::null()).spawn().unwrap();
+    let results = dir.path().join("results");
+    let run_dir = wait_for("the cluster did not start", || {
+        // The default cluster has six nodes.
+        let is_up = results.exists() && count_processes(dir.path().to_str().unwrap()) >= 6;
+        is_up.then(|| only_subdirectory(&results))
+    });
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    let status = wait_for("the harness did not exit after SIGINT", || {
+        child.try_wait().unwrap()
+    });
     assert_eq!(status.code(), Some(255));
     assert_eq!(count_processes(dir.path().to_str().unwrap()), 0);
     assert_eq!(fs::read_dir(dir.path().join("tmp")).unwrap().count(), 0);

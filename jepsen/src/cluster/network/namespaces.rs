@@ -1,6 +1,5 @@
-//! Kernel network backend of the fault-injection test harness: each node runs in its own network
-//! namespace, and the harness's namespace routes between them. Faults are nftables rules that drop
-//! packets.
+//! Kernel network backend: each node runs in its own network namespace, and the harness's namespace
+//! routes between them. Faults are nftables rules that drop packets.
 //!
 //! ```text
 //! core1: eth0 10.77.1.2 ── 10.77.1.1 veth1 ┐
@@ -55,8 +54,7 @@ impl Namespaces {
         Ok(namespaces)
     }
 
-    /// Replaces all rules atomically. Each `Link` is a pair of node indices, source first; links
-    /// that are not listed are healthy. The packet counters keep their values.
+    /// Replaces all rules atomically. The packet counters keep their values.
     pub(super) fn set_faults(&self, links: &[(Link, LinkFaults)]) -> anyhow::Result<()> {
         let mut rules = String::from(
             "add table inet jepsen\n\
@@ -67,13 +65,9 @@ impl Namespaces {
         );
         for ((from, to), faults) in links {
             let (from, to) = (self.node_ips[*from], self.node_ips[*to]);
-            let loss_condition = match faults {
-                LinkFaults {
-                    is_blocked: true, ..
-                } => String::new(),
-                LinkFaults { loss_permille, .. } => {
-                    format!("numgen random mod 1000 < {loss_permille} ")
-                }
+            let loss_condition = match faults.is_blocked {
+                true => String::new(),
+                false => format!("numgen random mod 1000 < {} ", faults.loss_permille),
             };
             rules += &format!(
                 "add rule inet jepsen faults ip saddr {from} ip daddr {to} {loss_condition}counter name lost drop\n"

@@ -70,8 +70,6 @@ impl Relays {
         })
     }
 
-    /// Replaces the faults of all links. A `Link` is a `(from, to)` pair of node indices; links
-    /// that are not listed become fault-free.
     pub(super) fn set_faults(&self, faulty_links: &[(super::Link, LinkFaults)]) {
         for (index, link) in self.links.iter().enumerate() {
             let node_pair = (index / self.node_count, index % self.node_count);
@@ -81,7 +79,6 @@ impl Relays {
         }
     }
 
-    /// Packet totals over all links since the start of the run.
     pub(super) fn packet_counts(&self) -> PacketCounts {
         let sum = |counter: fn(&LinkState) -> &AtomicU64| {
             let counts = self.links.iter().map(|link| counter(link).load(Relaxed));
@@ -122,9 +119,10 @@ impl Relay {
             let socket = match outbound_sockets.get(&from) {
                 Some(socket) => Arc::clone(socket),
                 None => {
-                    let Ok(socket) = self.bind_outbound().await else {
+                    let Ok(socket) = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await else {
                         continue;
                     };
+                    let socket = Arc::new(socket);
                     reply_tasks.spawn(self.relay_replies(from, Arc::clone(&socket)));
                     outbound_sockets.insert(from, Arc::clone(&socket));
                     socket
@@ -135,35 +133,21 @@ impl Relay {
         }
     }
 
-    async fn bind_outbound(&self) -> std::io::Result<Arc<UdpSocket>> {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-        Ok(Arc::new(socket))
-    }
-
     /// Returns a task that forwards the replies received on `outbound` to the address `to`.
     fn relay_replies(
         &self,
         to: SocketAddr,
         outbound: Arc<UdpSocket>,
     ) -> impl Future<Output = ()> + use<> {
-        let (listener, links, reply_link) = (
-            Arc::clone(&self.listener),
-            Arc::clone(&self.links),
-            self.reply_link,
-        );
+        let (listener, links) = (Arc::clone(&self.listener), Arc::clone(&self.links));
+        let reply_link = self.reply_link;
         async move {
             let mut datagram = vec![0; MAX_DATAGRAM_BYTES];
             let mut rng = Rng::new(reply_link as u64);
             loop {
                 if let Ok(length) = outbound.recv(&mut datagram).await {
-                    forward(
-                        &links[reply_link],
-                        &mut rng,
-                        &listener,
-                        to,
-                        &datagram[..length],
-                    )
-                    .await;
+                    let link = &links[reply_link];
+                    forward(link, &mut rng, &listener, to, &datagram[..length]).await;
                 }
             }
         }
@@ -226,32 +210,22 @@ mod tests {
 
     #[tokio::test]
     async fn each_direction_can_be_blocked_independently() {
-        // Two Raft members, no non-Raft nodes and no spare nodes to join later.
         let layout = Layout::new(NetworkMode::loopback().unwrap(), 2, 0, 0);
         let relays = Relays::start(&layout).await.unwrap();
         let first = UdpSocket::bind(layout.transport_address(0)).await.unwrap();
         let second = UdpSocket::bind(layout.transport_address(1)).await.unwrap();
-        let reply_address = send_and_receive(&first, layout.dial_address(0, 1), &second)
-            .await
-            .unwrap();
-        assert_eq!(
-            send_and_receive(&second, reply_address, &first).await,
-            Some(layout.dial_address(0, 1))
-        );
+        let relay = layout.dial_address(0, 1);
+        let request = || send_and_receive(&first, relay, &second);
+        let reply_address = request().await.unwrap();
+        let reply = || send_and_receive(&second, reply_address, &first);
+        assert_eq!(reply().await, Some(relay));
         let blocked = LinkFaults {
             is_blocked: true,
             ..LinkFaults::default()
         };
         relays.set_faults(&[((0, 1), blocked)]);
-        assert_eq!(
-            send_and_receive(&first, layout.dial_address(0, 1), &second).await,
-            None
-        );
-        assert!(
-            send_and_receive(&second, reply_address, &first)
-                .await
-                .is_some()
-        );
+        assert_eq!(request().await, None);
+        assert!(reply().await.is_some());
         let expected = PacketCounts {
             forwarded: 3,
             dropped: 1,
@@ -259,11 +233,7 @@ mod tests {
         };
         assert_eq!(relays.packet_counts(), expected);
         relays.set_faults(&[((1, 0), blocked)]);
-        assert!(
-            send_and_receive(&first, layout.dial_address(0, 1), &second)
-                .await
-                .is_some()
-        );
-        assert_eq!(send_and_receive(&second, reply_address, &first).await, None);
+        assert!(request().await.is_some());
+        assert_eq!(reply().await, None);
     }
 }

@@ -1,0 +1,433 @@
+//! Workloads. Each is a function that adds client scripts designed to exercise one area of the
+//! broker, and is listed in `WORKLOADS`. The harness checks all of the cluster's guarantees
+//! whichever workload runs.
+//!
+//! The order in which a workload draws random numbers determines the plan that a seed generates.
+
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use quorate_checkers::rng::Rng;
+
+use crate::plan::{Op, ScriptBuilder, Settings, Subscription};
+
+struct Workload {
+    name: &'static str,
+    help: &'static str,
+    generate: fn(&mut ScriptBuilder<'_>),
+}
+
+const WORKLOADS: &[Workload] = &[
+    Workload {
+        name: "subscribe",
+        help: "clients subscribe and unsubscribe while others publish",
+        generate: subscribe,
+    },
+    Workload {
+        name: "qos",
+        help: "messages at every QoS, to clean and persistent sessions",
+        generate: qos,
+    },
+    Workload {
+        name: "session",
+        help: "persistent sessions whose clients go offline or move between nodes",
+        generate: session,
+    },
+    Workload {
+        name: "order",
+        help: "bursts of messages to a few topics",
+        generate: order,
+    },
+    Workload {
+        name: "owner",
+        help: "session takeovers that leave the old connection open",
+        generate: owner,
+    },
+    Workload {
+        name: "register",
+        help: "writes and reads of retained messages on all nodes",
+        generate: register,
+    },
+    Workload {
+        name: "retained",
+        help: "concurrent retained publishes to the same topics",
+        generate: retained,
+    },
+    Workload {
+        name: "shared",
+        help: "shared subscriptions",
+        generate: shared,
+    },
+    Workload {
+        name: "will",
+        help: "clients with wills disconnect, gracefully or abruptly",
+        generate: will,
+    },
+    Workload {
+        name: "prefix",
+        help: "subscription churn that constantly changes the replicated state",
+        generate: prefix,
+    },
+    Workload {
+        name: "ghost",
+        help: "clients with several subscriptions repeatedly disconnect and reconnect",
+        generate: ghost,
+    },
+];
+
+/// With fewer clients, shared subscriptions would have a single member and publishers would not
+/// contend for topics.
+const MIN_CLIENTS_PER_WORKLOAD: u32 = 6;
+
+const ALWAYS_IN_MIXED: &str = "qos";
+/// The `--workload` values that combine several workloads.
+const MIXED: &str = "mixed";
+const ALL: &str = "all";
+
+/// The parser for `--workload`, with help for each value.
+pub(crate) fn value_parser() -> PossibleValuesParser {
+    let names = WORKLOADS
+        .iter()
+        .map(|workload| (workload.name, workload.help));
+    let combinations = [
+        (MIXED, "qos and two other workloads chosen by the seed"),
+        (ALL, "all workloads at once"),
+    ];
+    let values = names.chain(combinations);
+    let values = values.map(|(name, help)| PossibleValue::new(name).help(help));
+    values.collect::<Vec<_>>().into()
+}
+
+fn select(settings: &Settings) -> Vec<&'static Workload> {
+    let is_named = |workload: &&Workload, name: &str| workload.name == name;
+    match settings.workload.as_str() {
+        ALL => WORKLOADS.iter().collect(),
+        MIXED => {
+            // Always include `qos`, because message delivery is the most basic guarantee.
+            let (required, mut others): (Vec<&Workload>, Vec<&Workload>) = WORKLOADS
+                .iter()
+                .partition(|workload| is_named(workload, ALWAYS_IN_MIXED));
+            // The label (3) separates this random stream from the others derived from the seed.
+            Rng::derive(settings.seed, &[3]).shuffle(&mut others);
+            required.into_iter().chain(others).take(3).collect()
+        }
+        name => WORKLOADS
+            .iter()
+            .filter(|workload| is_named(workload, name))
+            .collect(),
+    }
+}
+
+/// The workload's name, followed by its components if it combines several.
+pub(crate) fn describe(settings: &Settings) -> String {
+    let selected: Vec<&str> = select(settings)
+        .iter()
+        .map(|workload| workload.name)
+        .collect();
+    match selected[..] {
+        [only] => only.to_owned(),
+        _ => format!("{} ({})", settings.workload, selected.join(", ")),
+    }
+}
+
+/// Generates the scripts of the selected workloads, which share the clients and the rate equally.
+pub(crate) fn generate(builder: &mut ScriptBuilder<'_>) {
+    let selected = select(builder.settings);
+    let count = selected.len() as u32;
+    builder.clients = (builder.clients / count).max(MIN_CLIENTS_PER_WORKLOAD);
+    builder.rate = (builder.rate / count).max(1);
+    for workload in selected {
+        (workload.generate)(builder);
+    }
+    add_ticker(builder);
+}
+
+/// Adds a client that changes the replicated state about once a second. Without it, a slow disk or
+/// a skewed clock could go unnoticed under workloads that write nothing.
+fn add_ticker(builder: &mut ScriptBuilder<'_>) {
+    builder.add_client("ticker");
+    let mut is_subscribed = false;
+    builder.add_steps(1.0, |_| {
+        let filter = "tick".to_owned();
+        is_subscribed = !is_subscribed;
+        match is_subscribed {
+            true => Op::Subscribe(Subscription { filter, qos: 0 }),
+            false => Op::Unsubscribe { filter },
+        }
+    });
+}
+
+/// Tests that a subscription is effective on every node once its SUBACK has been sent.
+fn subscribe(builder: &mut ScriptBuilder<'_>) {
+    let random_topic = |rng: &mut Rng| format!("sub/{}", rng.below(8));
+    let publishers = builder.client_share(40, 1);
+    let rate = f64::from(builder.rate) * 0.8 / f64::from(publishers);
+    for _ in 0..publishers {
+        builder.add_client("pub");
+        builder.add_steps(rate, |rng| Op::Publish {
+            topic: random_topic(rng),
+            qos: rng.below(2) as u8,
+            retain: false,
+        });
+    }
+    let subscribers = builder.client_share(60, 1);
+    let rate = f64::from(builder.rate) * 0.2 / f64::from(subscribers);
+    for _ in 0..subscribers {
+        builder.add_client("sub");
+        let mut current_filter = None;
+        builder.add_steps(rate, |rng| match current_filter.take() {
+            Some(filter) => Op::Unsubscribe { filter },
+            None => {
+                let filter = random_topic(rng);
+                current_filter = Some(filter.clone());
+                Op::Subscribe(Subscription { filter, qos: 1 })
+            }
+        });
+    }
+}
+
+/// Tests that acknowledged messages arrive and that QoS 2 messages arrive exactly once.
+fn qos(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(50, 1);
+    for index in 0..publishers {
+        let is_persistent = index % 3 == 2;
+        builder.add_client("pub").is_persistent = is_persistent;
+        builder.add_steps(builder.rate_share(publishers), |rng| Op::Publish {
+            topic: format!("qos/{}", rng.below(4)),
+            qos: rng.below(3) as u8,
+            retain: false,
+        });
+        if is_persistent {
+            builder.add_steps(0.2, |rng| Op::Disconnect {
+                graceful: false,
+                offline_ms: rng.below(500),
+                next_replicant: None,
+            });
+        }
+    }
+    for index in 0..builder.client_share(50, 1) {
+        let is_persistent = index % 2 == 1;
+        let qos = builder.rng.between(1, 2) as u8;
+        let subscriber = builder.add_client("sub").subscribe("qos/#", qos);
+        subscriber.is_persistent = is_persistent;
+        if is_persistent {
+            builder.add_steps(0.15, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.below(2_000),
+                next_replicant: None,
+            });
+        }
+    }
+}
+
+/// Tests that a persistent session resumes on any node without losing messages.
+fn session(builder: &mut ScriptBuilder<'_>) {
+    let replicants = u64::from(builder.settings.replicants);
+    let publishers = builder.client_share(40, 2);
+    for index in 0..publishers {
+        let is_persistent = index % 2 == 1;
+        builder.add_client("pub").is_persistent = is_persistent;
+        builder.add_steps(builder.rate_share(publishers), |rng| Op::Publish {
+            topic: format!("session/{}", rng.below(4)),
+            qos: rng.between(1, 2) as u8,
+            retain: false,
+        });
+        if is_persistent {
+            builder.add_steps(0.1, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.below(500),
+                next_replicant: Some(rng.below(replicants) as u32),
+            });
+        }
+    }
+    for index in 0..builder.client_share(60, 3) {
+        let qos = builder.rng.between(1, 2) as u8;
+        let subscriber = builder.add_client("sub").subscribe("session/#", qos);
+        subscriber.is_persistent = true;
+        match index % 3 {
+            // Stays offline for several seconds at a time.
+            0 => builder.add_steps(0.08, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.between(1_000, 8_000),
+                next_replicant: Some(rng.below(replicants) as u32),
+            }),
+            // Roams between nodes without disconnecting, like a mobile client.
+            1 => builder.add_steps(0.4, |rng| Op::Takeover {
+                replicant: rng.below(replicants) as u32,
+            }),
+            // Drops its connection abruptly and reconnects quickly.
+            _ => builder.add_steps(0.2, |rng| Op::Disconnect {
+                graceful: false,
+                offline_ms: rng.below(300),
+                next_replicant: Some(rng.below(replicants) as u32),
+            }),
+        }
+    }
+}
+
+/// Tests that subscribers receive each publisher's messages in order, even in bursts.
+fn order(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(30, 1);
+    for index in 0..publishers {
+        builder.add_client("pub");
+        builder.add_bursts(builder.rate_share(publishers), 5, |rng| Op::Publish {
+            topic: format!("order/{}", index % 2),
+            qos: *rng.pick(&[0, 1, 1, 2]),
+            retain: false,
+        });
+    }
+    for _ in 0..builder.client_share(70, 1) {
+        let filter = *builder.rng.pick(&["order/#", "order/+", "order/0"]);
+        builder.add_client("sub").subscribe(filter, 2);
+    }
+}
+
+/// Tests that after a takeover only a client's newest connection is served.
+fn owner(builder: &mut ScriptBuilder<'_>) {
+    let replicants = u64::from(builder.settings.replicants);
+    let clients = builder.client_share(100, 1);
+    for _ in 0..clients {
+        // Only the driver for persistent sessions can keep the old connection open.
+        let client = builder.add_client("client").subscribe("owner/0", 1);
+        client.is_persistent = true;
+        builder.add_steps(builder.rate_share(clients), |rng| Op::Publish {
+            topic: format!("owner/{}", rng.below(4)),
+            qos: 1,
+            retain: false,
+        });
+        builder.add_steps(0.4, |rng| Op::Takeover {
+            replicant: rng.below(replicants) as u32,
+        });
+    }
+}
+
+/// Treats each retained topic as a register that is written by publishing and read by subscribing.
+/// Tests that reads and writes are linearizable across nodes.
+fn register(builder: &mut ScriptBuilder<'_>) {
+    // Spreads the writes out, because a read that overlaps a write to its topic proves little.
+    const TOPIC_COUNT: u64 = 20;
+    let writers = builder.client_share(30, 2);
+    let rate = f64::from(builder.rate) * 0.15 / f64::from(writers);
+    for _ in 0..writers {
+        builder.add_client("writer");
+        builder.add_steps(rate, |rng| Op::Publish {
+            topic: format!("register/{}", rng.below(TOPIC_COUNT)),
+            qos: 1,
+            retain: true,
+        });
+    }
+    let readers = builder.client_share(70, 1);
+    for reader in 0..u64::from(readers) {
+        builder.add_client("reader");
+        // Read the topics round-robin: a client cannot read a topic again until its previous read
+        // completes.
+        let mut topic_index = reader;
+        builder.add_steps(f64::from(builder.rate) * 0.85 / f64::from(readers), |_| {
+            topic_index += 1;
+            Op::ReadRetained {
+                topic: format!("register/{}", topic_index % TOPIC_COUNT),
+            }
+        });
+    }
+}
+
+/// Tests that all nodes converge on the same retained messages after concurrent writes.
+fn retained(builder: &mut ScriptBuilder<'_>) {
+    let writers = builder.client_share(80, 1);
+    for _ in 0..writers {
+        builder.add_client("writer");
+        builder.add_steps(builder.rate_share(writers), |rng| Op::Publish {
+            topic: format!("retained/{}", rng.below(20)),
+            qos: rng.below(3) as u8,
+            retain: true,
+        });
+    }
+    for _ in 0..builder.client_share(20, 1) {
+        builder.add_client("sub").subscribe("retained/#", 1);
+    }
+}
+
+/// Tests that each message reaches exactly one member of each of two shared subscription groups,
+/// one with persistent and one with clean sessions.
+fn shared(builder: &mut ScriptBuilder<'_>) {
+    let publishers = builder.client_share(40, 1);
+    for _ in 0..publishers {
+        builder.add_client("pub");
+        builder.add_steps(builder.rate_share(publishers), |rng| Op::Publish {
+            topic: format!("shared/{}", rng.below(4)),
+            qos: rng.between(1, 2) as u8,
+            retain: false,
+        });
+    }
+    let replicants = u64::from(builder.settings.replicants);
+    for index in 0..builder.client_share(60, 2) {
+        let is_persistent = index % 3 > 0;
+        let group = if is_persistent { "blue" } else { "red" };
+        builder
+            .add_client("worker")
+            .subscribe(format!("$share/{group}/shared/#"), 2)
+            .is_persistent = is_persistent;
+        if index % 3 == 1 {
+            builder.add_steps(0.1, |rng| Op::Disconnect {
+                graceful: rng.percent(50),
+                offline_ms: rng.below(3_000),
+                next_replicant: Some(rng.below(replicants) as u32),
+            });
+        }
+    }
+}
+
+/// Tests that a will is published exactly once after an abrupt disconnect and never after a
+/// graceful one.
+fn will(builder: &mut ScriptBuilder<'_>) {
+    let devices = builder.client_share(70, 1);
+    for _ in 0..devices {
+        builder.add_client("device").has_will = true;
+        let disconnect_rate = builder.rate_share(devices).min(0.5);
+        builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
+            graceful: rng.percent(40),
+            offline_ms: rng.below(1_000),
+            next_replicant: None,
+        });
+    }
+    for _ in 0..builder.client_share(30, 1) {
+        builder.add_client("sub").subscribe("will/#", 1);
+    }
+}
+
+/// Changes the replicated state constantly. Tests that nodes that have applied the same prefix of
+/// the Raft log have the same state.
+fn prefix(builder: &mut ScriptBuilder<'_>) {
+    let clients = builder.client_share(100, 1);
+    for _ in 0..clients {
+        builder.add_client("sub");
+        let mut subscribed = Vec::<String>::new();
+        builder.add_steps(builder.rate_share(clients), |rng| {
+            if subscribed.len() > 20 || !subscribed.is_empty() && rng.percent(40) {
+                let filter = subscribed.remove(rng.below(subscribed.len() as u64) as usize);
+                return Op::Unsubscribe { filter };
+            }
+            let filter = format!("prefix/{}/{}", rng.below(50), *rng.pick(&["+", "#", "a"]));
+            subscribed.retain(|existing| *existing != filter);
+            subscribed.push(filter.clone());
+            Op::Subscribe(Subscription { filter, qos: 0 })
+        });
+    }
+}
+
+/// Tries to leave stale ("ghost") clients and routes in the cluster state, which the property
+/// `no stale entries` looks for.
+fn ghost(builder: &mut ScriptBuilder<'_>) {
+    let replicants = u64::from(builder.settings.replicants);
+    let clients = builder.client_share(100, 2);
+    for index in 0..clients {
+        let script = builder.add_client("client");
+        for filter_index in 0..5 {
+            script.subscribe(format!("ghost/{index}/{filter_index}"), 1);
+        }
+        let disconnect_rate = builder.rate_share(clients).min(0.5);
+        builder.add_steps(disconnect_rate, |rng| Op::Disconnect {
+            graceful: rng.percent(50),
+            offline_ms: rng.below(1_500),
+            next_replicant: Some(rng.below(replicants) as u32),
+        });
+    }
+}
