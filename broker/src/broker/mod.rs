@@ -1,5 +1,5 @@
-//! The handle to a running broker: binds the listeners, starts the reactor (event loop) threads,
-//! reloads users and certificates, and shuts down gracefully.
+//! The handle to a running broker: binds the listeners, starts the reactor threads, reloads users
+//! and certificates, and shuts down gracefully.
 
 mod stepped;
 
@@ -36,7 +36,6 @@ const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running MQTT broker. Stop it with [`drain`](Self::drain).
 pub struct Broker {
-    /// State shared by all broker threads.
     shared: Arc<Shared>,
     reactor_threads: Vec<JoinHandle<io::Result<()>>>,
     /// The thread that verifies passwords. `None` if no user file is configured.
@@ -73,8 +72,7 @@ impl Broker {
         Ok(())
     }
 
-    /// Loads the users, binds all listeners and starts serving as a single node. `control` gives
-    /// access to the replicated cluster state.
+    /// Loads the users, binds all listeners and starts serving as a single node.
     pub fn start(config: BrokerConfig, control: Arc<dyn ControlPlane>) -> Result<Self, StartError> {
         Self::start_with_peers(config, control, Peers::default())
     }
@@ -237,7 +235,6 @@ impl Broker {
         for thread in quic_threads {
             result = result.and(join(thread));
         }
-        // Tells the password thread to exit.
         self.shared.authenticator.close();
         if let Some(password_thread) = self.password_thread {
             join(password_thread);
@@ -279,8 +276,7 @@ fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) -> bool {
 /// failed node reconnect at once, and a dropped SYN is only retried after a second.
 const LISTEN_BACKLOG: i32 = 4_096;
 
-/// Creates a `Poll` for each reactor, together with its mailbox: the queue of events from other
-/// threads, which wakes the `Poll`.
+/// Creates a `Poll` for each reactor, together with the mailbox that wakes it.
 fn create_polls(reactors: usize) -> io::Result<(Vec<Poll>, Vec<Mailbox>)> {
     let polls = (0..reactors.clamp(1, MAX_REACTORS)).map(|_| {
         let poll = Poll::new()?;

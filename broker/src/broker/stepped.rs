@@ -1,5 +1,5 @@
-//! A broker without threads, for the deterministic simulator. It runs the production reactors
-//! (event loops), but each advances only when the caller steps it.
+//! A broker without threads, for the deterministic simulator. It runs the production reactors, but
+//! each advances only when the caller steps it.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -37,9 +37,8 @@ pub struct SteppedBroker {
 }
 
 impl SteppedBroker {
-    /// Creates the broker and its reactors without starting any thread. `control` is its interface
-    /// to the replicated cluster state, and `peers` holds its links to other nodes. `wall_clock`
-    /// replaces the system's time of day.
+    /// Creates the broker and its reactors without starting any thread. `wall_clock` replaces the
+    /// system's time of day.
     pub fn start(
         config: BrokerConfig,
         control: Arc<dyn ControlPlane>,
@@ -62,7 +61,6 @@ impl SteppedBroker {
         ));
         let reactors = polls.into_iter().enumerate().map(|(index, poll)| {
             let reactor = ReactorNumber::new(index);
-            // The last argument lists the listening sockets, of which there are none.
             Reactor::new(reactor, poll, Arc::clone(&shared), Vec::new())
         });
         let reactors = reactors.collect::<io::Result<_>>()?;
@@ -84,7 +82,6 @@ impl SteppedBroker {
         let config = &self.shared.listeners[0].config.common;
         let timeout = config.first_packet_timeout.get();
         let now = self.shared.clock.now();
-        // Hand the socket to the first reactor through its event queue.
         self.shared.mailboxes[0].push(ReactorEvent::NewSocket(AcceptedSocket {
             listener_index: 0,
             socket: Socket::Bridge {

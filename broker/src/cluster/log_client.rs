@@ -52,7 +52,7 @@ impl LogClient {
     }
 
     /// Returns the shards, creating their local state on first use. `None` while this node's view
-    /// (its copy of the cluster state) has no message log.
+    /// has no message log.
     pub(crate) fn open(&self) -> Option<&[LogShard]> {
         if let Some(shards) = self.shards.get() {
             return Some(shards);
@@ -79,14 +79,12 @@ impl LogClient {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// Returns a cursor (a session's read position) at the end of each shard, which is where a new
-    /// session starts. `None` while any shard's end is unknown.
+    /// Returns a cursor at the end of each shard, which is where a new session starts. `None` while
+    /// any shard's end is unknown.
     pub(crate) fn end_cursors(&self) -> Option<Vec<Cursor>> {
         let shards = (0..).zip(self.shards());
         let end_cursors = shards.map(|(shard, log_shard)| {
             let next = log_shard.tail.end()?;
-            // `next` is the first unconsumed offset, and `sent` the first offset never sent to the
-            // client. `received` lists the QoS 2 messages for which the client has sent PUBREC.
             Some(Cursor {
                 shard,
                 next,
@@ -140,7 +138,6 @@ impl LogClient {
         }
         for reply in outcome.iter().flat_map(|committed| &committed.replies) {
             if let Reply::Appended { end } = reply {
-                // Record the offset after this node's last append.
                 let appended = &self.shards()[usize::from(shard)].appended;
                 appended.store(end.get(), Ordering::Release);
             }
@@ -155,7 +152,6 @@ impl LogClient {
                 });
             }
         }
-        // `finish_write` returns whether the write queue has stopped being full.
         if self.shards()[usize::from(shard)].writer.finish_write(bytes) {
             self.mailboxes
                 .broadcast(|| ReactorEvent::BackpressureChanged);
@@ -200,10 +196,7 @@ impl LogClient {
     ) {
         let tail = &self.shards()[usize::from(shard)].tail;
         match tail.on_response(shard, request, response.ok(), self.mailboxes.len()) {
-            // A newer fetch has replaced this one, so the response is discarded.
             FetchOutcome::Superseded => {}
-            // The response is discarded for the same reason, but sessions that want to join the
-            // tail are waiting for a new fetch.
             FetchOutcome::Refetch(next) => self.send_tail_fetch(shard, next),
             // The first fetch only finds the end of the shard, where new sessions start reading.
             // Wake the clients that are waiting for that offset.
@@ -221,8 +214,8 @@ impl LogClient {
         }
     }
 
-    /// Fetches messages for the local members of a shared subscription (a *group*). The response,
-    /// an `Assignment` of messages to this node, arrives in the reactor's mailbox.
+    /// Fetches messages for the local members of a shared subscription. The response, an
+    /// `Assignment` of messages to this node, arrives in the reactor's mailbox.
     pub(crate) fn send_group_fetch(
         self: &Arc<Self>,
         reactor: ReactorNumber,

@@ -1,13 +1,8 @@
 //! The network tasks that forward messages between brokers: a send loop for each link to another
-//! node, and a receive loop for each incoming stream. A link is an ordered, acknowledged channel
-//! with one *lane* of numbered batches per sending reactor (broker thread). Received batches go to
-//! a reactor's *mailbox*, its queue of events from other threads.
+//! node, and a receive loop for each incoming stream.
 //!
 //! The send loop reconnects with backoff and resends unacknowledged batches. If the peer cannot be
-//! reached directly, it relays through a core node (Raft member).
-//!
-//! `PeersInner` holds the state of all links. For each peer, a `PeerSender` queues the outgoing
-//! batches and acks, and a `PeerReceiver` tracks the batches received.
+//! reached directly, it relays through a core node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,8 +88,6 @@ fn prepare_resend(inner: &PeersInner, sender: &PeerSender) {
 async fn wait_until_unresponsive(sender: &PeerSender, transport: &Transport) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        // A probe is due if the peer has been marked as suspect, or if batches are in flight and no
-        // ack has arrived since the previous check.
         if sender.take_probe_due() && !probe(sender.peer.node, transport).await {
             return tracing::debug!(node = %sender.peer.node, "peer is unresponsive");
         }
@@ -171,15 +164,14 @@ pub(super) async fn receive_loop(inner: Arc<PeersInner>, from: Origin, mut strea
     let receiver = inner.receiver(from.node);
     let mut link_id = 0;
     let mut frames = Vec::new();
-    // `receive` returns the number of frames read, which is 0 at the end of the stream.
     while matches!(stream.receive(&mut frames).await, Ok(1..)) {
         for frame in frames.drain(..) {
             let frame = Frame::decode(&frame);
             if let Ok(Frame::Open { incarnation, .. }) = frame
                 && !inner.is_own_incarnation(incarnation)
             {
-                // The link is for another incarnation (run) of this node. Once the peer learns of
-                // the current incarnation, it closes the link and passes its unacknowledged shared
+                // The link is for another incarnation of this node. Once the peer learns of the
+                // current incarnation, it closes the link and passes its unacknowledged shared
                 // subscription messages to other subscribers.
                 return;
             }
@@ -225,7 +217,6 @@ async fn handle_frame(
                 return Err(String::from("the local broker has stopped"));
             };
             let mailbox = &broker.mailboxes[usize::from(lane) % broker.mailboxes.len()];
-            // The closure runs only if this is the next batch of its lane.
             let status = receiver.receive(*link_id, lane, seq, || {
                 let size = messages.len();
                 let key = BatchKey {
@@ -249,8 +240,6 @@ async fn handle_frame(
         }
         Frame::Acks(acks) => {
             if let Some(sender) = inner.sender(receiver.node) {
-                // Free the acknowledged batches, and tell the reactors whose publishers wait for
-                // them.
                 inner.notify_reactors(sender.handle_acks(&acks));
             }
         }

@@ -1,14 +1,10 @@
 //! `Peers`: the broker's connection to the rest of the cluster.
 //!
-//! It keeps one *link* to every other node that serves clients: an ordered, acknowledged channel on
-//! which this broker forwards batches of messages. A link leads to one *incarnation* of a peer, a
-//! counter that increases when the peer restarts or rejoins. If there is no direct connection, a
-//! *core* (a Raft member) relays the link.
+//! It keeps one link to every other node that serves clients. If there is no direct connection, a
+//! core relays the link.
 //!
-//! `Peers` also accepts the other nodes' links, and passes cluster events to the *reactors*, the
-//! broker's event-loop threads, through their mailboxes. Those events include bans, takeovers (a
-//! client has connected to another node) and changes to the *lease*, the time for which this node
-//! may serve clients without contacting the leader.
+//! `Peers` also accepts the other nodes' links, and passes cluster events to the reactors through
+//! their mailboxes: bans, takeovers and changes to the lease.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -51,7 +47,7 @@ pub struct Peers {
 pub(super) struct PeersInner {
     /// The peers: the other nodes that are up and serve clients, each with its incarnation.
     members: Mutex<BTreeMap<NodeId, Incarnation>>,
-    /// The other core nodes (Raft members), which can act as relays.
+    /// The other core nodes, which can act as relays.
     cores: Mutex<Vec<NodeId>>,
     /// The sending end of the link to each peer.
     senders: RwLock<BTreeMap<NodeId, Arc<PeerSender>>>,
@@ -71,23 +67,20 @@ pub(super) struct PeersInner {
 }
 
 impl Peers {
-    /// Updates the links after a membership change. `view` is this node's copy of the cluster
-    /// state. The caller must keep readers out of `view` during the call, so that any node that
-    /// they find there already has a link.
+    /// Updates the links after a membership change. The caller must keep readers out of `view`
+    /// during the call, so that any node that they find there already has a link.
     pub fn members_changed(&self, view: &ClusterView) {
         let own_id = view.local_node();
-        // Nodes with the replicant role are the ones that serve clients.
         let serving = view.members().filter(|member| {
             member.is_up() && member.roles.is_replicant() && Some(member.id) != own_id
         });
         let serving = serving.map(|member| (member.id, member.incarnation));
         *self.inner.members.lock() = serving.collect();
-        // A staying core is one that is not leaving the cluster.
         let cores = view.members().filter(|member| member.is_staying_core());
         let other_cores = cores.filter(|member| Some(member.id) != own_id);
         *self.inner.cores.lock() = other_cores.map(|member| member.id).collect();
-        // The message log is the cluster's store of messages for persistent sessions. Once it is in
-        // use, the broker must check each publish against those sessions' subscriptions.
+        // Once the message log is in use, the broker must check each publish against the persistent
+        // sessions' subscriptions.
         if view.is_log_used()
             && let Some(broker) = self.inner.broker()
         {
@@ -102,9 +95,8 @@ impl Peers {
         self.reconcile_links();
     }
 
-    /// Passes each notice (an event from the cluster about one client) to that client's reactor. A
-    /// notice's `epoch` identifies the period of ownership of the client ID that it concerns. The
-    /// future completes when all takeovers among the notices have been handled, or after a timeout.
+    /// Passes each notice to that client's reactor. The future completes when all takeovers among
+    /// the notices have been handled, or after a timeout.
     pub fn apply_notices(&self, notices: Vec<Notice>) -> BoxFuture<'static, ()> {
         let Some(broker) = self.inner.broker() else {
             return std::future::ready(()).boxed();
@@ -201,18 +193,12 @@ impl Peers {
 
     /// Acknowledges a peer's batch after its messages have been delivered to the local sessions.
     pub(crate) fn ack_batch(&self, batch: &BatchKey) {
-        let BatchKey {
-            receiver,
-            link_id,
-            lane,
-            seq,
-        } = batch;
+        let receiver = &batch.receiver;
         // Record the ack, so that `new_sender` can send it if there is no link to the peer yet.
-        receiver.ack(*link_id, *lane, *seq);
-        // The ack travels on this node's own link to the peer. `lane` and `seq` identify the batch
-        // within the peer's link, which has one ordered lane per reactor.
+        receiver.ack(batch.link_id, batch.lane, batch.seq);
+        // The ack travels on this node's own link to the peer.
         if let Some(sender) = self.inner.sender(receiver.node) {
-            sender.queue_ack(*link_id, *lane, *seq);
+            sender.queue_ack(batch.link_id, batch.lane, batch.seq);
         }
     }
 
@@ -244,7 +230,6 @@ impl Peers {
                 if let Some((transport, runtime)) = &network
                     && !senders.contains_key(&node)
                 {
-                    // An `Origin` names one incarnation of a node.
                     let peer = Origin { node, incarnation };
                     let sender = inner.new_sender(transport.incarnation(), peer);
                     // The caller may be outside the tokio runtime.
@@ -319,8 +304,6 @@ impl PeersInner {
         self.network.read().clone()
     }
 
-    /// Tells the reactors what has happened on a link: which publishes the peer has acknowledged,
-    /// which batches it never will, and whether the link's load (backpressure level) has changed.
     pub(super) fn notify_reactors(&self, events: PeerEvents) {
         let Some(broker) = self.broker() else {
             return;
@@ -343,7 +326,6 @@ impl PeersInner {
     }
 }
 
-// The node-to-node transport calls these methods.
 impl ForwardHandler for Peers {
     fn set_transport(&self, transport: &Transport) {
         *self.inner.network.write() = Some((transport.clone(), Handle::current()));

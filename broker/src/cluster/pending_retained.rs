@@ -1,5 +1,4 @@
-//! Tracks retained messages that this node has received but that its view (its local copy of the
-//! cluster state) does not show yet.
+//! Tracks retained messages that this node has received but that its view does not show yet.
 //!
 //! A retained message reaches a node twice: forwarded directly by the publisher's node, and
 //! replicated through the cluster state into the node's view. In between, the view still holds the
@@ -8,8 +7,6 @@
 //!
 //! A forwarded message is *pending* until it is *resolved*, which means that the view shows it or
 //! that the wait for it has timed out.
-//!
-//! The `control` arguments are the broker's interface to the cluster, used here to read the view.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -60,8 +57,8 @@ struct PendingMessage {
     seq: u64,
     /// `None` for an empty payload, which deletes the retained message.
     payload_hash: Option<u64>,
-    /// The revision (Raft index) of the retained message that the view held for the topic when this
-    /// message arrived. It tells this message apart from a previous one with the same payload.
+    /// The revision of the retained message that the view held for the topic when this message
+    /// arrived. It tells this message apart from a previous one with the same payload.
     prev_revision: Option<Revision>,
     /// When to stop waiting for the message to appear in the view.
     deadline: MonotonicTime,
@@ -76,7 +73,7 @@ struct ViewEntry {
 
 impl PendingRetained {
     /// Records a retained message that has just arrived. The caller must hold the lock on the
-    /// subscription table (the router), so that no client subscribes in the meantime.
+    /// router, so that no client subscribes in the meantime.
     pub(crate) fn record(
         &self,
         message: &MessageRef<'_>,

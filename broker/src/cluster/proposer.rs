@@ -136,13 +136,8 @@ impl Proposer {
         let has_peers = self.peers.has_peers();
         let mut immediate = ResultsByReactor::new(self.mailboxes.len());
         let mut deferred: Vec<(VisibilityBarrier, ResultsByReactor)> = Vec::new();
-        // A continuation says what the reactor will do with the reply.
-        for Waiter {
-            reactor,
-            continuation,
-            ..
-        } in waiters
-        {
+        for waiter in waiters {
+            let (reactor, continuation) = (waiter.reactor, waiter.continuation);
             let reply = replies.next();
             // Only a command that took effect has a change to wait for. `HandoverPending` means
             // that a claim of a client's session has not taken effect yet, because another node
@@ -199,13 +194,9 @@ impl Proposer {
                 }
                 results.send_to(&proposer.mailboxes);
             };
-            let VisibilityBarrier {
-                required_revision,
-                wait,
-                ..
-            } = barrier;
+            let (revision, wait) = (barrier.required_revision, barrier.wait);
             self.control
-                .when_visible(required_revision, wait, Box::new(on_visible));
+                .when_visible(revision, wait, Box::new(on_visible));
         }
         immediate.send_to(&self.mailboxes);
     }

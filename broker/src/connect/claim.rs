@@ -50,19 +50,6 @@ pub(crate) struct WaitingClaims {
     for_handover: Vec<(ClientId, ConnectionKey)>,
 }
 
-impl WaitingClaims {
-    /// Ends the waits for a handover that `is_over` selects, and returns their connections.
-    fn end_handovers(
-        &mut self,
-        is_over: impl Fn(&ClientId, ConnectionKey) -> bool,
-    ) -> Vec<ConnectionKey> {
-        let ended = self
-            .for_handover
-            .extract_if(.., |(client, key)| is_over(client, *key));
-        ended.map(|(_, key)| key).collect()
-    }
-}
-
 /// The result of a successful claim.
 struct ClaimGrant {
     epoch: Epoch,
@@ -139,12 +126,8 @@ impl ClaimHandler<'_> {
 
     fn is_banned(&self, key: ConnectionKey, pending: &PendingConnect) -> bool {
         let (client, user) = (&pending.params.client_id, pending.user.as_deref());
-        let is_banned = bans::is_banned(
-            self.shared,
-            client,
-            user,
-            bans::address(self.connections, key),
-        );
+        let address = bans::address(self.connections, key);
+        let is_banned = bans::is_banned(self.shared, client, user, address);
         if is_banned {
             tracing::debug!("connect refused: client is banned");
         }
@@ -234,7 +217,6 @@ impl ClaimHandler<'_> {
         expected_epoch: Option<Epoch>,
     ) {
         pending.expected_epoch = expected_epoch;
-        // If this node already holds the persistent session, the cluster need not send its state.
         pending.has_local_session = self.has_session_at_epoch(&pending.params, expected_epoch);
         if self.belongs_to_other_user(&pending) {
             return self.refuse_user_mismatch(key, &pending);
@@ -274,7 +256,6 @@ impl ClaimHandler<'_> {
     }
 
     /// Builds the claim for a connecting client. The log's end offsets must be known.
-    /// `expected_epoch` is the epoch of the owner to replace, or `None` if no owner is expected.
     fn claim_session_command(
         &self,
         pending: &PendingConnect,
@@ -414,7 +395,10 @@ impl ClaimHandler<'_> {
     }
 
     fn claim_after_handover(&mut self, is_over: impl Fn(&ClientId, ConnectionKey) -> bool) {
-        for key in self.claims.end_handovers(is_over) {
+        let waiting = &mut self.claims.for_handover;
+        let ended = waiting.extract_if(.., |(client, key)| is_over(client, *key));
+        let ended: Vec<ConnectionKey> = ended.map(|(_, key)| key).collect();
+        for key in ended {
             if let Some(mut pending) = self.connections.take_pending_connect(key) {
                 // Take the session even if its owner has not handed it over.
                 pending.is_forced = true;
@@ -520,7 +504,6 @@ impl ClaimHandler<'_> {
                 // The claim has replaced this session's stored will with that of the failed
                 // connection. Claim again to restore the session's will.
                 self.sessions[session].set_epoch(epoch);
-                // `None`: nothing waits for this claim to finish.
                 return self.ownership_handler().reclaim(session, Some(epoch), None);
             }
             // A newer local claim has superseded this one.
@@ -645,7 +628,6 @@ impl ClaimHandler<'_> {
         let received = received_qos2_positions(&checkpoint.cursors, shard_count as u8);
         let awaiting_rel: Vec<PacketId> = awaiting_pubrel(&checkpoint).collect();
         entry.session.make_persistent(&received, &awaiting_rel);
-        // No message published after the time `sent_until` has been sent to the client.
         let persistent =
             PersistentSession::new(grant.session, checkpoint, grant.sent_until, shard_count);
         entry.persistent = Some(Box::new(persistent));

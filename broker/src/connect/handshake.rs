@@ -141,7 +141,6 @@ impl HandshakeHandler<'_> {
             } => {
                 self.start_password_check(key, pending, username, password);
             }
-            // The CONNECT names an enhanced authentication method, such as SCRAM.
             AuthDecision::Method {
                 name: method,
                 initial_data,
@@ -156,8 +155,8 @@ impl HandshakeHandler<'_> {
     }
 
     /// Queues the password for a worker thread, because hashing it would stall the reactor. The
-    /// result arrives in this reactor's mailbox (event queue) and is passed to
-    /// `on_password_checked`. Reads from the connection are paused until then.
+    /// result arrives in this reactor's mailbox and is passed to `on_password_checked`. Reads from
+    /// the connection are paused until then.
     fn start_password_check(
         &mut self,
         key: ConnectionKey,
@@ -353,7 +352,6 @@ impl HandshakeHandler<'_> {
         self.connections.refuse(key, version, reason, self.turn);
     }
 
-    /// Refuses the connection and counts an authentication failure in the metrics.
     fn refuse_unauthenticated(&mut self, key: ConnectionKey, version: Version, reason: ReasonCode) {
         let metrics = &self.shared.metrics;
         metrics.unauthenticated.fetch_add(1, Ordering::Relaxed);

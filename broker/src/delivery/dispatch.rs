@@ -6,7 +6,7 @@ use std::mem;
 use quorate_mqtt::message::MessageRef;
 
 use crate::ids::ReactorNumber;
-use crate::mailbox::{Dispatch, Mailboxes, Recipient};
+use crate::mailbox::{Dispatch, Mailboxes, ReactorEvent, Recipient};
 
 /// A batch of this size is sent without waiting for the end of the turn.
 const DISPATCH_FLUSH_BYTES: usize = 256 * 1024;
@@ -68,7 +68,8 @@ impl DispatchBuffers {
     fn flush_to(&mut self, reactor: usize, mailboxes: &Mailboxes) {
         let (batch, bytes) = mem::take(&mut self.batches[reactor]);
         if !batch.is_empty() {
-            self.is_congested |= mailboxes[reactor].push_dispatches(batch, bytes);
+            let event = ReactorEvent::Dispatches(batch);
+            self.is_congested |= mailboxes[reactor].push_with_size(event, bytes);
         }
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct Forwarder {
     routes: Routes,
     /// Batches of the current turn, one per peer.
     batches: Vec<PeerBatch>,
-    /// Peers with too much unacknowledged data, each with its `Load` (level of backpressure).
+    /// Peers with too much unacknowledged data, each with its `Load`.
     congested: Vec<(NodeId, Load)>,
     /// Retained messages committed to the cluster state in this turn, with the peers that each was
     /// forwarded to when it was published. A peer that subscribed between the publish and the
@@ -212,11 +212,7 @@ impl ForwardHandler<'_> {
     /// Passes all collected batches to the peers' senders.
     pub(crate) fn send_batches(&mut self) {
         while let Some(peer_batch) = self.forwarder.batches.pop() {
-            let PeerBatch {
-                node,
-                writer,
-                ack_ids,
-            } = peer_batch;
+            let (node, writer, ack_ids) = (peer_batch.node, peer_batch.writer, peer_batch.ack_ids);
             let sent = match self.shared.peers.sender(node) {
                 Some(sender) => sender.send(self.turn.reactor(), writer, ack_ids),
                 None => Err(UnackedBatch::new(writer, ack_ids)),
@@ -238,10 +234,7 @@ impl ForwardHandler<'_> {
     /// Handles a batch that a peer had not acknowledged when the cluster marked it down. Group
     /// messages go to other members; the rest are dropped, because that peer's clients are gone.
     pub(crate) fn redispatch_unacked(&mut self, batch: UnackedBatch) {
-        let UnackedBatch {
-            messages,
-            waiters: ack_ids,
-        } = batch;
+        let (messages, ack_ids) = (batch.messages, batch.waiters);
         let mut fallback_peers = BTreeSet::new();
         let result = read_messages(&messages, self.turn.now(), |received| {
             if received.message.meta.qos == QoS::AtMostOnce {
@@ -368,16 +361,10 @@ impl ForwardHandler<'_> {
                 _ => offline_groups.push(filter),
             }
         }
-        self.delivery.route(
-            &router,
-            message,
-            GroupSelection::Only(&groups),
-            self.sessions,
-        );
+        let groups = GroupSelection::Only(&groups);
+        self.delivery.route(&router, message, groups, self.sessions);
         if message.meta.retain {
-            // Record that this retained message is newer than the one in the local copy of the
-            // replicated cluster state. Until replication catches up, new subscribers must not get
-            // the older message.
+            // Until the view shows this message, new subscribers must not get the older message.
             let shared = self.shared;
             let quota = shared.config.retained_quota();
             let control = &*shared.control;
@@ -434,8 +421,6 @@ impl ForwardHandler<'_> {
     fn redispatch_to_peer(&mut self, message: &MessageRef<'_>, group: GroupNumber) -> bool {
         let filter = self.shared.router.read().group_filter(group).cloned();
         filter.is_some_and(|filter| {
-            // The arguments say that the message has made no hops between nodes so far (0), and
-            // that no local member can queue it (`false`).
             self.forward_to_group_peer(message, &filter, 0, false)
                 .is_some()
         })
@@ -445,7 +430,6 @@ impl ForwardHandler<'_> {
     pub(crate) fn redispatch(&mut self, message: &MessageRef<'_>, group: GroupNumber) {
         let filter = self.shared.router.read().group_filter(group).cloned();
         if let Some(filter) = filter {
-            // The message has made no hops between nodes so far (0).
             self.deliver_to_group(message, &filter, 0);
         }
     }
@@ -486,7 +470,7 @@ impl ForwardHandler<'_> {
         hops: u8,
         can_queue_locally: bool,
     ) -> Option<NodeId> {
-        // While this node is shutting down (draining), queuing the message here is not an option.
+        // While this node is shutting down, queuing the message here is not an option.
         let node =
             self.next_group_peer(filter, hops, can_queue_locally && !self.turn.is_draining())?;
         self.add_to_batch(node, message, std::slice::from_ref(filter), hops + 1);
@@ -506,7 +490,7 @@ impl ForwardHandler<'_> {
             local_node = view.local_node();
             peers = peers_with_route(view, filter);
         });
-        // Keep only the peers to which this node has a link (a forwarding channel).
+        // Keep only the peers to which this node has a link.
         peers.retain(|node| self.shared.peers.sender(*node).is_some());
         // Each hop visits the next node in the cycle, so `hops` is the number of nodes tried.
         let all_tried = can_queue_locally && usize::from(hops) >= peers.len();
@@ -529,8 +513,7 @@ fn groups_per_copy(groups: &[TopicFilter]) -> usize {
     fitting.count()
 }
 
-/// The other nodes that have a *route* for `filter`, that is, a record in the cluster state that
-/// they have subscribers for it. They are in ID order. `members` here means nodes of the cluster.
+/// The other nodes that have a route for `filter`, in ID order.
 fn peers_with_route(view: &ClusterView, filter: &TopicFilter) -> Vec<NodeId> {
     let members = view
         .members()

@@ -38,7 +38,7 @@ pub(crate) struct Routes {
     excluded_groups: Vec<GroupNumber>,
     /// Whether this node had any peers at the latest lookup.
     has_peers: bool,
-    /// Revision (Raft index) of the view at the latest lookup.
+    /// Revision of the view at the latest lookup.
     last_view_revision: Option<Revision>,
     /// How many times a node has been chosen for a group; seeds the next pseudo-random choice.
     selection_count: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Destinations {
     /// The message must be logged, but a node that stores the log reports a nearly full disk.
     pub(crate) is_log_full: bool,
     /// The destinations are unknown because there is no cluster view, as happens briefly while a
-    /// core (a Raft member) rejoins.
+    /// core rejoins.
     pub(crate) is_unknown: bool,
 }
 
@@ -173,7 +173,6 @@ impl Routes {
             topic,
             publisher,
         };
-        // QoS 1 and 2 messages are eligible for the log; QoS 0 only if `mqtt.keep_qos_0` is set.
         let is_for_log = router.is_logged_qos(qos);
         // The closure below runs only if there is a view.
         let mut destinations = Destinations {
@@ -212,8 +211,6 @@ impl Routes {
                     CachedRoute::Group { filter, nodes, .. } => (filter, nodes),
                 };
                 *selection_count = selection_count.wrapping_add(1);
-                // `router` holds this node's subscriptions. It has a number for a group only while
-                // the group has members on this node.
                 let local_group = router.group_number(filter);
                 let has_connected_member =
                     local_group.is_some_and(|group| router.has_connected_member(group));

@@ -175,7 +175,6 @@ impl AcceptHandler<'_> {
         connect_deadline: MonotonicTime,
     ) -> bool {
         let shared = self.shared;
-        // The stages between the socket and MQTT, such as TLS and WebSocket.
         let layers = match shared.listeners[config_index]
             .layers_builder(self.turn.now())
             .build()

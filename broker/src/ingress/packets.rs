@@ -148,13 +148,10 @@ impl PacketHandler<'_> {
         let entry = &self.sessions[session];
         Barriers {
             is_fenced: self.turn.is_fenced(),
-            // A publish is acknowledged only after any write to the message log, the replicated
-            // store of messages for persistent sessions. An unsent acknowledgement therefore means
-            // that the write may not have finished.
+            // A publish is acknowledged only after any write to the message log. An unsent
+            // acknowledgement therefore means that the write may not have finished.
             has_unlogged_publishes: entry.persistent.is_some() && entry.session.has_unsent_acks(),
-            // An echo is a message that the session published to its own subscription and that has
-            // yet to come back through the message log. An UNSUBSCRIBE waits for it, so as not to
-            // take effect before that PUBLISH.
+            // An UNSUBSCRIBE must not take effect before an earlier PUBLISH has echoed.
             expects_echo: self.log_reader.expects_echo(session),
         }
     }

@@ -22,7 +22,7 @@ use crate::session::Target;
 
 #[derive(Debug)]
 pub(crate) enum ReactorEvent {
-    /// The outcomes of the commands (changes to the cluster state) that this reactor proposed.
+    /// The outcomes of the commands that this reactor proposed.
     ProposalResults(Vec<ProposalResult>),
     /// The cluster did not return exactly one reply per proposed command. The reactor panics.
     ReplyCountMismatch { commands: usize, replies: usize },
@@ -92,8 +92,7 @@ pub(crate) enum ReactorEvent {
     /// Register all of this reactor's clients and their topic filters with the cluster again, for
     /// example after the node has rejoined. The sender is dropped when that is done.
     Resync(ResyncGuard),
-    /// This node's lease (its time-limited permission to serve clients) may have expired or been
-    /// renewed.
+    /// This node's lease may have expired or been renewed.
     LeaseChanged,
     /// Disconnect all clients and tell them to use another server.
     RedirectClients,
@@ -121,7 +120,6 @@ pub(crate) enum Recipient {
     Subscribers,
     /// The chosen member of a shared subscription.
     GroupMember {
-        /// The member's session and the options with which to deliver the message.
         target: Target,
         /// Identifies the session that was chosen, so that the receiving reactor can detect whether
         /// it has since been removed or replaced.

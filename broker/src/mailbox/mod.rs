@@ -1,5 +1,4 @@
-//! The queue through which other threads send events to a reactor (a broker thread running an event
-//! loop).
+//! The queue through which other threads send events to a reactor.
 //!
 //! A push never blocks or fails. Instead, the mailbox reports when it is congested, and senders of
 //! messages pause until the reactor has drained it.
@@ -127,11 +126,6 @@ impl Mailbox {
         self.push_with_size(event, 0);
     }
 
-    /// Queues messages totalling `bytes`. Returns whether the mailbox is now congested.
-    pub(crate) fn push_dispatches(&self, dispatches: Vec<Dispatch>, bytes: usize) -> bool {
-        self.push_with_size(ReactorEvent::Dispatches(dispatches), bytes)
-    }
-
     /// Queues an event that counts `bytes` towards congestion, and returns whether the mailbox is
     /// now congested. Wakes the reactor only if the mailbox was empty; otherwise an earlier sender
     /// already has.
@@ -153,12 +147,10 @@ impl Mailbox {
         self.contents.lock().events.is_empty()
     }
 
-    /// Returns whether senders of messages should pause.
     fn is_congested(&self) -> bool {
         self.contents.lock().is_congested()
     }
 
-    /// Removes and returns all queued events.
     pub(crate) fn take(&self) -> MailboxBatch {
         let contents = std::mem::take(&mut *self.contents.lock());
         MailboxBatch {
@@ -176,39 +168,22 @@ impl Contents {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use mio::{Poll, Token};
-    use quorate_model::retained::QoS;
-    use quorate_mqtt::message::{Message, MessageMeta};
-    use quorate_mqtt::time::MonotonicTime;
 
     use super::*;
-
-    fn dispatches() -> Vec<Dispatch> {
-        let meta = MessageMeta {
-            qos: QoS::AtMostOnce,
-            retain: false,
-            expires: MonotonicTime::NEVER,
-            publisher: None,
-        };
-        vec![Dispatch {
-            message: Arc::new(Message::new(meta, "t", &[], b"")),
-            recipient: Recipient::Subscribers,
-        }]
-    }
 
     #[test]
     fn congestion_is_reported_to_sender_and_receiver() {
         let poll = Poll::new().unwrap();
         let mailbox = Mailbox::new(Waker::new(poll.registry(), Token(0)).unwrap());
-        assert!(!mailbox.push_dispatches(dispatches(), CONGESTION_BYTES - 1));
-        assert!(mailbox.push_dispatches(dispatches(), 1));
+        let push = |bytes| mailbox.push_with_size(ReactorEvent::Dispatches(Vec::new()), bytes);
+        assert!(!push(CONGESTION_BYTES - 1));
+        assert!(push(1));
         mailbox.push(ReactorEvent::CapacityAvailable);
         let batch = mailbox.take();
         assert!(batch.was_congested);
         assert_eq!(batch.events.len(), 3);
-        assert!(!mailbox.push_dispatches(dispatches(), 1));
+        assert!(!push(1));
         assert!(!mailbox.take().was_congested);
         assert!(mailbox.take().events.is_empty());
     }

@@ -1,12 +1,11 @@
 //! Batches the reads of persistent sessions that lag behind the newest messages.
 //!
-//! Messages for persistent sessions are stored in the replicated *message log*, which is split into
-//! *shards*. An *offset* is a position in a shard. A lagging session fetches the messages that it
-//! has missed with *catch-up reads*, which are requests to a node that stores the shard.
+//! A lagging session fetches the messages that it has missed with *catch-up reads*, which are
+//! requests to a node that stores the shard.
 //!
-//! A reactor (broker thread) has at most one such read in flight per shard, however many sessions
-//! lag. A read starts at one session's offset and includes the sessions at higher offsets, so that
-//! they share one scan of the log. Reads alternate between two starting points:
+//! A reactor has at most one such read in flight per shard, however many sessions lag. A read
+//! starts at one session's offset and includes the sessions at higher offsets, so that they share
+//! one scan of the log. Reads alternate between two starting points:
 //!
 //! - the lowest offset, so that the sessions furthest behind join the reads of the others;
 //! - the session that has waited longest, so that a deep backlog cannot starve the others.
@@ -27,9 +26,9 @@ pub(crate) struct CatchUpCursor {
     pub(crate) client: ClientId,
     /// The first message that the session has not seen.
     pub(crate) offset: Offset,
-    /// The revision (Raft index) at which the cluster state recorded this node as the session's
-    /// *owner*, the one node that serves its client. The node that stores the log returns messages
-    /// only for sessions that the requester owns, so it must apply this revision before it answers.
+    /// The revision at which the cluster state recorded this node as the session's owner. The node
+    /// that stores the log returns messages only for sessions that the requester owns, so it must
+    /// apply this revision before it answers.
     pub(crate) claim_revision: Revision,
 }
 
@@ -97,7 +96,6 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
             from: start.0,
             min_revision: Revision::default(),
             sessions: Vec::new(),
-            // The serving node may long-poll instead of responding at once without messages.
             no_wait: false,
         };
         let mut bytes = 0;
@@ -120,9 +118,9 @@ impl<K: Copy + Ord> CatchUpQueue<K> {
     /// it again if it still lags. The other sessions keep their place in the queue.
     pub(crate) fn finish_read(&mut self, response: Option<&MessageBatch>) -> BTreeMap<K, Offset> {
         let mut advanced = BTreeMap::new();
-        // `response.next` is the offset at which the scan stopped. `response.skipped` lists the
-        // sessions that the response does not cover, by their index in the request: this node no
-        // longer owns them, or the read reached the serving node's limit on topic filters.
+        // `response.skipped` lists the sessions that the response does not cover, by their index in
+        // the request: this node no longer owns them, or the read reached the serving node's limit
+        // on topic filters.
         for (index, id) in (0..).zip(std::mem::take(&mut self.in_flight)) {
             if let Some(response) = response
                 && let Some(&(session, CatchUpCursor { offset, .. })) = self.entries.get(&id)
@@ -214,13 +212,9 @@ mod tests {
         let mut queue = CatchUpQueue::new();
         for session in 0..100 {
             let client = ClientId::new("x".repeat(60_000)).unwrap();
-            queue.push(
-                session,
-                CatchUpCursor {
-                    client,
-                    ..cursor(0)
-                },
-            );
+            let mut cursor = cursor(0);
+            cursor.client = client;
+            queue.push(session, cursor);
         }
         // The fifth ID takes the total past `MAX_CLIENT_ID_BYTES`.
         assert_eq!(queue.start_read(0).unwrap().sessions.len(), 5);

@@ -1,9 +1,8 @@
 //! Tracks echoes: messages that a persistent session publishes to its own subscriptions.
 //!
-//! Persistent sessions receive messages by reading the *message log*, a replicated store that is
-//! split into shards and addressed by offset. An echo comes back that way too, usually after its
-//! PUBACK. A later UNSUBSCRIBE from the same client must wait for the echo; otherwise the
-//! UNSUBSCRIBE would take effect before the PUBLISH.
+//! An echo comes back through the message log, usually after its PUBACK. A later UNSUBSCRIBE from
+//! the same client must wait for the echo; otherwise the UNSUBSCRIBE would take effect before the
+//! PUBLISH.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +11,7 @@ use quorate_model::ids::Offset;
 use crate::ids::SessionKey;
 use crate::session::ReadState;
 
-/// The sessions of one reactor (broker thread) that expect an echo.
+/// The sessions of one reactor that expect an echo.
 #[derive(Debug, Default)]
 pub(crate) struct Echoes(BTreeMap<SessionKey, Echo>);
 

@@ -1,6 +1,5 @@
-//! Fetches messages for this node's members of a shared subscription (a *group*). The messages come
-//! from one shard of the message log, the replicated store of messages for persistent sessions.
-//! Each shard is a Raft group, and an offset is a message's position in it.
+//! Fetches messages for this node's members of a shared subscription, from one shard of the message
+//! log.
 //!
 //! The *dispatcher* on the shard's leader assigns messages to nodes. This node *leases* each
 //! assigned message to a member, which reserves the message for that member. The member either acks
@@ -197,12 +196,6 @@ impl GroupConsumer {
         }
     }
 
-    /// Discards all state. Used when the log stores nothing for the group, so there is nothing to
-    /// report.
-    pub(crate) fn reset(&mut self) {
-        *self = Self::default();
-    }
-
     /// Makes the next fetch repeat all uncommitted acks, for the dispatcher of `leader_term`.
     fn resend_acks(&mut self, leader_term: u64) {
         self.leader_term = leader_term;
@@ -243,17 +236,13 @@ impl GroupConsumer {
 mod tests {
     use quorate_model::message_log::MessageBatch;
 
+    use super::MemberStatus::{Busy, Offline, Ready};
     use super::*;
 
-    fn offset(offset: u64) -> Offset {
-        Offset::new(offset)
-    }
+    /// The leader term, acked offsets, leased offsets and capacity.
+    type Fetch = (u64, Vec<u64>, Vec<u64>, u32);
 
-    /// Returns the next fetch as (leader term, acked offsets, leased offsets, capacity).
-    fn fetch(
-        consumer: &mut GroupConsumer,
-        members: MemberStatus,
-    ) -> Option<(u64, Vec<u64>, Vec<u64>, u32)> {
+    fn fetch(consumer: &mut GroupConsumer, members: MemberStatus) -> Option<Fetch> {
         let group = TopicFilter::new("$share/g/t").unwrap();
         let request = consumer.next_fetch(0, &group, Revision::default(), members, None)?;
         let to_u64s = |offsets: Vec<Offset>| offsets.into_iter().map(Offset::get).collect();
@@ -261,54 +250,46 @@ mod tests {
         Some((request.leader_term, acked, leased, request.capacity))
     }
 
+    #[track_caller]
+    fn assert_fetch(consumer: &mut GroupConsumer, members: MemberStatus, expected: Fetch) {
+        assert_eq!(fetch(consumer, members), Some(expected));
+    }
+
     fn respond(consumer: &mut GroupConsumer, leader_term: u64, committed: u64) {
         consumer.on_response(Some(&Assignment {
             leader_term,
-            committed: offset(committed),
+            committed: Offset::new(committed),
             is_redelivery: false,
-            batch: MessageBatch::empty(offset(committed)),
+            batch: MessageBatch::empty(Offset::new(committed)),
         }));
     }
 
     #[test]
     fn fetch_reports_acked_and_leased_messages() {
         let mut consumer = GroupConsumer::default();
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Busy),
-            Some((0, vec![], vec![], 1_024))
-        );
-        assert_eq!(fetch(&mut consumer, MemberStatus::Busy), None);
+        assert_fetch(&mut consumer, Busy, (0, vec![], vec![], 1_024));
+        assert_eq!(fetch(&mut consumer, Busy), None);
         respond(&mut consumer, 1, 0);
-        let leases: Vec<_> = (0..3).map(|n| consumer.lease(offset(n), false)).collect();
-        assert!(consumer.lease(offset(1), false).is_none());
+        let leases: Vec<_> = (0..3)
+            .map(|n| consumer.lease(Offset::new(n), false))
+            .collect();
+        assert!(consumer.lease(Offset::new(1), false).is_none());
         let [first, second, third] = leases.try_into().unwrap();
         first.unwrap().ack();
         drop(second);
         assert!(consumer.collect_outcomes());
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Busy),
-            Some((1, vec![0], vec![2], 0))
-        );
+        assert_fetch(&mut consumer, Busy, (1, vec![0], vec![2], 0));
         respond(&mut consumer, 1, 0);
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Busy),
-            Some((1, vec![], vec![2], 511))
-        );
+        assert_fetch(&mut consumer, Busy, (1, vec![], vec![2], 511));
         third.unwrap().ack();
         assert!(!consumer.collect_outcomes());
         respond(&mut consumer, 1, 0);
         // A new dispatcher is sent all uncommitted acks again.
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Offline),
-            Some((1, vec![2], vec![], 0))
-        );
+        assert_fetch(&mut consumer, Offline, (1, vec![2], vec![], 0));
         respond(&mut consumer, 2, 1);
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Offline),
-            Some((2, vec![2], vec![], 0))
-        );
+        assert_fetch(&mut consumer, Offline, (2, vec![2], vec![], 0));
         respond(&mut consumer, 2, 3);
-        assert_eq!(fetch(&mut consumer, MemberStatus::Offline), None);
+        assert_eq!(fetch(&mut consumer, Offline), None);
         assert!(consumer.is_idle());
     }
 
@@ -317,10 +298,10 @@ mod tests {
     fn ready_member_gets_messages_despite_full_window() {
         let mut consumer = GroupConsumer::default();
         let leases: Vec<_> = (0..1_024)
-            .map(|n| consumer.lease(offset(n), false))
+            .map(|n| consumer.lease(Offset::new(n), false))
             .collect();
-        assert_eq!(fetch(&mut consumer, MemberStatus::Busy), None);
-        let (_, _, leased, capacity) = fetch(&mut consumer, MemberStatus::Ready).unwrap();
+        assert_eq!(fetch(&mut consumer, Busy), None);
+        let (_, _, leased, capacity) = fetch(&mut consumer, Ready).unwrap();
         // 128 is an eighth of the leased messages.
         assert_eq!((leased.len(), capacity), (leases.len(), 128));
     }
@@ -330,14 +311,14 @@ mod tests {
     #[test]
     fn stuck_message_does_not_stall_a_shrunken_window() {
         let mut consumer = GroupConsumer::default();
-        let _stuck = consumer.lease(offset(0), false);
+        let _stuck = consumer.lease(Offset::new(0), false);
         for n in 1..=20 {
-            drop(consumer.lease(offset(n), false));
+            drop(consumer.lease(Offset::new(n), false));
             assert!(consumer.collect_outcomes());
         }
         // The first fetch asks for nothing, so that other nodes get the returned messages first.
         for capacity in [0, 1] {
-            let request = fetch(&mut consumer, MemberStatus::Busy);
+            let request = fetch(&mut consumer, Busy);
             assert_eq!(request, Some((0, vec![], vec![0], capacity)));
             respond(&mut consumer, 0, 0);
         }
@@ -347,43 +328,34 @@ mod tests {
     fn stuck_message_is_recalled_for_redelivery() {
         let mut consumer = GroupConsumer::default();
         respond(&mut consumer, 1, 0);
-        let stuck = consumer.lease(offset(0), false).unwrap();
+        let stuck = consumer.lease(Offset::new(0), false).unwrap();
         let threshold = RECALL_THRESHOLD as u64;
         for n in 1..=threshold {
-            consumer.lease(offset(n), false).unwrap().ack();
+            consumer.lease(Offset::new(n), false).unwrap().ack();
         }
-        let last = consumer.lease(offset(threshold + 1), false);
+        let last = consumer.lease(Offset::new(threshold + 1), false);
         assert!(!consumer.collect_outcomes());
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Busy).unwrap().2,
-            [threshold + 1]
-        );
+        assert_eq!(fetch(&mut consumer, Busy).unwrap().2, [threshold + 1]);
         respond(&mut consumer, 1, 0);
-        let redelivered = consumer.lease(offset(0), true);
+        let redelivered = consumer.lease(Offset::new(0), true);
         assert!(redelivered.is_some() && !consumer.collect_outcomes());
         // An ack on either lease acks the message.
         stuck.ack();
         drop((stuck, last));
         consumer.collect_outcomes();
-        assert_eq!(fetch(&mut consumer, MemberStatus::Busy).unwrap().1, [0]);
+        assert_eq!(fetch(&mut consumer, Busy).unwrap().1, [0]);
     }
 
     #[test]
     fn acks_are_resent_after_failed_fetch() {
         let mut consumer = GroupConsumer::default();
         respond(&mut consumer, 1, 0);
-        consumer.lease(offset(4), false).unwrap().ack();
+        consumer.lease(Offset::new(4), false).unwrap().ack();
         consumer.collect_outcomes();
-        assert_eq!(fetch(&mut consumer, MemberStatus::Busy).unwrap().1, [4]);
+        assert_eq!(fetch(&mut consumer, Busy).unwrap().1, [4]);
         consumer.on_response(None);
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Offline),
-            Some((0, vec![4], vec![], 0))
-        );
+        assert_fetch(&mut consumer, Offline, (0, vec![4], vec![], 0));
         respond(&mut consumer, 1, 0);
-        assert_eq!(
-            fetch(&mut consumer, MemberStatus::Busy),
-            Some((1, vec![4], vec![], 1_024))
-        );
+        assert_fetch(&mut consumer, Busy, (1, vec![4], vec![], 1_024));
     }
 }

@@ -1,10 +1,8 @@
 //! Follows the end (*tail*) of one shard of the message log on behalf of this node's sessions.
 //!
-//! The message log stores messages for persistent sessions. It is split into shards and kept on the
-//! *cores*, the nodes that run Raft. Up-to-date (*tailing*) sessions share one sequence of fetches.
-//! A session that is behind first reads its older messages separately, then asks to *join* the
-//! tailing sessions. A fetch for such a *joiner* starts at the joiner's offset instead of at the
-//! tail. Sessions are spread over the *reactors*, the broker's event-loop threads.
+//! Up-to-date (*tailing*) sessions share one sequence of fetches. A session that is behind first
+//! reads its older messages separately, then asks to *join* the tailing sessions. A fetch for such
+//! a *joiner* starts at the joiner's offset instead of at the tail.
 //!
 //! ```text
 //! FetchRequest ──> core node ──> TailBatch ──> every reactor thread: tailing sessions get
@@ -37,9 +35,8 @@ struct State {
     /// The tail: the offset up to which the shard has been fetched. `None` until the shard's end is
     /// known.
     next: Option<Offset>,
-    /// The revision (Raft index) of the cluster state that a core must have applied before it
-    /// serves a fetch, so that it knows this node's sessions: the highest `claim_revision` passed
-    /// to `join`.
+    /// The revision of the cluster state that a core must have applied before it serves a fetch, so
+    /// that it knows this node's sessions: the highest `claim_revision` passed to `join`.
     min_revision: Revision,
     /// The lowest offset needed by the joiners for which no fetch has been sent yet.
     join_from: Option<Offset>,
@@ -253,6 +250,14 @@ mod tests {
         Some(MessageBatch::empty(offset(next)))
     }
 
+    #[track_caller]
+    fn expect_batch(outcome: FetchOutcome) -> TailBatch {
+        match outcome {
+            FetchOutcome::Batch(batch) => batch,
+            other => panic!("expected a batch: {other:?}"),
+        }
+    }
+
     /// Returns a tail that knows that its shard ends at `end`, and its outstanding long poll.
     fn started_tail(end: u64) -> (Tail, FetchRequest) {
         let tail = Tail::default();
@@ -269,9 +274,7 @@ mod tests {
     #[test]
     fn next_fetch_waits_for_all_reactors() {
         let (tail, request) = started_tail(7);
-        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, response(9), 2) else {
-            panic!("expected a batch");
-        };
+        let tail_batch = expect_batch(tail.on_response(0, request, response(9), 2));
         assert!(tail_batch.covers(offset(7), Revision::default()));
         assert!(!tail_batch.covers(offset(6), Revision::default()));
         assert_eq!(tail.finish_dispatch(), None);
@@ -282,26 +285,18 @@ mod tests {
     fn joining_session_triggers_immediate_fetch() {
         let (tail, long_poll) = started_tail(100);
         let request = tail.join(offset(90), Revision::new(5)).unwrap();
-        assert_eq!(
-            (request.from, request.min_revision),
-            (offset(90), Revision::new(5))
-        );
-        assert!(matches!(
-            tail.on_response(0, long_poll, response(101), 1),
-            FetchOutcome::Superseded
-        ));
-        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, response(101), 1) else {
-            panic!("expected a batch");
-        };
+        assert_eq!(request.from, offset(90));
+        assert_eq!(request.min_revision, Revision::new(5));
+        let outcome = tail.on_response(0, long_poll, response(101), 1);
+        assert!(matches!(outcome, FetchOutcome::Superseded));
+        let tail_batch = expect_batch(tail.on_response(0, request, response(101), 1));
         assert!(tail_batch.covers(offset(90), Revision::new(5)));
         assert!(!tail_batch.covers(offset(90), Revision::new(6)));
         // No fetch is sent while a batch is being dispatched.
         assert_eq!(tail.join(offset(95), Revision::new(6)), None);
         let next = tail.finish_dispatch().unwrap();
-        assert_eq!(
-            (next.from, next.min_revision),
-            (offset(95), Revision::new(6))
-        );
+        assert_eq!(next.from, offset(95));
+        assert_eq!(next.min_revision, Revision::new(6));
     }
 
     #[test]
@@ -309,28 +304,19 @@ mod tests {
         let (tail, long_poll) = started_tail(100);
         let first = tail.join(offset(90), Revision::default()).unwrap();
         assert_eq!(tail.join(offset(80), Revision::default()), None);
-        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, first, response(95), 1) else {
-            panic!("expected a batch");
-        };
+        let tail_batch = expect_batch(tail.on_response(0, first, response(95), 1));
         // The batch ends before the tail, so it is not enough to start tailing.
-        assert_eq!(
-            (tail_batch.batch.next, tail_batch.tail_offset),
-            (offset(95), offset(100))
-        );
+        assert_eq!(tail_batch.batch.next, offset(95));
+        assert_eq!(tail_batch.tail_offset, offset(100));
         let next = tail.finish_dispatch().unwrap();
         // The tailing sessions continue from their own offset.
         assert_eq!((next.from, next.is_urgent), (offset(100), true));
         assert_eq!(tail.join(offset(99), Revision::default()), None);
-        assert!(matches!(
-            tail.on_response(0, next, response(100), 1),
-            FetchOutcome::Batch(_)
-        ));
+        expect_batch(tail.on_response(0, next, response(100), 1));
         let next = tail.finish_dispatch().unwrap();
         assert_eq!((next.from, next.is_urgent), (offset(80), true));
-        assert!(matches!(
-            tail.on_response(0, long_poll, response(100), 1),
-            FetchOutcome::Superseded
-        ));
+        let outcome = tail.on_response(0, long_poll, response(100), 1);
+        assert!(matches!(outcome, FetchOutcome::Superseded));
     }
 
     #[test]
@@ -339,10 +325,7 @@ mod tests {
         let join = || tail.join(offset(99), Revision::default());
         // Each round leaves one more superseded long poll outstanding.
         while let Some(request) = join() {
-            assert!(matches!(
-                tail.on_response(0, request, response(100), 1),
-                FetchOutcome::Batch(_)
-            ));
+            expect_batch(tail.on_response(0, request, response(100), 1));
             tail.finish_dispatch().unwrap();
         }
         assert_eq!(tail.0.lock().in_flight, MAX_IN_FLIGHT);
@@ -360,9 +343,7 @@ mod tests {
         };
         assert_eq!((retry.from, tail.end()), (LogRead::END, None));
         let (tail, request) = started_tail(7);
-        let FetchOutcome::Batch(tail_batch) = tail.on_response(0, request, None, 1) else {
-            panic!("expected a batch");
-        };
+        let tail_batch = expect_batch(tail.on_response(0, request, None, 1));
         assert!(tail_batch.batch.is_empty());
         assert_eq!(tail.finish_dispatch().unwrap().from, offset(7));
     }

@@ -1,11 +1,9 @@
-//! Batches this node's writes to one shard (partition) of the *message log*, which stores messages
-//! for persistent sessions. One batch is in flight while the next ones accumulate.
+//! Batches this node's writes to one shard of the message log. One batch is in flight while the
+//! next ones accumulate.
 //!
 //! A write either appends a message or *releases* the ID by which the log deduplicates a QoS 2
-//! publish, after a PUBREL or an error PUBREC. Such an ID is a `PublishId`. Its `unreleased` field
-//! holds the publisher's session and packet ID. Its `epoch` field holds the session's *epoch*,
-//! which increases whenever a node takes ownership of the session. Once the log has seen an epoch,
-//! it ignores that session's writes with an older one.
+//! publish, after a PUBREL or an error PUBREC. The ID carries the session's epoch. Once the log has
+//! seen an epoch, it ignores that session's writes with an older one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +23,7 @@ const QUEUE_FULL_BYTES: usize = 16 * 1024 * 1024;
 /// How much one release counts towards `MAX_BATCH_BYTES` and `QUEUE_FULL_BYTES`.
 const RELEASE_BYTES: usize = 64;
 
-/// What a reactor (broker thread) has to complete once a write has finished.
+/// What a reactor has to complete once a write has finished.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LogWaiter {
     /// A publish that waits for its PUBACK or PUBREC.
@@ -33,7 +31,6 @@ pub(crate) enum LogWaiter {
     /// A PUBREL that waits for its PUBCOMP.
     Release {
         session: SessionHandle,
-        /// Identifies the PUBREL to answer.
         ack_token: AckToken,
     },
 }
@@ -70,9 +67,9 @@ pub(crate) struct LogBatch {
 }
 
 impl LogWriter {
-    /// Queues a message. `view_revision` is the revision (Raft index) of the cluster state in which
-    /// this node looked up the message's subscribers; later subscriptions do not receive it.
-    /// Returns whether the queue is full, so that the publisher should be paused.
+    /// Queues a message. `view_revision` is the revision of the cluster state in which this node
+    /// looked up the message's subscribers; later subscriptions do not receive it. Returns whether
+    /// the queue is full, so that the publisher should be paused.
     pub(crate) fn append(
         &self,
         message: &StoredMessage<'_>,
@@ -185,8 +182,6 @@ impl LogBatch {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use quorate_model::message_log::UnreleasedId;
 
     use super::*;

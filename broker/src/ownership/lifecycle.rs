@@ -164,8 +164,6 @@ impl LifecycleHandler<'_> {
     /// session's will message, if one is due.
     fn remove(&mut self, session: SessionKey, will: Option<Arc<Message>>) {
         let entry = &mut self.sessions[session];
-        // `cost` estimates the work of deleting the session from the cluster state, which grows
-        // with its filters. It limits how many such commands are proposed in one batch.
         let cost = match entry.persistent {
             Some(_) => release_cost(entry.filters.len(), entry.filters.bytes()),
             None => 0,

@@ -201,10 +201,7 @@ impl OwnershipHandler<'_> {
         let Some(reply) = reply else {
             return self.retry_later(Retry::Client(reclaim.session, reclaim.guard));
         };
-        let SessionHandle {
-            key: session,
-            number,
-        } = reclaim.session;
+        let (session, number) = (reclaim.session.key, reclaim.session.number);
         let granted_epoch = granted_epoch(&reply);
         let Some(entry) = self.sessions.resolve_mut(reclaim.session) else {
             // The session ended during the reclaim.
@@ -455,12 +452,7 @@ mod tests {
                 is_newer
             );
         }
-        assert_eq!(
-            fixture.proposed(),
-            [Command::Release {
-                client,
-                epoch: epoch(1)
-            }]
-        );
+        let epoch = epoch(1);
+        assert_eq!(fixture.proposed(), [Command::Release { client, epoch }]);
     }
 }

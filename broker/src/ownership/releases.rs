@@ -78,14 +78,12 @@ impl Release {
         let client = self.client;
         if let Some(message) = self.will {
             let client = client.clone();
-            request_will(
-                DueWill {
-                    client,
-                    epoch,
-                    message,
-                },
-                turn,
-            );
+            let will = DueWill {
+                client,
+                epoch,
+                message,
+            };
+            request_will(will, turn);
         }
         if let Some(cost) = self.release_cost {
             turn.propose_with_cost(Command::Release { client, epoch }, cost);
@@ -111,14 +109,12 @@ pub(crate) fn request_orphaned_will(
     turn: &mut Turn,
 ) {
     let message = Arc::new(Will::message_from_stored(will, turn.now()));
-    request_will(
-        DueWill {
-            client,
-            epoch,
-            message,
-        },
-        turn,
-    );
+    let will = DueWill {
+        client,
+        epoch,
+        message,
+    };
+    request_will(will, turn);
 }
 
 /// Publishes the will of a client's previous connection, which this node received with a claim.
@@ -139,10 +135,8 @@ mod tests {
         let (mut fixture, mut releases) = (Fixture::new(), Releases::default());
         let session = fixture.session("a");
         fixture.sessions[session].is_reclaiming = true;
-        let (entry, will) = (
-            &fixture.sessions[session],
-            message(QoS::AtMostOnce, b"").to_shared(),
-        );
+        let entry = &fixture.sessions[session];
+        let will = message(QoS::AtMostOnce, b"").to_shared();
         let (client, epoch) = (entry.session.client_id().clone(), epoch(7));
         releases.release(entry, Some(will), Some(0), &mut fixture.turn);
         assert!(fixture.proposed().is_empty());

@@ -1,10 +1,8 @@
 //! The wire format for forwarding messages between brokers. It is encoded by hand because every
 //! forwarded message passes through it.
 //!
-//! A *link* is the ordered channel from one node to another. It has one *lane* per sending thread,
-//! and the batches of a lane carry consecutive sequence numbers (`seq`). The sender keeps each
-//! batch until it is acknowledged, so a link can resume on a new connection. A link that replaces
-//! an earlier one has a higher ID.
+//! The sender keeps each batch until it is acknowledged, so a link can resume on a new connection.
+//! A link that replaces an earlier one has a higher ID.
 //!
 //! There are three kinds of frame, identified by their first byte:
 //!
@@ -58,7 +56,7 @@ pub(crate) enum Frame {
     /// The first frame on a stream: starts a link, or resumes it after a lost connection.
     Open {
         link_id: u64,
-        /// The incarnation (restart counter) of the receiving node that the link is meant for.
+        /// The incarnation of the receiving node that the link is meant for.
         incarnation: Incarnation,
     },
     Batch {
@@ -102,7 +100,7 @@ pub(crate) struct BatchWriter(Vec<u8>);
 pub(crate) struct ReceivedMessage<'a> {
     pub(crate) message: MessageRef<'a>,
     pub(crate) groups: Vec<&'a str>,
-    /// How many times the message was passed on by a node with no connected member of its group.
+    /// See `HOPS_SHIFT`.
     pub(crate) hops: u8,
 }
 
@@ -277,12 +275,7 @@ struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> Result<&'a [u8], BatchError> {
-        let (head, rest) = self
-            .0
-            .split_at_checked(count)
-            .ok_or(BatchError::Truncated)?;
-        self.0 = rest;
-        Ok(head)
+        self.0.split_off(..count).ok_or(BatchError::Truncated)
     }
 
     fn read_array<const N: usize>(&mut self) -> Result<[u8; N], BatchError> {
@@ -451,14 +444,12 @@ mod tests {
         acks.record(8, 0, 5);
         acks.record(8, 7, u64::MAX);
         let incarnation = Incarnation::new(3);
+        let open = Frame::Open {
+            link_id: 9,
+            incarnation,
+        };
         for (bytes, frame) in [
-            (
-                Frame::encode_open(9, incarnation),
-                Frame::Open {
-                    link_id: 9,
-                    incarnation,
-                },
-            ),
+            (Frame::encode_open(9, incarnation), open),
             (Frame::encode_acks(&acks), Frame::Acks(acks)),
         ] {
             assert_eq!(Frame::decode(&bytes), Ok(frame));

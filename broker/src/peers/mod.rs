@@ -6,10 +6,10 @@
 //!    `──── acked ───── PeerSender <══ stream of acks ═════════════════'
 //! ```
 //!
-//! A *reactor* is one of the broker's event-loop threads. A *link* leads to one incarnation (run)
-//! of one peer, and has one *lane* of consecutively numbered batches for each reactor. A client
-//! stays on one reactor, so its messages stay in order. After a lost connection, all unacknowledged
-//! batches are sent again and the receiver discards the duplicates.
+//! A *link* leads to one incarnation (run) of one peer, and has one *lane* of consecutively
+//! numbered batches for each reactor. A client stays on one reactor, so its messages stay in order.
+//! After a lost connection, all unacknowledged batches are sent again and the receiver discards the
+//! duplicates.
 //!
 //! `sender` and `receiver` are the two ends of a link, and `batch` is the wire format. They do no
 //! I/O: `cluster` opens the links and drives them.

@@ -1,9 +1,8 @@
 //! The receiving end of message forwarding from one other node: passes each batch on exactly once
 //! and in order, across reconnects.
 //!
-//! The peer sends over a *link*, identified by an increasing ID. A link has one *lane* per sending
-//! thread, and batches are numbered consecutively within a lane. After a lost connection, the peer
-//! resumes the same link. It opens a new one when either node has restarted or been marked down.
+//! After a lost connection, the peer resumes the same link. It opens a new one when either node has
+//! restarted or been marked down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use quorate_model::ids::NodeId;
 
 use super::batch::BatchAcks;
 
-/// A batch queued for the reactor (broker thread) that delivers its messages.
+/// A batch queued for the reactor that delivers its messages.
 #[derive(Debug)]
 pub(crate) struct ReceivedBatch {
     pub(crate) key: BatchKey,

@@ -1,11 +1,9 @@
-//! The sending end of a *link*: the channel that forwards messages to one incarnation (run) of
-//! another node, the *peer*. This module only buffers; a separate task writes the frames to the
+//! The sending end of a link. This module only buffers; a separate task writes the frames to the
 //! peer, either directly or relayed through a third node. A link outlives its connections.
 //!
-//! Each reactor (broker thread) has its own *lane* of consecutively numbered batches. A batch stays
-//! buffered until the peer acknowledges it, so that it can be resent after a reconnect, and the
-//! buffer's size drives backpressure on publishers. Links are one-way: the peer sends its batches
-//! on a link of its own, and this link carries this node's acks for them.
+//! A batch stays buffered until the peer acknowledges it, so that it can be resent after a
+//! reconnect, and the buffer's size drives backpressure on publishers. Links are one-way: the peer
+//! sends its batches on a link of its own, and this link carries this node's acks for them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -71,7 +69,6 @@ impl UnackedBatch {
 /// The sending end of one link, shared by the reactors and the task that writes to the peer.
 #[derive(Debug)]
 pub(crate) struct PeerSender {
-    /// The destination node and its incarnation.
     pub(crate) peer: Origin,
     /// Higher than the ID of any earlier link of this node.
     pub(crate) link_id: u64,
@@ -278,7 +275,6 @@ impl PeerSender {
             state.bytes = 0;
             for (reactor, lane) in mem::take(&mut state.lanes) {
                 let unacked = lane.batches.into_iter().map(|batch| UnackedBatch {
-                    // Strip the frame header, leaving the encoded messages.
                     messages: batch.bytes.slice(HEADER_BYTES..),
                     waiters: batch.waiters,
                 });
@@ -314,10 +310,10 @@ impl State {
 mod tests {
     use quorate_model::ids::{Incarnation, NodeId};
     use quorate_model::retained::QoS;
-    use quorate_mqtt::message::{MessageMeta, MessageRef};
     use quorate_mqtt::time::MonotonicTime;
 
     use super::*;
+    use crate::fixture::message;
     use crate::peers::read_messages;
 
     const REACTOR_0: ReactorNumber = ReactorNumber(0);
@@ -344,27 +340,14 @@ mod tests {
             node: NodeId::new(1),
             incarnation: Incarnation::new(1),
         };
-        // An arbitrary link ID.
         PeerSender::new(peer, 8)
     }
 
     fn batch(payload_len: usize) -> BatchWriter {
-        let meta = MessageMeta {
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            expires: MonotonicTime::NEVER,
-            publisher: None,
-        };
         let payload = vec![0; payload_len];
-        let mut batch = BatchWriter::default();
-        let message = MessageRef::new(meta, "t", &[], &payload);
-        // No shared subscription groups, a hop count of 0, and an arbitrary current time.
-        batch.add(
-            &message,
-            std::iter::empty::<&str>(),
-            0,
-            MonotonicTime::NEVER,
-        );
+        let message = message(QoS::AtLeastOnce, &payload);
+        let (mut batch, groups) = (BatchWriter::default(), std::iter::empty::<&str>());
+        batch.add(&message, groups, 0, MonotonicTime::NEVER);
         batch
     }
 

@@ -21,7 +21,7 @@ use quorate_model::stable_hash::ClientHash;
 use quorate_mqtt::message::{Message, MessageRef};
 use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
-use quorate_mqtt::session::{AckToken, Input};
+use quorate_mqtt::session::{AckToken, DisconnectReason, Input};
 
 use crate::connection::Connections;
 use crate::forwarding::Forwarder;
@@ -156,7 +156,6 @@ impl Appender {
             ack_id,
         };
         let queue = self.queue(source.shard);
-        // The entry is not ready (`false`) until `unblock` is called.
         AppendSlot {
             shard: source.shard,
             sequence: queue.push(entry, false),
@@ -218,8 +217,7 @@ impl AppendHandler<'_> {
     /// Appends a message behind any queued entries. Pauses the publisher if the queue or the
     /// shard's writer is full.
     ///
-    /// `view_revision` is the Raft index of the cluster state in which this node found that a
-    /// subscription needs the message. Subscriptions made after that index do not receive it.
+    /// `view_revision` is that of the view in which the message's route to the log was found.
     pub(crate) fn append(
         &mut self,
         message: &MessageRef<'_>,
@@ -425,20 +423,12 @@ impl AppendHandler<'_> {
         if !self.sessions.contains(session) {
             return;
         }
-        match is_written {
-            true => self.sessions.notify(
-                session.key,
-                Input::ReleaseCommitted(ack_token),
-                self.connections,
-                self.turn,
-            ),
-            false => self.sessions.disconnect(
-                session.key,
-                ReasonCode::ServerBusy,
-                self.connections,
-                self.turn,
-            ),
-        }
+        let input = match is_written {
+            true => Input::ReleaseCommitted(ack_token),
+            false => Input::Disconnect(DisconnectReason::new(ReasonCode::ServerBusy)),
+        };
+        self.sessions
+            .notify(session.key, input, self.connections, self.turn);
     }
 }
 
@@ -452,11 +442,8 @@ mod tests {
         let mut appender = Appender::default();
         let large = vec![0; APPEND_QUEUE_FULL_BYTES];
         let [first, second] = [&large[..], b"2"].map(|payload| {
-            appender.queue_retained(
-                &message(QoS::AtLeastOnce, payload),
-                AppendSource::default(),
-                None,
-            )
+            let message = message(QoS::AtLeastOnce, payload);
+            appender.queue_retained(&message, AppendSource::default(), None)
         });
         let queue = appender.queue(0);
         queue.mark_ready(second.sequence);

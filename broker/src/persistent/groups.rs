@@ -58,7 +58,7 @@ impl GroupConsumers {
         };
         if let Some(None) = response {
             // The log has no progress to update, so the consumer's acks need not be reported.
-            consumer.reset();
+            *consumer = GroupConsumer::default();
             return false;
         }
         consumer.on_response(response.and_then(Option::as_ref));
@@ -118,16 +118,14 @@ impl GroupHandler<'_> {
         self.fetch_for_group(group);
     }
 
-    /// Returns `None` unless this node should fetch for the group: the node is not fenced (cut off
-    /// from the cluster), a local member is connected, and the group's messages are routed to the
-    /// log. Otherwise returns the revision (Raft index) of this node's copy of the cluster state,
-    /// which a shard's leader must reach before it serves the fetch.
+    /// Returns `None` unless this node should fetch for the group: the node is not fenced, a local
+    /// member is connected, and the group's messages are routed to the log. Otherwise returns the
+    /// revision of the view, which a shard's leader must reach before it serves the fetch.
     fn group_log_revision(&self, group: &TopicFilter) -> Option<Revision> {
         if self.turn.is_fenced() || self.shared.router.read().connected_group(group).is_none() {
             return None;
         }
         let mut revision = None;
-        // `NodeId::LOG` is a pseudo node that stands for the message log in the route table.
         self.shared.control.view(&mut |view| {
             let is_logged = view.has_route(NodeId::LOG, group);
             revision = is_logged.then(|| view.revision());
@@ -190,15 +188,12 @@ impl GroupHandler<'_> {
     fn fetch_for_group(&mut self, group: &TopicFilter) {
         let log_revision = self.group_log_revision(group);
         let member_status = self.group_member_status(group, log_revision);
-        // `strategy` is the configured way of choosing a member. `affinity` is `Some` if
-        // related messages, such as those of one publisher, must go to the same member.
         let strategy = self.shared.config.mqtt.shared_subscription_strategy;
         let affinity = strategy.affinity();
         let Some(consumers) = self.groups.consumers.get_mut(group) else {
             return;
         };
         for (shard, consumer) in (0..).zip(consumers.iter_mut()) {
-            // Gather the messages that members have acked or returned since the last call.
             consumer.collect_outcomes();
             // Without a `log_revision`, the fetch only reports outcomes and asks for no messages.
             let min_revision = log_revision.unwrap_or_default();
@@ -295,10 +290,8 @@ mod tests {
 
     #[test]
     fn failed_fetch_is_reported_unless_the_log_has_dropped_the_group() {
-        let (mut groups, group) = (
-            GroupConsumers::default(),
-            TopicFilter::new("$share/g/t").unwrap(),
-        );
+        let mut groups = GroupConsumers::default();
+        let group = TopicFilter::new("$share/g/t").unwrap();
         assert!(!groups.on_response(&group, 0, None));
         groups
             .consumers

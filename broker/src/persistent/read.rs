@@ -57,8 +57,6 @@ pub(crate) struct LogReader {
     joining: Vec<Vec<SessionHandle>>,
     /// Sessions that lag behind the tail, by shard.
     catch_up: Vec<CatchUpQueue<SessionKey>>,
-    /// Sessions that wait for an *echo*: a message that they published themselves, coming back to
-    /// them through the log.
     echoes: Echoes,
     /// The shard whose tail batch is being delivered.
     delivering_shard: Option<u8>,
@@ -203,7 +201,6 @@ impl LogReader {
             return;
         };
         let read_state = &mut persistent.read_states[usize::from(shard)];
-        // `is_queued` says that the session is already in the catch-up queue.
         let ReadState::CatchingUp {
             next,
             is_queued: false,
@@ -215,8 +212,6 @@ impl LogReader {
         if tail.is_near(next) {
             *read_state = ReadState::JoiningTail(next);
             self.joining[usize::from(shard)].push(handle);
-            // `join` asks for a tail batch that covers the session. It returns a request if one can
-            // be sent now; otherwise a later fetch includes the session.
             if let Some(request) = tail.join(next, claim_revision) {
                 shared.log.send_tail_fetch(shard, request);
             }
@@ -398,11 +393,8 @@ impl ReadHandler<'_> {
                 continue;
             };
             // A session with a `resume_merge` stays in the joining state until its buffered
-            // messages are delivered. That happens once the merge is complete: every shard has
-            // responded, or the buffer is full.
+            // messages are delivered.
             if let Some(merge) = &mut persistent.resume_merge {
-                // The offset up to which the merge has collected this shard, or `next` if it has
-                // not started on it.
                 let next = merge.end_or(shard, next);
                 match batch.covers(next, claim_revision) {
                     true => merge.set_end(shard, next.max(end)),
@@ -436,8 +428,7 @@ impl ReadHandler<'_> {
             // other cores, so such a response does not prove that there are no newer messages.
             if reached == dispatched && !batch.is_empty_urgent_response() {
                 persistent.read_states[shard] = ReadState::Tailing;
-                // `maybe_sent` is the offset below which another node may have sent messages to the
-                // client. Messages from `end` on cannot be duplicates.
+                // Messages from `end` on cannot be duplicates.
                 persistent.maybe_sent[shard] = persistent.maybe_sent[shard].min(end);
                 continue;
             }
@@ -600,8 +591,6 @@ impl ReadHandler<'_> {
             break;
         }
         let entry = &mut self.sessions[session];
-        // The Raft index at which this node became the session's owner. Fetches for the session
-        // must reflect at least that state.
         let claim_revision = entry.epoch.revision();
         let Some(persistent) = &mut entry.persistent else {
             return;
@@ -614,8 +603,7 @@ impl ReadHandler<'_> {
             {
                 *read_state = ReadState::JoiningTail(merged_offset);
                 let tail = &self.shared.log.shards()[shard].tail;
-                // If the tail has moved on during the merge, the gap must be fetched. `join`
-                // records that, and returns a request if one can be sent now.
+                // If the tail has moved on during the merge, the gap must be fetched.
                 if merged_offset < self.log_reader.dispatched[shard]
                     && let Some(request) = tail.join(merged_offset, claim_revision)
                 {

@@ -12,8 +12,8 @@ use crate::shared::Shared;
 
 pub(super) struct LoggedMessage<'a> {
     pub(super) message: MessageRef<'a>,
-    /// The publisher, and the revision (Raft index) of the cluster state that the publisher's node
-    /// had applied. Subscriptions made after that revision do not get the message.
+    /// The publisher, and the revision of the cluster state that the publisher's node had applied.
+    /// Subscriptions made after that revision do not get the message.
     pub(super) origin: LogOrigin,
     pub(super) stamp: LogStamp,
 }

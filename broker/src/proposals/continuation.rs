@@ -52,7 +52,7 @@ pub(crate) enum Continuation {
     /// A persistent session removes a subscription.
     Unsubscription(Box<Unsubscription>),
     /// A persistent session commits a *checkpoint*, from which another node can resume it: its
-    /// position in each shard (partition) of the message log, and its unfinished QoS 2 exchanges.
+    /// position in each shard of the message log, and its unfinished QoS 2 exchanges.
     Checkpoint {
         session: SessionHandle,
         /// Identifies this checkpoint among the session's. A PUBCOMP may wait for the checkpoint
@@ -133,7 +133,6 @@ pub(crate) struct ForwardedTo {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Publisher {
     pub(crate) session: SessionHandle,
-    /// Identifies the PUBLISH to acknowledge.
     pub(crate) ack_token: AckToken,
     /// Whether the message matched any subscriber.
     pub(crate) is_matched: bool,
@@ -148,7 +147,7 @@ impl Continuation {
         match self {
             // A node that does not know the subscription yet would acknowledge messages without
             // storing them in the message log. So wait until every node has applied it or has lost
-            // its lease (its permission to serve clients).
+            // its lease.
             Self::Subscription {
                 is_logged: true, ..
             } => Some(VisibilityWait::UntilLeaseExpiry),

@@ -1,4 +1,4 @@
-//! The queue of commands that the reactors (broker threads) propose to the cluster's Raft group.
+//! The queue of commands that the reactors propose to the cluster's Raft group.
 //!
 //! Only a few proposals are in flight at a time. Commands queued in the meantime are batched into
 //! the next proposal, in order of arrival. When the queue is full, clients are paused.
@@ -28,8 +28,8 @@ use crate::ids::ReactorNumber;
 /// enough that commands accumulate into batches.
 const MAX_IN_FLIGHT: usize = 2;
 /// The limits of one proposal, unless a single command is larger. They are below the request limits
-/// of the core nodes, which run Raft. A command counts towards `MAX_BYTES` with its size plus a
-/// *surcharge* if it is expensive to apply.
+/// of the cores. A command counts towards `MAX_BYTES` with its size plus a *surcharge* if it is
+/// expensive to apply.
 const MAX_COMMANDS: usize = 8_192;
 const MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Once this much is queued, the broker stops reading packets that could add commands.
@@ -246,10 +246,10 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::ids::Revision;
     use quorate_model::session::client_id::ClientId;
 
     use super::*;
+    use crate::fixture::epoch;
 
     fn add_route(proposals: &Proposals, number: usize) {
         let filter = TopicFilter::new(number.to_string()).unwrap();
@@ -313,11 +313,7 @@ mod tests {
         let clear = |name: &str| Command::ClearRetained { topic: topic(name) };
         let retain_waiter = |name: &str| Waiter {
             reactor: ReactorNumber::new(0),
-            continuation: Continuation::Retain {
-                append_slot: None,
-                publisher: None,
-                forwarded_to: None,
-            },
+            continuation: Continuation::Nothing,
             retained_topic: Some(topic(name)),
         };
         for name in ["t", "t", "u"] {
@@ -357,8 +353,7 @@ mod tests {
         for number in 0..5_000 {
             let release = Command::Release {
                 client: ClientId::new(format!("c{number}").as_str()).unwrap(),
-                // The epoch identifies the claim to give up; its value does not matter here.
-                epoch: quorate_model::ids::Epoch::new(Revision::new(1)),
+                epoch: epoch(1),
             };
             let cost = release_cost(50, 5_000);
             proposals.add_with_cost(release, cost, ReactorNumber::new(0), Continuation::Nothing);

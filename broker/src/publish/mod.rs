@@ -353,10 +353,8 @@ impl PublishHandler<'_> {
             self.sessions
                 .disconnect(session, ReasonCode::ServerBusy, self.connections, self.turn);
         }
-        self.answer(
-            publisher,
-            Input::PublishResult(ack_token, Err(ReasonCode::QuotaExceeded)),
-        );
+        let input = Input::PublishResult(ack_token, Err(ReasonCode::QuotaExceeded));
+        self.answer(publisher, input);
     }
 
     /// Lets an append proceed whose retain command has finished.
@@ -414,10 +412,8 @@ impl PublishHandler<'_> {
                 // `remove` found no pending ack, so the publish has already been answered.
                 return;
             }
-            self.answer(
-                &publisher,
-                Input::DeliveredNotStored(publisher.ack_token, reason),
-            );
+            let input = Input::DeliveredNotStored(publisher.ack_token, reason);
+            self.answer(&publisher, input);
         }
     }
 
@@ -465,10 +461,8 @@ impl PublishHandler<'_> {
         let accepted = Ok(Accepted {
             has_subscribers: publisher.is_matched,
         });
-        self.answer(
-            publisher,
-            Input::PublishResult(publisher.ack_token, accepted),
-        );
+        let input = Input::PublishResult(publisher.ack_token, accepted);
+        self.answer(publisher, input);
     }
 
     /// Passes a result to the publisher's session, if that still exists, which sends the ack.

@@ -118,10 +118,8 @@ mod tests {
         retention: Retention,
         destinations: Destinations,
     ) -> Result<usize, Refusal> {
-        let (message, source) = (
-            message(QoS::AtLeastOnce, b""),
-            Some(AppendSource::default()),
-        );
+        let message = message(QoS::AtLeastOnce, b"");
+        let source = Some(AppendSource::default());
         let plan = Plan::new(&message, has_ack, retention, destinations, || source);
         plan.map(|plan| plan.remote_acks())
     }
@@ -135,15 +133,11 @@ mod tests {
             ..Destinations::default()
         };
         let retention = Retention::NotRequested;
-        assert_eq!(
-            plan(true, retention, destinations),
-            Err(Refusal::NoCapacity)
-        );
+        let result = plan(true, retention, destinations);
+        assert_eq!(result, Err(Refusal::NoCapacity));
         destinations.is_unknown = true;
-        assert_eq!(
-            plan(true, retention, destinations),
-            Err(Refusal::RoutesUnknown)
-        );
+        let result = plan(true, retention, destinations);
+        assert_eq!(result, Err(Refusal::RoutesUnknown));
         // A will goes to both peers and even to a full log.
         assert_eq!(plan(false, retention, destinations), Ok(3));
     }
@@ -153,18 +147,14 @@ mod tests {
         let none = Destinations::default();
         assert_eq!(plan(true, Retention::Propose, none), Ok(1));
         assert_eq!(plan(true, Retention::OverQuota, none), Ok(0));
-        assert_eq!(
-            plan(true, Retention::Overloaded, none),
-            Err(Refusal::NoCapacity)
-        );
+        let result = plan(true, Retention::Overloaded, none);
+        assert_eq!(result, Err(Refusal::NoCapacity));
     }
 
     #[test]
     fn retransmission_is_not_appended_without_a_deduplication_id() {
-        let (message, source) = (
-            message(QoS::ExactlyOnce, b""),
-            Some(AppendSource::default()),
-        );
+        let message = message(QoS::ExactlyOnce, b"");
+        let source = Some(AppendSource::default());
         let plan = Plan::for_retransmission(&message, Retention::Propose, None, source);
         assert!(!plan.is_live && plan.append.is_none());
     }

@@ -34,9 +34,9 @@ pub(crate) fn retain_command(
     }
 }
 
-/// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be
-/// skipped. The quota is checked against the view, this node's copy of the cluster state, and
-/// only while no other retain commands are in flight, since those could free quota.
+/// Whether the cluster is certain to reject `command`, so that proposing it to Raft can be skipped.
+/// The quota is checked against the view and only while no other retain commands are in flight,
+/// since those could free quota.
 pub(crate) fn exceeds_quota(shared: &Shared, command: &Command) -> bool {
     let Command::Retain {
         topic,

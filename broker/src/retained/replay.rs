@@ -179,8 +179,6 @@ impl ReplayHandler<'_> {
         {
             let shared = self.shared;
             let control = &*shared.control;
-            // The replay must wait if a message that may match the filter is still pending. Only
-            // messages numbered up to `wait_for_seq` count.
             let blocking_sequence = shared.pending_retained.find_blocking(
                 filter,
                 cursor.wait_for_seq,
@@ -236,7 +234,7 @@ impl ReplayHandler<'_> {
                     return self.can_send_now(session);
                 }
                 // A persistent session gets QoS 1 and 2 messages published after it subscribed from
-                // the message log, the cluster's store of messages for such sessions.
+                // the message log.
                 if cursor.is_delivered_by_log(retained) {
                     return self.can_send_now(session);
                 }
@@ -253,7 +251,6 @@ impl ReplayHandler<'_> {
             });
         });
         self.replays.charge(scan.visited + SCAN_OVERHEAD_TOPICS);
-        // `stopped_at` is the topic after which to resume, or `None` if the scan is complete.
         cursor.last_topic = scan.stopped_at;
         if cursor.last_topic.is_some() {
             return false;

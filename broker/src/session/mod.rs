@@ -68,8 +68,7 @@ pub(crate) struct SessionEntry {
     pub(crate) user: Option<Arc<str>>,
     /// The re-authentication exchange in progress, if any.
     pub(crate) reauthentication: Option<Box<dyn Exchange>>,
-    /// The Raft index at which this node claimed ownership of the client ID. The cluster uses it to
-    /// tell the current owner from earlier ones.
+    /// The epoch of this node's claim of the client ID.
     pub(crate) epoch: Epoch,
     /// The client ID is being claimed again, so `epoch` is about to change.
     pub(crate) is_reclaiming: bool,
@@ -95,9 +94,8 @@ pub(crate) struct SessionEntry {
 }
 
 impl SessionEntry {
-    /// Adopts the epoch of a new claim. A persistent session also forgets which cursors (its read
-    /// positions in the cluster's message log) it last saved, because the cluster may have rejected
-    /// that save under the old epoch.
+    /// Adopts the epoch of a new claim. A persistent session also forgets which cursors it last
+    /// saved, because the cluster may have rejected that save under the old epoch.
     pub(crate) fn set_epoch(&mut self, epoch: Epoch) {
         self.epoch = epoch;
         if let Some(persistent) = &mut self.persistent {
@@ -485,14 +483,12 @@ impl std::ops::IndexMut<SessionKey> for Sessions {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
-    use quorate_model::ids::Revision;
     use quorate_mqtt::packet::Connect;
     use quorate_mqtt::session::ConnectParams;
     use quorate_mqtt::version::Version;
 
     use super::*;
+    use crate::fixture::epoch;
 
     const START: MonotonicTime = MonotonicTime::from_millis(1_000);
 
@@ -511,9 +507,8 @@ mod tests {
     /// Returns the deadlines of all timers set until the keep-alive times out.
     fn timer_deadlines(keep_alive_s: u16) -> Vec<MonotonicTime> {
         let (session, timeout) = session(keep_alive_s);
-        // The hash seed and the epoch are arbitrary, and the client is anonymous.
         let mut table = Sessions::new(7, Limits::default());
-        let key = table.insert(session, Epoch::new(Revision::new(1)), None);
+        let key = table.insert(session, epoch(1), None);
         let entry = &mut table[key];
         let mut deadlines = Vec::new();
         let mut now = START;
@@ -533,8 +528,7 @@ mod tests {
     #[test]
     fn handle_and_timer_of_an_ended_session_miss_its_successor() {
         let mut table = Sessions::new(7, Limits::default());
-        let epoch = Epoch::new(Revision::new(1));
-        let key = table.insert(session(60).0, epoch, None);
+        let key = table.insert(session(60).0, epoch(1), None);
         let current = table.handle(key);
         let ended = SessionHandle {
             key,

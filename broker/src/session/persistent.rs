@@ -1,11 +1,8 @@
 //! The node-local state of a persistent session. The session itself is stored in the replicated
-//! cluster state, so that any node can resume it. Its messages come from the *message log*, a
-//! replicated store on the core nodes (Raft members) that is split into *shards*.
+//! cluster state, so that any node can resume it.
 //!
-//! This state tracks how far the session has read each shard, what has been checkpointed (committed
-//! to the cluster state), and which messages a previous node may already have sent to the client.
-//! The *tail* is a shard's newest messages, which each reactor (broker thread) dispatches to its
-//! up-to-date sessions.
+//! This state tracks how far the session has read each shard, what has been checkpointed, and which
+//! messages a previous node may already have sent to the client.
 //!
 //! A checkpoint holds one `Cursor` per shard. The client has consumed all messages before the
 //! cursor's `next` offset, and may already have been sent those from `next` up to `sent`. If a node
@@ -58,7 +55,7 @@ pub(crate) struct PersistentSession {
     pub(crate) last_checkpoint_seq: u32,
     /// Commands to the cluster state, each with what to do with its reply. They are held back while
     /// this node claims ownership of the client ID again, for example after rejoining the cluster,
-    /// because they must carry the new claim's epoch (its fencing token).
+    /// because they must carry the new claim's epoch.
     pub(crate) deferred_commands: Vec<(Command, Continuation)>,
     /// PUBCOMPs that wait for a checkpoint to commit.
     pub(crate) pending_pubcomps: Vec<PendingPubcomp>,
@@ -70,7 +67,6 @@ pub(crate) struct PersistentSession {
 pub(crate) struct PendingPubcomp {
     /// The checkpoint that records the release.
     pub(crate) checkpoint_seq: u32,
-    /// Identifies the packet to acknowledge.
     pub(crate) ack_token: AckToken,
     pub(crate) reason: ReasonCode,
 }
@@ -207,17 +203,27 @@ pub(crate) fn awaiting_pubrel(checkpoint: &SessionCheckpoint) -> impl Iterator<I
 mod tests {
     use super::*;
 
+    fn cursor(next: u64, sent: u64) -> Cursor {
+        Cursor {
+            next: Offset::new(next),
+            sent: Offset::new(sent),
+            ..Cursor::default()
+        }
+    }
+
+    /// A session whose client may have been sent the messages from `next` up to offset 8.
+    fn resumed(next: u64, last_served_at: Timestamp) -> PersistentSession {
+        let checkpoint = SessionCheckpoint {
+            cursors: vec![cursor(next, 8)],
+            awaiting_rel: Vec::new(),
+        };
+        PersistentSession::new(SessionId::new(1), checkpoint, last_served_at, 1)
+    }
+
     #[test]
     fn messages_published_while_served_elsewhere_may_have_been_sent() {
         let last_served_at = Timestamp::new(50_000);
-        let checkpoint = SessionCheckpoint {
-            cursors: vec![Cursor {
-                sent: Offset::new(8),
-                ..Cursor::default()
-            }],
-            awaiting_rel: Vec::new(),
-        };
-        let mut session = PersistentSession::new(SessionId::new(1), checkpoint, last_served_at, 1);
+        let mut session = resumed(0, last_served_at);
         // A lagging core node reported that the shard ends at offset 6.
         session.maybe_sent[0] = Offset::new(6);
         for (offset, published_at, expected) in [
@@ -242,23 +248,9 @@ mod tests {
 
     #[test]
     fn sent_offset_is_carried_over_until_cursor_passes_it() {
-        let cursor_at = |next| Cursor {
-            shard: 0,
-            next: Offset::new(next),
-            sent: Offset::new(next),
-            received: Vec::new(),
-        };
-        let checkpoint = SessionCheckpoint {
-            cursors: vec![Cursor {
-                sent: Offset::new(8),
-                ..cursor_at(3)
-            }],
-            awaiting_rel: Vec::new(),
-        };
-        let session =
-            PersistentSession::new(SessionId::new(1), checkpoint, Timestamp::default(), 1);
+        let session = resumed(3, Timestamp::default());
         for (next, sent) in [(3, 8), (7, 8), (8, 8), (9, 9)] {
-            let mut cursors = [cursor_at(next)];
+            let mut cursors = [cursor(next, next)];
             session.carry_over_sent_offsets(&mut cursors);
             assert_eq!(cursors[0].sent, Offset::new(sent), "{next}");
         }

@@ -1,7 +1,6 @@
 //! Orders the offline messages of a persistent session that has just reconnected.
 //!
-//! Such messages are kept in the *message log*, a replicated store that is split into independently
-//! ordered shards; an *offset* is a position in one shard. The messages are buffered until every
+//! The shards of the message log are ordered independently. The messages are buffered until every
 //! shard has responded to a read, then delivered in timestamp order. This is best effort: a
 //! deadline or a size limit ends the wait early. The order within a shard is always preserved.
 
@@ -46,10 +45,8 @@ struct ShardProgress {
 /// A buffered message and how to deliver it.
 #[derive(Debug)]
 pub(crate) struct MergedMessage {
-    /// The message's shard and offset, and the time at which it was appended.
     pub(crate) stamp: LogStamp,
     pub(crate) message: Arc<Message>,
-    /// The receiving session and the subscription options that apply.
     pub(crate) target: Target,
 }
 

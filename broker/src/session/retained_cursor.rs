@@ -1,13 +1,11 @@
 //! Tracks the delivery of retained messages to a session's new subscriptions.
 //!
 //! Retained messages are not copied into the session's queue. Each subscription has a cursor that
-//! scans the node's view (its local copy of the cluster state) as fast as the client receives, so
-//! even a subscription to `#` needs little memory.
+//! scans the node's view as fast as the client receives, so even a subscription to `#` needs little
+//! memory.
 //!
-//! A retained message can reach a node twice: forwarded by the publisher's node for *live* delivery
-//! (normal routing to subscribers), and replicated into the view. A message that has arrived but is
-//! not yet in the view is *pending*. A scan must not repeat a message that the client received
-//! live, or follow it with an older one.
+//! A scan must not repeat a message that the client received live (by normal routing), or follow it
+//! with an older one.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -33,9 +31,8 @@ pub(crate) struct RetainedCursor {
     /// The node numbers pending messages as they arrive. The scan waits until those that may match
     /// its filter, up to this number, have reached the view. Unrelated to `live_seq_at_start`.
     pub(crate) wait_for_seq: u64,
-    /// A persistent session reads QoS 1 and 2 messages from the message log, the cluster's store of
-    /// messages for such sessions. This is the revision (Raft index of the cluster state) after
-    /// which that applies to this subscription, or zero if it does not use the log.
+    /// A persistent session reads QoS 1 and 2 messages from the message log. This is the revision
+    /// after which that applies to this subscription, or zero if it does not use the log.
     pub(crate) logged_since: Revision,
     /// Topics that the scan skipped because a newer message was pending. They are sent last, once
     /// the view has caught up.
@@ -173,8 +170,6 @@ impl RetainedCursors {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
     use proptest::prelude::*;
 
     use super::*;

@@ -128,17 +128,7 @@ impl SubscribeHandler<'_> {
         };
         let limits = &self.shared.limits;
         if let Err(reason) = admission::admit(&self.sessions[session], &filter, source, limits) {
-            return PendingFilter {
-                filter,
-                options,
-                existed: false,
-                pending_commands: 0,
-                is_repeated: false,
-                survives_rejection: false,
-                is_logged: false,
-                logged_since: Subscriber::LIVE,
-                reason_code: reason.byte(),
-            };
+            return PendingFilter::new(filter, options, reason.byte());
         }
         // A logged subscription stays logged when its QoS is lowered to 0. Otherwise the messages
         // waiting for it in the log would be lost.
@@ -188,18 +178,13 @@ impl SubscribeHandler<'_> {
             self.store_subscription(&filter, &subscriber, slot, is_logged);
             self.sessions[session].filters.insert(filter.clone());
             return PendingFilter {
-                filter,
-                options,
                 existed: outcome.existed,
                 pending_commands: 1,
-                is_repeated: false,
                 // A previous non-logged subscription has already been replaced, so it ends if the
                 // cluster rejects this one.
                 survives_rejection: was_logged,
                 is_logged,
-                // A placeholder until the command commits and its revision is known.
-                logged_since: Subscriber::LIVE,
-                reason_code: options.qos as u8,
+                ..PendingFilter::new(filter, options, options.qos as u8)
             };
         }
         let proposals = &self.shared.proposals;
@@ -210,8 +195,7 @@ impl SubscribeHandler<'_> {
         let is_route_unconfirmed = outcome.is_first || is_repeated;
         // Two other cases need an `AddRoute` even if the route exists. If a change to a retained
         // message is in flight, the `AddRoute` commits after it, so the replay sees that change. If
-        // the node is *fenced* (out of contact with the leader for too long), the cluster may have
-        // dropped its routes.
+        // the node is fenced, the cluster may have dropped its routes.
         let needs_route_command =
             is_route_unconfirmed || proposals.has_pending_retains() || self.turn.is_fenced();
         if needs_route_command {
@@ -236,19 +220,14 @@ impl SubscribeHandler<'_> {
             self.shared.mailboxes.notify_group_member_joined(&filter);
         }
         PendingFilter {
-            filter,
-            options,
             existed: outcome.existed,
             pending_commands: usize::from(needs_route_command) + usize::from(is_persistent),
             is_repeated,
             survives_rejection: outcome.existed && !is_route_unconfirmed,
-            is_logged,
-            logged_since: Subscriber::LIVE,
-            reason_code: options.qos as u8,
+            ..PendingFilter::new(filter, options, options.qos as u8)
         }
     }
 
-    /// The revision of the view, this node's copy of the cluster state.
     fn view_revision(&self) -> Revision {
         let mut revision = Revision::default();
         let control = &self.shared.control;
@@ -288,11 +267,8 @@ impl SubscribeHandler<'_> {
                 },
             },
         };
-        entry.propose(
-            command,
-            Continuation::Subscription { slot, is_logged },
-            self.turn,
-        );
+        let continuation = Continuation::Subscription { slot, is_logged };
+        entry.propose(command, continuation, self.turn);
     }
 
     /// Handles the result of the `AddRoute` command for one filter of a pending SUBSCRIBE.
@@ -309,7 +285,6 @@ impl SubscribeHandler<'_> {
                 self.roll_back_subscription(&request);
             }
         }
-        // This `AddRoute` no longer counts as in flight for the filter.
         self.shared.proposals.clear_pending_route(&request.1);
         self.finish_command(slot);
     }
@@ -384,13 +359,12 @@ impl SubscribeHandler<'_> {
         let last_pending_retained = self.shared.pending_retained.last_seq();
         let replays = pending.filters.into_iter().filter_map(|filter| {
             let is_wanted = filter.wants_retained() && subscribed.contains(&filter.filter);
-            // The starting position of a scan of the retained messages that match the filter.
             let cursor = RetainedCursor {
                 qos: filter.options.qos,
                 subscription_id: pending.subscription_id,
-                last_topic: None,
                 wait_for_seq: last_pending_retained,
                 logged_since: filter.logged_since,
+                last_topic: None,
                 deferred_topics: Vec::new(),
                 is_scan_done: false,
                 // A placeholder, set when the cursor is added to the session.
@@ -465,7 +439,6 @@ impl SubscribeHandler<'_> {
         if !entry.filters.remove(filter) {
             return false;
         }
-        // Stop sending the retained messages that are still due for this filter.
         if let Some(replays) = &mut entry.retained_cursors {
             replays.remove(filter);
         }

@@ -11,6 +11,7 @@ use quorate_mqtt::packet_id::PacketId;
 use quorate_mqtt::reason::ReasonCode;
 
 use crate::ids::{ConnectionKey, SessionHandle};
+use crate::routing::Subscriber;
 use crate::util::Slab;
 
 /// A subscription whose `AddRoute` command is in flight.
@@ -120,14 +121,28 @@ pub(super) struct PendingFilter {
     pub(super) survives_rejection: bool,
     /// The session is persistent and receives this filter's messages from the message log.
     pub(super) is_logged: bool,
-    /// If `is_logged`, the revision (Raft index) of the cluster state after which messages come
-    /// from the message log.
+    /// If `is_logged`, the revision after which messages come from the message log. Set when the
+    /// subscription commits.
     pub(super) logged_since: Revision,
-    /// The reason code for the SUBACK.
     pub(super) reason_code: u8,
 }
 
 impl PendingFilter {
+    /// A new, live subscription that waits for no command.
+    pub(super) fn new(filter: TopicFilter, options: SubscriptionOptions, reason_code: u8) -> Self {
+        Self {
+            filter,
+            options,
+            existed: false,
+            pending_commands: 0,
+            is_repeated: false,
+            survives_rejection: false,
+            is_logged: false,
+            logged_since: Subscriber::LIVE,
+            reason_code,
+        }
+    }
+
     /// Whether to send retained messages after the SUBACK. Shared subscriptions get none.
     pub(super) fn wants_retained(&self) -> bool {
         let is_requested = match self.options.retain_handling {

@@ -19,7 +19,7 @@ use crate::shared::Shared;
 use crate::turn::Turn;
 
 /// Registers a stored subscription with this node's router. A logged subscription covers the
-/// messages published after revision (Raft index) `since`.
+/// messages published after revision `since`.
 pub(crate) fn restore_subscription(
     session: SessionKey,
     entry: &mut SessionEntry,

@@ -90,32 +90,30 @@ impl Deadlines {
 mod tests {
     use super::*;
 
-    fn timer(index: u32) -> Timer {
-        Timer::Connect(ConnectionKey {
-            slot: index,
-            generation: 0,
-        })
+    fn timer(index: u16) -> Timer {
+        Timer::Listener(index)
+    }
+
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]
     fn timers_expire_together_per_tick_and_never_early() {
         let mut deadlines = Deadlines::default();
         assert_eq!(deadlines.next_deadline(), None);
-        deadlines.add(MonotonicTime::from_millis(1_000), timer(1));
-        deadlines.add(MonotonicTime::from_millis(1_001), timer(2));
-        deadlines.add(MonotonicTime::from_millis(5_000), timer(3));
+        deadlines.add(at(1_000), timer(1));
+        deadlines.add(at(1_001), timer(2));
+        deadlines.add(at(5_000), timer(3));
         let first = deadlines.next_deadline().unwrap();
-        assert!(first >= MonotonicTime::from_millis(1_000));
+        assert!(first >= at(1_000));
         assert!(first.millis() < 1_000 + TICK_MS);
-        let before = MonotonicTime::from_millis(first.millis() - 1);
+        let before = at(first.millis() - 1);
         assert_eq!(deadlines.take_expired(before), None);
         let expired = deadlines.take_expired(first);
         assert_eq!(expired, Some(vec![timer(1), timer(2)]));
         assert_eq!(deadlines.take_expired(first), None);
-        assert_eq!(
-            deadlines.take_expired(MonotonicTime::from_millis(6_000)),
-            Some(vec![timer(3)])
-        );
+        assert_eq!(deadlines.take_expired(at(6_000)), Some(vec![timer(3)]));
         assert_eq!(deadlines.next_deadline(), None);
     }
 
@@ -123,9 +121,6 @@ mod tests {
     fn timer_set_to_never_does_not_expire() {
         let mut deadlines = Deadlines::default();
         deadlines.add(MonotonicTime::NEVER, timer(1));
-        assert_eq!(
-            deadlines.take_expired(MonotonicTime::from_millis(1 << 60)),
-            None
-        );
+        assert_eq!(deadlines.take_expired(at(1 << 60)), None);
     }
 }
