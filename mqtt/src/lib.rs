@@ -10,6 +10,7 @@
 //! - [`message`]: application messages, in owned and borrowed form.
 //! - [`limits`]: broker-wide limits on clients.
 //! - [`packet_id`], [`reason`], [`time`], [`version`]: small value types.
+//! - `wire`: framing and field types, on which both `packet` and `codec` build.
 
 pub mod codec;
 pub mod limits;
@@ -20,3 +21,4 @@ pub mod reason;
 pub mod session;
 pub mod time;
 pub mod version;
+mod wire;

@@ -1,7 +1,5 @@
 //! Application messages inside the broker: the owned [`Message`], and the borrowed [`MessageRef`],
 //! which is copied only if it has to be stored, for example in a subscriber's queue.
-//!
-//! The module also defines `SessionNumber`, the identifier of a session.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -51,7 +49,6 @@ pub struct MessageRef<'a> {
     /// MQTT 5 properties, as encoded by [`write_properties`](crate::codec::write_properties).
     pub properties: &'a [u8],
     pub payload: &'a [u8],
-    /// The owned copy, created on demand.
     shared: OnceCell<Arc<Message>>,
 }
 
@@ -59,8 +56,6 @@ impl Message {
     /// Approximate memory used by a message in addition to its buffer.
     const OVERHEAD_BYTES: usize = 96;
 
-    /// Copies the topic, properties and payload into a new message.
-    ///
     /// # Panics
     /// If the topic exceeds the MQTT string limit of 65,535 bytes.
     pub fn new(meta: MessageMeta, topic: &str, properties: &[u8], payload: &[u8]) -> Self {

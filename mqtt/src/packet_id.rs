@@ -1,9 +1,8 @@
 //! MQTT packet identifiers, and how the broker assigns them to outbound messages.
 //!
 //! The lower half of the ID space is allocated sequentially and wraps around. The upper half is for
-//! messages read from the message log, the cluster's replicated store of messages for persistent
-//! sessions. Their IDs are derived from the shard (partition of that log) and the offset in it, so
-//! that every node retransmits a message under the same ID.
+//! messages from the message log, whose IDs are derived from their shard and offset, so that every
+//! node retransmits a message under the same ID.
 
 use std::num::NonZeroU16;
 

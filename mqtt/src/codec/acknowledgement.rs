@@ -1,18 +1,17 @@
 //! Encoding and decoding of PUBACK, PUBREC, PUBREL and PUBCOMP, which share a layout. Also has the
 //! reason code and diagnostics helpers used by other packet types.
 
-use super::error::DecodeError;
-use super::property::{Property, PropertyReader, PropertySet, id};
-use super::reader::Reader;
-use super::writer::write_length_prefixed;
 use crate::packet::{Acknowledgement, Diagnostics};
 use crate::reason::ReasonCode;
 use crate::version::Version;
+use crate::wire::error::DecodeError;
+use crate::wire::property::{Property, PropertyReader, PropertySet, id};
+use crate::wire::reader::Reader;
+use crate::wire::writer::write_length_prefixed;
 
-const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[id::REASON_STRING]);
+pub(super) const DIAGNOSTICS_ONLY: PropertySet = PropertySet::new(&[id::REASON_STRING]);
 
-/// Reason codes allowed in PUBACK and PUBREC.
-pub(super) const PUBACK_PUBREC_CODES: &[ReasonCode] = &[
+pub(crate) const PUBACK_PUBREC_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::NoMatchingSubscribers,
     ReasonCode::UnspecifiedError,
@@ -24,7 +23,6 @@ pub(super) const PUBACK_PUBREC_CODES: &[ReasonCode] = &[
     ReasonCode::PayloadFormatInvalid,
 ];
 
-/// Reason codes allowed in PUBREL and PUBCOMP.
 pub(super) const PUBREL_PUBCOMP_CODES: &[ReasonCode] =
     &[ReasonCode::Success, ReasonCode::PacketIdentifierNotFound];
 
@@ -35,23 +33,16 @@ pub(super) fn decode<'a>(
     allowed_codes: &[ReasonCode],
 ) -> Result<Acknowledgement<'a>, DecodeError> {
     let mut reader = Reader::new(body);
-    let packet_id = reader.packet_id()?;
+    let mut ack = Acknowledgement::new(reader.packet_id()?, ReasonCode::Success);
     // MQTT 3 has no reason code, and MQTT 5 may omit it on success.
-    if !version.is_v5() || reader.is_empty() {
-        reader.expect_end()?;
-        return Ok(Acknowledgement::new(packet_id, ReasonCode::Success));
+    if version.is_v5() && !reader.is_empty() {
+        ack.reason = read_reason(&mut reader, allowed_codes)?;
+        if !reader.is_empty() {
+            ack.diagnostics = read_diagnostics(&mut reader, DIAGNOSTICS_ONLY, |_| {})?;
+        }
     }
-    let reason = read_reason(&mut reader, allowed_codes)?;
-    let diagnostics = match reader.is_empty() {
-        true => Diagnostics::default(),
-        false => read_diagnostics(&mut reader)?,
-    };
     reader.expect_end()?;
-    Ok(Acknowledgement {
-        packet_id,
-        reason,
-        diagnostics,
-    })
+    Ok(ack)
 }
 
 pub(super) fn read_reason(
@@ -63,44 +54,34 @@ pub(super) fn read_reason(
     allowed.copied().ok_or(DecodeError::ReasonCode { code })
 }
 
-/// Reads a property block that may contain only a Reason String and User Properties.
+/// Reads a property block. Passes each property but the Reason String to `visit`.
 pub(super) fn read_diagnostics<'a>(
     reader: &mut Reader<'a>,
+    allowed: PropertySet,
+    mut visit: impl FnMut(Property<'a>),
 ) -> Result<Diagnostics<'a>, DecodeError> {
-    let mut properties = PropertyReader::read(reader, ALLOWED_PROPERTIES)?;
+    let mut properties = PropertyReader::read(reader, allowed)?;
     let mut diagnostics = Diagnostics::default();
     while let Some(property) = properties.next()? {
-        if let Property::ReasonString(text) = property {
-            diagnostics.reason_string = Some(text);
+        match property {
+            Property::ReasonString(text) => diagnostics.reason_string = Some(text),
+            other => visit(other),
         }
     }
     diagnostics.user_properties = properties.user_properties();
     Ok(diagnostics)
 }
 
-pub(super) fn encode(
-    first_byte: u8,
-    version: Version,
-    acknowledgement: &Acknowledgement<'_>,
-    out: &mut Vec<u8>,
-) {
-    let Acknowledgement {
-        packet_id,
-        reason,
-        diagnostics,
-    } = acknowledgement;
-    out.push(first_byte);
-    write_length_prefixed(out, |out| {
-        out.extend_from_slice(&packet_id.get().to_be_bytes());
-        let has_properties = *diagnostics != Diagnostics::default();
-        if !version.is_v5() || (*reason == ReasonCode::Success && !has_properties) {
-            return;
-        }
-        out.push(reason.byte());
-        if has_properties {
-            write_length_prefixed(out, |out| write_diagnostics(diagnostics, out));
-        }
-    });
+pub(super) fn encode(version: Version, ack: &Acknowledgement<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(&ack.packet_id.get().to_be_bytes());
+    let has_properties = ack.diagnostics != Diagnostics::default();
+    if !version.is_v5() || (ack.reason == ReasonCode::Success && !has_properties) {
+        return;
+    }
+    out.push(ack.reason.byte());
+    if has_properties {
+        write_length_prefixed(out, |out| write_diagnostics(&ack.diagnostics, out));
+    }
 }
 
 pub(super) fn write_diagnostics(diagnostics: &Diagnostics<'_>, out: &mut Vec<u8>) {

@@ -1,13 +1,13 @@
 //! Encoding and decoding of the AUTH packet (MQTT 5 only).
 
-use super::acknowledgement::{read_reason, write_diagnostics};
-use super::error::DecodeError;
-use super::property::{Property, PropertyReader, PropertySet, id};
-use super::reader::Reader;
-use super::writer::write_length_prefixed;
+use super::acknowledgement::{read_diagnostics, read_reason, write_diagnostics};
 use crate::packet::{Auth, Diagnostics};
 use crate::reason::ReasonCode;
 use crate::version::Version;
+use crate::wire::error::DecodeError;
+use crate::wire::property::{Property, PropertySet, id, write_present};
+use crate::wire::reader::Reader;
+use crate::wire::writer::write_length_prefixed;
 
 const ALLOWED_PROPERTIES: PropertySet =
     PropertySet::new(&[id::AUTH_METHOD, id::AUTH_DATA, id::REASON_STRING]);
@@ -35,16 +35,12 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
         return Ok(auth);
     }
     auth.reason = read_reason(&mut reader, ALLOWED_CODES)?;
-    let mut properties = PropertyReader::read(&mut reader, ALLOWED_PROPERTIES)?;
-    while let Some(property) = properties.next()? {
-        match property {
-            Property::AuthMethod(method) => auth.method = Some(method),
-            Property::AuthData(data) => auth.data = Some(data),
-            Property::ReasonString(text) => auth.diagnostics.reason_string = Some(text),
-            _ => {}
-        }
-    }
-    auth.diagnostics.user_properties = properties.user_properties();
+    let visit = |property: Property<'a>| match property {
+        Property::AuthMethod(method) => auth.method = Some(method),
+        Property::AuthData(data) => auth.data = Some(data),
+        _ => {}
+    };
+    auth.diagnostics = read_diagnostics(&mut reader, ALLOWED_PROPERTIES, visit)?;
     reader.expect_end()?;
     match auth.method {
         Some(_) => Ok(auth),
@@ -53,24 +49,15 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Auth<'a>, D
 }
 
 pub(super) fn encode(auth: &Auth<'_>, out: &mut Vec<u8>) {
-    // Packet type 15 (AUTH), no flags.
-    out.push(0xf0);
     let has_properties =
         auth.method.is_some() || auth.data.is_some() || auth.diagnostics != Diagnostics::default();
-    let omit_body = auth.reason == ReasonCode::Success && !has_properties;
+    if auth.reason == ReasonCode::Success && !has_properties {
+        return;
+    }
+    out.push(auth.reason.byte());
     write_length_prefixed(out, |out| {
-        if omit_body {
-            return;
-        }
-        out.push(auth.reason.byte());
-        write_length_prefixed(out, |out| {
-            if let Some(method) = auth.method {
-                Property::AuthMethod(method).write(out);
-            }
-            if let Some(data) = auth.data {
-                Property::AuthData(data).write(out);
-            }
-            write_diagnostics(&auth.diagnostics, out);
-        });
+        let method = auth.method.map(Property::AuthMethod);
+        write_present([method, auth.data.map(Property::AuthData)], out);
+        write_diagnostics(&auth.diagnostics, out);
     });
 }

@@ -1,13 +1,15 @@
 //! Encoding and decoding of the CONNACK packet.
 
-use super::acknowledgement::{read_reason, write_diagnostics};
-use super::error::{DecodeError, Malformed};
-use super::property::{Property, PropertyReader, PropertySet, id};
-use super::reader::Reader;
-use super::writer::write_length_prefixed;
-use crate::packet::{ConnAck, Diagnostics, ServerCapabilities};
+use quorate_model::retained::QoS;
+
+use super::acknowledgement::{read_diagnostics, read_reason, write_diagnostics};
+use crate::packet::{ConnAck, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version;
+use crate::wire::error::{DecodeError, Malformed};
+use crate::wire::property::{Property, PropertySet, id, write_present};
+use crate::wire::reader::Reader;
+use crate::wire::writer::write_length_prefixed;
 
 const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::SESSION_EXPIRY,
@@ -30,7 +32,6 @@ const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
 
 const SESSION_PRESENT: u8 = 1;
 
-/// Reason codes allowed in an MQTT 5 CONNACK.
 const V5_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::UnspecifiedError,
@@ -63,14 +64,11 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<ConnAck<'a>
     if flags & !allowed_flags(version, reason) != 0 {
         return Err(Malformed::ReservedBits.into());
     }
-    let mut connack = ConnAck {
-        session_present: flags & SESSION_PRESENT != 0,
-        reason,
-        capabilities: ServerCapabilities::default(),
-        diagnostics: Diagnostics::default(),
-    };
+    let mut connack = ConnAck::new(reason);
+    connack.session_present = flags & SESSION_PRESENT != 0;
     if version.is_v5() {
-        read_properties(&mut reader, &mut connack)?;
+        let visit = |property| set_capability(&mut connack.capabilities, property);
+        connack.diagnostics = read_diagnostics(&mut reader, ALLOWED_PROPERTIES, visit)?;
     }
     reader.expect_end()?;
     Ok(connack)
@@ -93,111 +91,61 @@ fn allowed_flags(version: Version, reason: ReasonCode) -> u8 {
     }
 }
 
-fn read_properties<'a>(
-    reader: &mut Reader<'a>,
-    connack: &mut ConnAck<'a>,
-) -> Result<(), DecodeError> {
-    let mut properties = PropertyReader::read(reader, ALLOWED_PROPERTIES)?;
-    let capabilities = &mut connack.capabilities;
-    while let Some(property) = properties.next()? {
-        match property {
-            Property::SessionExpiry(seconds) => capabilities.session_expiry_s = Some(seconds),
-            Property::ReceiveMaximum(maximum) => capabilities.receive_maximum = Some(maximum),
-            Property::MaximumQoS(qos) => capabilities.maximum_qos = qos,
-            Property::RetainAvailable(is_available) => capabilities.retain_available = is_available,
-            Property::MaximumPacketSize(maximum) => {
-                capabilities.maximum_packet_size = Some(maximum);
-            }
-            Property::AssignedClientId(client_id) => {
-                capabilities.assigned_client_id = Some(client_id);
-            }
-            Property::TopicAliasMaximum(maximum) => capabilities.topic_alias_maximum = maximum,
-            Property::WildcardSubscriptions(is_available) => {
-                capabilities.wildcard_subscriptions = is_available;
-            }
-            Property::SubscriptionIds(is_available) => capabilities.subscription_ids = is_available,
-            Property::SharedSubscriptions(is_available) => {
-                capabilities.shared_subscriptions = is_available;
-            }
-            Property::ServerKeepAlive(seconds) => capabilities.server_keep_alive_s = Some(seconds),
-            Property::ResponseInformation(text) => capabilities.response_information = Some(text),
-            Property::ServerReference(text) => capabilities.server_reference = Some(text),
-            Property::AuthMethod(method) => capabilities.auth_method = Some(method),
-            Property::AuthData(data) => capabilities.auth_data = Some(data),
-            Property::ReasonString(text) => connack.diagnostics.reason_string = Some(text),
-            _ => {}
-        }
+fn set_capability<'a>(server: &mut ServerCapabilities<'a>, property: Property<'a>) {
+    match property {
+        Property::SessionExpiry(seconds) => server.session_expiry_s = Some(seconds),
+        Property::ReceiveMaximum(maximum) => server.receive_maximum = Some(maximum),
+        Property::MaximumQoS(qos) => server.maximum_qos = qos,
+        Property::RetainAvailable(flag) => server.retain_available = flag,
+        Property::MaximumPacketSize(maximum) => server.maximum_packet_size = Some(maximum),
+        Property::AssignedClientId(id) => server.assigned_client_id = Some(id),
+        Property::TopicAliasMaximum(maximum) => server.topic_alias_maximum = maximum,
+        Property::WildcardSubscriptions(flag) => server.wildcard_subscriptions = flag,
+        Property::SubscriptionIds(flag) => server.subscription_ids = flag,
+        Property::SharedSubscriptions(flag) => server.shared_subscriptions = flag,
+        Property::ServerKeepAlive(seconds) => server.server_keep_alive_s = Some(seconds),
+        Property::ResponseInformation(text) => server.response_information = Some(text),
+        Property::ServerReference(text) => server.server_reference = Some(text),
+        Property::AuthMethod(method) => server.auth_method = Some(method),
+        Property::AuthData(data) => server.auth_data = Some(data),
+        _ => {}
     }
-    connack.diagnostics.user_properties = properties.user_properties();
-    Ok(())
 }
 
 pub(super) fn encode(version: Version, connack: &ConnAck<'_>, out: &mut Vec<u8>) {
-    // Packet type 2 (CONNACK), no flags.
-    out.push(0x20);
+    let flags = u8::from(connack.session_present) * SESSION_PRESENT;
+    out.push(flags & allowed_flags(version, connack.reason));
+    if !version.is_v5() {
+        return out.push(connack.reason.to_v3_return_code());
+    }
+    out.push(connack.reason.byte());
     write_length_prefixed(out, |out| {
-        let flags = u8::from(connack.session_present) * SESSION_PRESENT;
-        out.push(flags & allowed_flags(version, connack.reason));
-        match version {
-            Version::V5 => {
-                out.push(connack.reason.byte());
-                write_length_prefixed(out, |out| {
-                    write_capabilities(&connack.capabilities, out);
-                    write_diagnostics(&connack.diagnostics, out);
-                });
-            }
-            Version::V3_1 | Version::V3_1_1 => out.push(connack.reason.to_v3_return_code()),
-        }
+        write_capabilities(&connack.capabilities, out);
+        write_diagnostics(&connack.diagnostics, out);
     });
 }
 
 /// Writes the properties that differ from the standard's defaults.
-fn write_capabilities(capabilities: &ServerCapabilities<'_>, out: &mut Vec<u8>) {
-    let unless_default = |is_default: bool, property| (!is_default).then_some(property);
+fn write_capabilities(server: &ServerCapabilities<'_>, out: &mut Vec<u8>) {
+    let (qos, alias_maximum) = (server.maximum_qos, server.topic_alias_maximum);
     let properties = [
-        capabilities.session_expiry_s.map(Property::SessionExpiry),
-        capabilities.receive_maximum.map(Property::ReceiveMaximum),
-        unless_default(
-            capabilities.maximum_qos == ServerCapabilities::default().maximum_qos,
-            Property::MaximumQoS(capabilities.maximum_qos),
-        ),
-        unless_default(
-            capabilities.retain_available,
-            Property::RetainAvailable(false),
-        ),
-        capabilities
-            .maximum_packet_size
-            .map(Property::MaximumPacketSize),
-        capabilities
-            .assigned_client_id
-            .map(Property::AssignedClientId),
-        unless_default(
-            capabilities.topic_alias_maximum == 0,
-            Property::TopicAliasMaximum(capabilities.topic_alias_maximum),
-        ),
-        unless_default(
-            capabilities.wildcard_subscriptions,
-            Property::WildcardSubscriptions(false),
-        ),
-        unless_default(
-            capabilities.subscription_ids,
-            Property::SubscriptionIds(false),
-        ),
-        unless_default(
-            capabilities.shared_subscriptions,
-            Property::SharedSubscriptions(false),
-        ),
-        capabilities
-            .server_keep_alive_s
-            .map(Property::ServerKeepAlive),
-        capabilities
+        server.session_expiry_s.map(Property::SessionExpiry),
+        server.receive_maximum.map(Property::ReceiveMaximum),
+        (qos != QoS::ExactlyOnce).then_some(Property::MaximumQoS(qos)),
+        (!server.retain_available).then_some(Property::RetainAvailable(false)),
+        server.maximum_packet_size.map(Property::MaximumPacketSize),
+        server.assigned_client_id.map(Property::AssignedClientId),
+        (alias_maximum != 0).then_some(Property::TopicAliasMaximum(alias_maximum)),
+        (!server.wildcard_subscriptions).then_some(Property::WildcardSubscriptions(false)),
+        (!server.subscription_ids).then_some(Property::SubscriptionIds(false)),
+        (!server.shared_subscriptions).then_some(Property::SharedSubscriptions(false)),
+        server.server_keep_alive_s.map(Property::ServerKeepAlive),
+        server
             .response_information
             .map(Property::ResponseInformation),
-        capabilities.server_reference.map(Property::ServerReference),
-        capabilities.auth_method.map(Property::AuthMethod),
-        capabilities.auth_data.map(Property::AuthData),
+        server.server_reference.map(Property::ServerReference),
+        server.auth_method.map(Property::AuthMethod),
+        server.auth_data.map(Property::AuthData),
     ];
-    for property in properties.into_iter().flatten() {
-        property.write(out);
-    }
+    write_present(properties, out);
 }

@@ -2,21 +2,20 @@
 
 use quorate_model::retained::QoS;
 
-use super::error::{DecodeError, Malformed};
-use super::frame::Frame;
-use super::property::{Property, PropertyReader, PropertySet, id};
 use super::publish::{check_topic_name, set_message_property, write_properties};
-use super::qos_from_bits;
-use super::reader::Reader;
-use super::writer::{write_binary, write_length_prefixed, write_string};
 use crate::packet::{Connect, LastWill, PublishProperties};
 use crate::version::{BRIDGE_BIT, Version};
+use crate::wire::error::{DecodeError, Malformed};
+use crate::wire::frame::Frame;
+use crate::wire::property::{Property, PropertyReader, PropertySet, id, write_present};
+use crate::wire::qos_from_bits;
+use crate::wire::reader::Reader;
+use crate::wire::writer::{write_binary, write_length_prefixed, write_string};
 
-pub(super) const CONNECT_FIRST_BYTE: u8 = 0x10;
+pub(super) const FIRST_BYTE: u8 = 0x10;
 /// The Will QoS and Will Retain bits of the connect flags.
 const WILL_QOS_RETAIN_MASK: u8 = 0b0011_1000;
 
-/// The properties that a CONNECT may carry besides user properties, which are always allowed.
 const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::SESSION_EXPIRY,
     id::RECEIVE_MAXIMUM,
@@ -37,7 +36,6 @@ const ALLOWED_WILL_PROPERTIES: PropertySet = PropertySet::new(&[
     id::CORRELATION_DATA,
 ]);
 
-/// The decoded connect flags byte.
 struct ConnectFlags {
     clean_start: bool,
     /// Will QoS and Will Retain, if the Will Flag is set.
@@ -49,7 +47,7 @@ struct ConnectFlags {
 /// Decodes a connection's first packet, which must be a CONNECT and determines the protocol
 /// version.
 pub fn decode_connect(frame: Frame<'_>) -> Result<Connect<'_>, DecodeError> {
-    if frame.first_byte != CONNECT_FIRST_BYTE {
+    if frame.first_byte != FIRST_BYTE {
         // Packet type 1 is CONNECT, so only its flags can be wrong. Type 0 is reserved.
         return Err(match frame.first_byte >> 4 {
             1 => Malformed::Flags.into(),
@@ -188,27 +186,24 @@ fn read_will<'a>(
 
 pub(super) fn encode(connect: &Connect<'_>, out: &mut Vec<u8>) {
     let version = connect.version;
-    out.push(CONNECT_FIRST_BYTE);
-    write_length_prefixed(out, |out| {
-        write_string(out, version.protocol_name());
-        let bridge_bit = if connect.is_bridge { BRIDGE_BIT } else { 0 };
-        out.push(version.level() | bridge_bit);
-        out.push(encode_flags(connect));
-        out.extend_from_slice(&connect.keep_alive_s.to_be_bytes());
-        if version.is_v5() {
-            write_length_prefixed(out, |out| write_connect_properties(connect, out));
-        }
-        write_string(out, connect.client_id);
-        if let Some(will) = &connect.will {
-            write_will(version, will, out);
-        }
-        if let Some(user_name) = connect.user_name {
-            write_string(out, user_name);
-        }
-        if let Some(password) = connect.password {
-            write_binary(out, password);
-        }
-    });
+    write_string(out, version.protocol_name());
+    let bridge_bit = if connect.is_bridge { BRIDGE_BIT } else { 0 };
+    out.push(version.level() | bridge_bit);
+    out.push(encode_flags(connect));
+    out.extend_from_slice(&connect.keep_alive_s.to_be_bytes());
+    if version.is_v5() {
+        write_length_prefixed(out, |out| write_connect_properties(connect, out));
+    }
+    write_string(out, connect.client_id);
+    if let Some(will) = &connect.will {
+        write_will(version, will, out);
+    }
+    if let Some(user_name) = connect.user_name {
+        write_string(out, user_name);
+    }
+    if let Some(password) = connect.password {
+        write_binary(out, password);
+    }
 }
 
 fn encode_flags(connect: &Connect<'_>) -> u8 {
@@ -237,21 +232,16 @@ fn write_connect_properties(connect: &Connect<'_>, out: &mut Vec<u8>) {
         connect.auth_method.map(Property::AuthMethod),
         connect.auth_data.map(Property::AuthData),
     ];
-    for property in properties.into_iter().flatten() {
-        property.write(out);
-    }
+    write_present(properties, out);
     connect.user_properties.write(out);
 }
 
 fn write_will(version: Version, will: &LastWill<'_>, out: &mut Vec<u8>) {
     if version.is_v5() {
         write_length_prefixed(out, |out| {
-            if will.delay_s != 0 {
-                Property::WillDelay(will.delay_s).write(out);
-            }
-            if let Some(expiry_s) = will.properties.expiry_s {
-                Property::MessageExpiry(expiry_s).write(out);
-            }
+            let delay = (will.delay_s != 0).then_some(Property::WillDelay(will.delay_s));
+            let expiry = will.properties.expiry_s.map(Property::MessageExpiry);
+            write_present([delay, expiry], out);
             write_properties(&will.properties, out);
         });
     }

@@ -5,21 +5,22 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
-use super::error::{DecodeError, Malformed};
-use super::frame::{Frame, MAX_VARIABLE_INTEGER, variable_integer_bytes};
-use super::property::{Property, PropertyReader, PropertySet, SubscriptionIds, id};
-use super::qos_from_bits;
-use super::reader::{Reader, any_byte};
-use super::writer::{write_length_prefixed, write_string, write_variable_integer};
 use crate::packet::{Publish, PublishProperties};
 use crate::packet_id::PacketId;
 use crate::version::Version;
+use crate::wire::error::{DecodeError, Malformed};
+use crate::wire::frame::{Frame, MAX_VARIABLE_INTEGER, variable_integer_bytes};
+use crate::wire::property::{
+    Property, PropertyReader, PropertySet, SubscriptionIds, id, write_present,
+};
+use crate::wire::qos_from_bits;
+use crate::wire::reader::{Reader, any_byte};
+use crate::wire::writer::{write_length_prefixed, write_string, write_variable_integer};
 
 pub(super) const PACKET_TYPE: u8 = 3;
 const DUP_FLAG: u8 = 0b1000;
 const RETAIN_FLAG: u8 = 0b0001;
 
-/// The properties that a PUBLISH may carry besides user properties, which are always allowed.
 const ALLOWED_PROPERTIES: PropertySet = PropertySet::new(&[
     id::PAYLOAD_FORMAT,
     id::MESSAGE_EXPIRY,
@@ -75,12 +76,10 @@ pub(super) fn decode<'a>(version: Version, frame: Frame<'a>) -> Result<Publish<'
     if version.is_v5() {
         read_properties(&mut reader, &mut publish)?;
     }
-    if topic.is_empty() {
-        if publish.topic_alias.is_none() {
-            return Err(DecodeError::NoTopic);
-        }
-    } else {
+    if !topic.is_empty() {
         check_topic_name(topic)?;
+    } else if publish.topic_alias.is_none() {
+        return Err(DecodeError::NoTopic);
     }
     publish.payload = reader.take_rest();
     Ok(publish)
@@ -145,24 +144,20 @@ pub(super) fn encode(version: Version, publish: &Publish<'_>, out: &mut Vec<u8>)
         publish.qos != QoS::AtMostOnce,
         "a PUBLISH must have a packet ID exactly when its QoS is 1 or 2"
     );
-    out.push(first_byte(publish.duplicate, publish.qos, publish.retain));
-    write_length_prefixed(out, |out| {
-        write_string(out, publish.topic);
-        if let Some(id) = publish.packet_id {
-            out.extend_from_slice(&id.get().to_be_bytes());
-        }
-        if version.is_v5() {
-            write_length_prefixed(out, |out| {
-                let alias = publish.topic_alias.map(Property::TopicAlias);
-                alias.iter().for_each(|alias| alias.write(out));
-                let expiry = publish.properties.expiry_s.map(Property::MessageExpiry);
-                expiry.iter().for_each(|expiry| expiry.write(out));
-                publish.subscription_ids.write(out);
-                write_properties(&publish.properties, out);
-            });
-        }
-        out.extend_from_slice(publish.payload);
-    });
+    write_string(out, publish.topic);
+    if let Some(id) = publish.packet_id {
+        out.extend_from_slice(&id.get().to_be_bytes());
+    }
+    if version.is_v5() {
+        write_length_prefixed(out, |out| {
+            let alias = publish.topic_alias.map(Property::TopicAlias);
+            let expiry = publish.properties.expiry_s.map(Property::MessageExpiry);
+            write_present([alias, expiry], out);
+            publish.subscription_ids.write(out);
+            write_properties(&publish.properties, out);
+        });
+    }
+    out.extend_from_slice(publish.payload);
 }
 
 /// Encodes the properties that are forwarded unchanged to subscribers. Omits the Message Expiry
@@ -174,13 +169,11 @@ pub fn write_properties(properties: &PublishProperties<'_>, out: &mut Vec<u8>) {
         properties.response_topic.map(Property::ResponseTopic),
         properties.correlation_data.map(Property::CorrelationData),
     ];
-    for property in single_valued.into_iter().flatten() {
-        property.write(out);
-    }
+    write_present(single_valued, out);
     properties.user_properties.write(out);
 }
 
-const fn first_byte(duplicate: bool, qos: QoS, retain: bool) -> u8 {
+pub(super) const fn first_byte(duplicate: bool, qos: QoS, retain: bool) -> u8 {
     PACKET_TYPE << 4 | (duplicate as u8) << 3 | (qos as u8) << 1 | retain as u8
 }
 

@@ -1,15 +1,14 @@
 //! Encoding and decoding of the SUBACK and UNSUBACK packets.
 
-use super::acknowledgement::{read_diagnostics, write_diagnostics};
-use super::error::{DecodeError, Malformed};
-use super::frame::variable_integer_bytes;
-use super::reader::Reader;
-use super::writer::write_length_prefixed;
+use super::acknowledgement::{DIAGNOSTICS_ONLY, read_diagnostics, write_diagnostics};
 use crate::packet::{Diagnostics, ReasonCodes, SubAck, UnsubAck};
 use crate::reason::ReasonCode;
 use crate::version::Version;
+use crate::wire::error::{DecodeError, Malformed};
+use crate::wire::frame::variable_integer_bytes;
+use crate::wire::reader::Reader;
+use crate::wire::writer::write_length_prefixed;
 
-/// Reason codes allowed in an MQTT 5 SUBACK.
 const SUBACK_V5_CODES: &[ReasonCode] = &[
     ReasonCode::Success,
     ReasonCode::GrantedQoS1,
@@ -43,36 +42,36 @@ const SUBACK_V3_CODES: &[ReasonCode] = &[
     ReasonCode::UnspecifiedError,
 ];
 
-pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<SubAck<'a>, DecodeError> {
+pub(super) fn decode(version: Version, body: &[u8]) -> Result<SubAck<'_>, DecodeError> {
     let mut reader = Reader::new(body);
+    let mut suback = read_header(version, &mut reader)?;
+    suback.reasons = match version.is_v5() {
+        true => read_reasons(&mut reader, SUBACK_V5_CODES)?,
+        false => read_reasons(&mut reader, SUBACK_V3_CODES)?,
+    };
+    Ok(suback)
+}
+
+pub(super) fn decode_unsuback(version: Version, body: &[u8]) -> Result<UnsubAck<'_>, DecodeError> {
+    let mut reader = Reader::new(body);
+    let mut unsuback = read_header(version, &mut reader)?;
+    if version.is_v5() {
+        unsuback.reasons = read_reasons(&mut reader, UNSUBACK_CODES)?;
+    }
+    reader.expect_end()?;
+    Ok(unsuback)
+}
+
+/// Reads everything that precedes the reason codes.
+fn read_header<'a>(version: Version, reader: &mut Reader<'a>) -> Result<SubAck<'a>, DecodeError> {
     let packet_id = reader.packet_id()?;
-    let diagnostics = read_diagnostics_if_v5(version, &mut reader)?;
-    let allowed_codes = match version.is_v5() {
-        true => SUBACK_V5_CODES,
-        false => SUBACK_V3_CODES,
+    let diagnostics = match version.is_v5() {
+        true => read_diagnostics(reader, DIAGNOSTICS_ONLY, |_| {})?,
+        false => Diagnostics::default(),
     };
     Ok(SubAck {
         packet_id,
-        reasons: read_reasons(&mut reader, allowed_codes)?,
-        diagnostics,
-    })
-}
-
-pub(super) fn decode_unsuback<'a>(
-    version: Version,
-    body: &'a [u8],
-) -> Result<UnsubAck<'a>, DecodeError> {
-    let mut reader = Reader::new(body);
-    let packet_id = reader.packet_id()?;
-    let diagnostics = read_diagnostics_if_v5(version, &mut reader)?;
-    let reasons = match version.is_v5() {
-        true => read_reasons(&mut reader, UNSUBACK_CODES)?,
-        false => ReasonCodes::default(),
-    };
-    reader.expect_end()?;
-    Ok(UnsubAck {
-        packet_id,
-        reasons,
+        reasons: ReasonCodes::default(),
         diagnostics,
     })
 }
@@ -93,17 +92,6 @@ fn read_reasons<'a>(
     }
 }
 
-/// Reads the properties that explain the reason codes: the Reason String and user properties.
-fn read_diagnostics_if_v5<'a>(
-    version: Version,
-    reader: &mut Reader<'a>,
-) -> Result<Diagnostics<'a>, DecodeError> {
-    match version.is_v5() {
-        true => read_diagnostics(reader),
-        false => Ok(Diagnostics::default()),
-    }
-}
-
 /// Size of an MQTT 5 SUBACK or UNSUBACK with `code_count` reason codes and no properties. The MQTT
 /// 3 equivalents are never larger.
 pub(crate) const fn min_suback_bytes(code_count: usize) -> usize {
@@ -113,29 +101,21 @@ pub(crate) const fn min_suback_bytes(code_count: usize) -> usize {
 }
 
 pub(super) fn encode(version: Version, suback: &SubAck<'_>, out: &mut Vec<u8>) {
-    // Packet type 9 (SUBACK), no flags.
-    out.push(0x90);
-    write_length_prefixed(out, |out| {
-        out.extend_from_slice(&suback.packet_id.get().to_be_bytes());
-        if version.is_v5() {
-            write_length_prefixed(out, |out| write_diagnostics(&suback.diagnostics, out));
-        }
-        // MQTT 3 has a single code for all failures.
-        out.extend(suback.reasons.iter().map(|code| match code.is_error() {
-            true if !version.is_v5() => ReasonCode::UnspecifiedError.byte(),
-            _ => code.byte(),
-        }));
-    });
+    out.extend_from_slice(&suback.packet_id.get().to_be_bytes());
+    if version.is_v5() {
+        write_length_prefixed(out, |out| write_diagnostics(&suback.diagnostics, out));
+    }
+    // MQTT 3 has a single code for all failures.
+    out.extend(suback.reasons.iter().map(|code| match code.is_error() {
+        true if !version.is_v5() => ReasonCode::UnspecifiedError.byte(),
+        _ => code.byte(),
+    }));
 }
 
 pub(super) fn encode_unsuback(version: Version, unsuback: &UnsubAck<'_>, out: &mut Vec<u8>) {
-    // Packet type 11 (UNSUBACK), no flags.
-    out.push(0xb0);
-    write_length_prefixed(out, |out| {
-        out.extend_from_slice(&unsuback.packet_id.get().to_be_bytes());
-        if version.is_v5() {
-            write_length_prefixed(out, |out| write_diagnostics(&unsuback.diagnostics, out));
-            out.extend_from_slice(unsuback.reasons.bytes);
-        }
-    });
+    out.extend_from_slice(&unsuback.packet_id.get().to_be_bytes());
+    if version.is_v5() {
+        write_length_prefixed(out, |out| write_diagnostics(&unsuback.diagnostics, out));
+        out.extend_from_slice(unsuback.reasons.bytes);
+    }
 }

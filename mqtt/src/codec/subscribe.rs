@@ -1,17 +1,14 @@
 //! Encoding and decoding of the SUBSCRIBE and UNSUBSCRIBE packets.
 
-use super::error::{DecodeError, Malformed};
-use super::property::{Property, PropertyReader, PropertySet, UserProperties, id};
-use super::reader::Reader;
-use super::writer::write_length_prefixed;
-use super::{qos_from_bits, string_list};
 use crate::packet::{
     Subscribe, SubscribeRequests, SubscriptionOptions, Unsubscribe, UnsubscribeFilters,
 };
 use crate::version::Version;
-
-pub(super) const SUBSCRIBE_FIRST_BYTE: u8 = 0x82;
-pub(super) const UNSUBSCRIBE_FIRST_BYTE: u8 = 0xa2;
+use crate::wire::error::{DecodeError, Malformed};
+use crate::wire::property::{Property, PropertyReader, PropertySet, UserProperties, id};
+use crate::wire::qos_from_bits;
+use crate::wire::reader::{Reader, StringListIter};
+use crate::wire::writer::write_length_prefixed;
 
 const SUBSCRIBE_PROPERTIES: PropertySet = PropertySet::new(&[id::SUBSCRIPTION_ID]);
 const UNSUBSCRIBE_PROPERTIES: PropertySet = PropertySet::new(&[]);
@@ -37,11 +34,7 @@ pub(super) fn decode<'a>(version: Version, body: &'a [u8]) -> Result<Subscribe<'
         user_properties = properties.user_properties();
     }
     let bytes = reader.take_rest();
-    if bytes.is_empty() {
-        return Err(DecodeError::NoFilter);
-    }
-    // Each filter is followed by one byte of options.
-    string_list::validate(bytes, 1, |_, options| check_options(version, options))?;
+    StringListIter::new(bytes, 1).validate(|options| check_options(version, options))?;
     Ok(Subscribe {
         packet_id,
         subscription_id,
@@ -75,19 +68,16 @@ fn check_options(version: Version, options: &[u8]) -> Result<(), DecodeError> {
 }
 
 pub(super) fn encode(version: Version, subscribe: &Subscribe<'_>, out: &mut Vec<u8>) {
-    out.push(SUBSCRIBE_FIRST_BYTE);
-    write_length_prefixed(out, |out| {
-        out.extend_from_slice(&subscribe.packet_id.get().to_be_bytes());
-        if version.is_v5() {
-            write_length_prefixed(out, |out| {
-                if let Some(id) = subscribe.subscription_id {
-                    Property::SubscriptionId(id).write(out);
-                }
-                subscribe.user_properties.write(out);
-            });
-        }
-        SubscribeRequests::write(subscribe.requests.iter(), version, out);
-    });
+    out.extend_from_slice(&subscribe.packet_id.get().to_be_bytes());
+    if version.is_v5() {
+        write_length_prefixed(out, |out| {
+            if let Some(id) = subscribe.subscription_id {
+                Property::SubscriptionId(id).write(out);
+            }
+            subscribe.user_properties.write(out);
+        });
+    }
+    SubscribeRequests::write(subscribe.requests.iter(), version, out);
 }
 
 pub(super) fn decode_unsubscribe<'a>(
@@ -104,11 +94,7 @@ pub(super) fn decode_unsubscribe<'a>(
         user_properties = properties.user_properties();
     }
     let bytes = reader.take_rest();
-    if bytes.is_empty() {
-        return Err(DecodeError::NoFilter);
-    }
-    // Unlike in SUBSCRIBE, no bytes follow a filter.
-    string_list::validate(bytes, 0, |_, _| Ok::<_, DecodeError>(()))?;
+    StringListIter::new(bytes, 0).validate(|_| Ok(()))?;
     Ok(Unsubscribe {
         packet_id,
         user_properties,
@@ -121,12 +107,9 @@ pub(super) fn encode_unsubscribe(
     unsubscribe: &Unsubscribe<'_>,
     out: &mut Vec<u8>,
 ) {
-    out.push(UNSUBSCRIBE_FIRST_BYTE);
-    write_length_prefixed(out, |out| {
-        out.extend_from_slice(&unsubscribe.packet_id.get().to_be_bytes());
-        if version.is_v5() {
-            write_length_prefixed(out, |out| unsubscribe.user_properties.write(out));
-        }
-        out.extend_from_slice(unsubscribe.filters.bytes);
-    });
+    out.extend_from_slice(&unsubscribe.packet_id.get().to_be_bytes());
+    if version.is_v5() {
+        write_length_prefixed(out, |out| unsubscribe.user_properties.write(out));
+    }
+    out.extend_from_slice(unsubscribe.filters.bytes);
 }

@@ -7,12 +7,60 @@ use quorate_model::session::client_id::ClientId;
 use quorate_model::topic::name::TopicName;
 use thiserror::Error;
 
-use super::negotiated::{NegotiatedLimits, PROTOCOL_MAX_PACKET_BYTES};
 use super::will::Will;
+use crate::codec::frame::{MAX_FIXED_HEADER_BYTES, MAX_VARIABLE_INTEGER};
+use crate::codec::{PublishHead, encode_within, min_suback_bytes};
 use crate::limits::Limits;
-use crate::packet::{ConnAck, Connect, LastWill, ServerCapabilities};
+use crate::packet::{ConnAck, Connect, LastWill, Packet, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version;
+
+/// Size of the largest packet that MQTT can encode.
+const PROTOCOL_MAX_PACKET_BYTES: u32 = (MAX_FIXED_HEADER_BYTES + MAX_VARIABLE_INTEGER) as u32;
+
+/// The limits and options of one connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NegotiatedLimits {
+    pub version: Version,
+    /// The client is another broker. Its subscriptions are No Local and Retain As Published.
+    pub is_bridge: bool,
+    /// Maximum number of unacknowledged QoS 1 and 2 messages sent to the client.
+    pub send_quota: NonZeroU16,
+    /// Maximum number of unacknowledged QoS 1 and 2 messages received from the client. `None` for
+    /// MQTT 3.
+    pub receive_maximum: Option<NonZeroU16>,
+    /// The client's Maximum Packet Size, or the protocol's maximum if it set none.
+    pub max_packet_bytes: u32,
+    /// Maximum number of topic aliases that the broker may use in messages to the client.
+    pub max_outbound_aliases: u16,
+    /// Idle time after which the client is disconnected: the keep-alive interval times a
+    /// configurable factor, which is 1.5 in the standard. 0 disables the timeout.
+    pub keep_alive_timeout_ms: u32,
+    /// Request Problem Information: whether the client wants reason strings and user properties on
+    /// failures.
+    pub problem_information: bool,
+}
+
+impl NegotiatedLimits {
+    /// Whether the packet fits the client's Maximum Packet Size, if necessary after dropping its
+    /// User Properties and Reason String.
+    pub fn fits_packet(&self, packet: &Packet<'_>) -> bool {
+        let limit = self.max_packet_bytes;
+        if limit == PROTOCOL_MAX_PACKET_BYTES {
+            return true;
+        }
+        let limit = limit as usize;
+        encode_within(self.version, packet, limit, &mut Vec::new()).is_ok()
+    }
+
+    pub(super) fn fits_publish(&self, head: &PublishHead<'_>) -> bool {
+        head.packet_bytes() <= self.max_packet_bytes as usize
+    }
+
+    pub(super) fn fits_suback_or_unsuback(&self, filter_count: usize) -> bool {
+        min_suback_bytes(filter_count) <= self.max_packet_bytes as usize
+    }
+}
 
 /// The result of negotiating a valid CONNECT. The caller still has to authenticate the client and
 /// take over any existing connection with the same client ID.
@@ -39,7 +87,6 @@ struct ConnAckOverrides {
     response_information: Option<String>,
 }
 
-/// Why a CONNECT is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ConnectRefusal {
     #[error("client ID is empty; MQTT 3.1 and non-clean MQTT 3.1.1 sessions require one")]
@@ -153,8 +200,6 @@ impl ConnectParams {
     }
 }
 
-/// Whether the broker may assign a client ID: never in MQTT 3.1, only with Clean Session in 3.1.1,
-/// and always in MQTT 5.
 fn may_assign_client_id(connect: &Connect<'_>) -> bool {
     match connect.version {
         Version::V3_1 => false,
@@ -192,12 +237,10 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     let version = connect.version;
     let requested = connect.receive_maximum.unwrap_or(NonZeroU16::MAX);
     let percent = u64::from(limits.keep_alive_percent);
-    // The idle timeout, which is a percentage of the keep-alive interval (150 in the standard).
-    // The factor 10 is 1000 ms per second divided by 100.
+    // The factor 10 is 1000 ms per second divided by 100 %.
     let keep_alive_ms = u64::from(keep_alive_s) * 10 * percent;
     NegotiatedLimits {
         version,
-        // Whether the client has declared itself to be another broker.
         is_bridge: connect.is_bridge,
         send_quota: requested.min(limits.max_inflight),
         receive_maximum: version.is_v5().then_some(limits.receive_maximum),
@@ -214,7 +257,6 @@ fn negotiate_limits(connect: &Connect<'_>, keep_alive_s: u16, limits: &Limits) -
     }
 }
 
-/// Validates the will as decoded from the CONNECT (`LastWill`) and returns an owned copy (`Will`).
 fn check_will(will: &LastWill<'_>, limits: &Limits) -> Result<Box<Will>, ConnectRefusal> {
     if will.qos > limits.max_qos {
         return Err(ConnectRefusal::WillQoS);

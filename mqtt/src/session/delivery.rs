@@ -1,8 +1,5 @@
 //! Types for delivering a message to one subscriber: the request ([`Delivery`]), its outcome, and
 //! the owned form in which the session queues the message or tracks it in flight.
-//!
-//! A message comes either straight from its publisher or from the *message log*, the replicated
-//! store of messages for persistent sessions, from which it can be read again.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
@@ -11,7 +8,6 @@ use quorate_model::retained::QoS;
 
 use super::lease::DeliveryLease;
 use super::log_progress::LogPosition;
-use super::subscription_ids::SubscriptionIdList;
 use crate::message::{Message, MessageRef};
 use crate::time::MonotonicTime;
 
@@ -28,14 +24,10 @@ pub struct Delivery<'a> {
     pub qos: QoS,
     pub retain: bool,
     pub subscription_ids: &'a [NonZeroU32],
-    /// The group, if the message matched a shared subscription.
     pub group: Option<GroupNumber>,
-    /// The message's position in the replicated message log, if a persistent session read it from
-    /// there.
+    /// Set if a persistent session read the message from the message log.
     pub log_position: Option<LogPosition>,
-    /// Set for a message that a shared subscription group read from the message log. The lease is a
-    /// guard: if it is dropped before `ack` is called on it, the message is redelivered to the
-    /// group.
+    /// Set if a shared subscription group read the message from the message log.
     pub lease: Option<&'a Arc<DeliveryLease>>,
     /// The message may have been sent before, possibly by another node, so DUP must be set.
     pub is_redelivery: bool,
@@ -57,7 +49,6 @@ fn qos2_may_be_in_progress(qos: QoS, is_redelivery: bool) -> bool {
     is_redelivery && qos == QoS::ExactlyOnce
 }
 
-/// What the session did with a `Delivery`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryOutcome {
     Sent,
@@ -140,6 +131,19 @@ impl OutboundMessage {
         }
     }
 
+    pub(super) fn to_delivery<'a>(&'a self, message: &'a MessageRef<'a>) -> Delivery<'a> {
+        Delivery {
+            message,
+            qos: self.qos,
+            retain: self.retain,
+            subscription_ids: self.subscription_ids.as_slice(),
+            group: self.group,
+            log_position: self.log_position,
+            lease: self.lease.as_ref(),
+            is_redelivery: self.is_redelivery,
+        }
+    }
+
     /// Whether the message must not be evicted from a full queue: it has QoS 1 or 2, or comes from
     /// the message log.
     pub(super) const fn is_reliable(&self) -> bool {
@@ -183,5 +187,41 @@ impl OutboundMessage {
             group: self.group?,
             message: self.message?,
         })
+    }
+}
+
+/// Subscription identifiers. The common cases, none and one, need no allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum SubscriptionIdList {
+    None,
+    One(NonZeroU32),
+    Many(Box<[NonZeroU32]>),
+}
+
+impl SubscriptionIdList {
+    pub(super) fn as_slice(&self) -> &[NonZeroU32] {
+        match self {
+            Self::None => &[],
+            Self::One(id) => std::slice::from_ref(id),
+            Self::Many(ids) => ids,
+        }
+    }
+
+    /// Bytes allocated on the heap.
+    pub(super) fn heap_size(&self) -> usize {
+        match self {
+            Self::None | Self::One(_) => 0,
+            Self::Many(ids) => size_of_val::<[_]>(ids),
+        }
+    }
+}
+
+impl From<&[NonZeroU32]> for SubscriptionIdList {
+    fn from(ids: &[NonZeroU32]) -> Self {
+        match ids {
+            [] => Self::None,
+            [id] => Self::One(*id),
+            ids => Self::Many(ids.into()),
+        }
     }
 }

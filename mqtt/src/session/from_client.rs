@@ -6,15 +6,9 @@
 //!     `-----> invalid --> DISCONNECT, or an ack with an error code
 //! ```
 //!
-//! Results can arrive in any order, but acks must follow the order of the publishes, so each QoS 1
-//! or 2 publish reserves a *slot* in that order, which the session tracks in `acks`. The session's
-//! `inbound` and `outbound` hold the state of messages from and to the client, and are allocated on
-//! first use.
-//!
-//! A *persistent* session is stored in the cluster and can resume on another node, so its QoS 2
-//! handshakes wait for the cluster. A PUBREL waits for a *checkpoint*, which commits the session's
-//! progress. A PUBCOMP waits until the *message log* has released the packet ID. That log is the
-//! replicated store of messages for persistent sessions, and deduplicates QoS 2 publishes by ID.
+//! A persistent session can resume on another node, so its QoS 2 handshakes wait for the cluster: a
+//! PUBREL for a checkpoint, and a PUBCOMP until the message log, which deduplicates QoS 2 publishes
+//! by packet ID, has released the ID.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -24,11 +18,11 @@ use quorate_model::topic::filter::TopicFilter;
 
 use super::ack_order::{Ack, AckSlot};
 use super::inbound::{Qos2State, ReleaseOutcome};
-use super::outbox::Outbox;
-use super::output::{Accepted, AckToken, InboundPublish, Output};
+use super::output::{Accepted, AckToken, InboundPublish, Outbox, Output};
 use super::{Context, Phase, Session};
+use crate::codec::PUBACK_PUBREC_CODES;
 use crate::limits::Limits;
-use crate::packet::{Acknowledgement, Auth, Disconnect, Packet, Publish, Subscribe, Unsubscribe};
+use crate::packet::{Acknowledgement, Auth, Disconnect, Packet, Publish};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
@@ -52,21 +46,6 @@ const SERVER_ONLY_DISCONNECT_CODES: &[ReasonCode] = &[
     ReasonCode::WildcardSubscriptionsNotSupported,
 ];
 
-/// Error codes allowed in a PUBACK or PUBREC.
-const PUBLISH_ERROR_CODES: &[ReasonCode] = &[
-    ReasonCode::UnspecifiedError,
-    ReasonCode::ImplementationSpecificError,
-    ReasonCode::NotAuthorized,
-    ReasonCode::TopicNameInvalid,
-    ReasonCode::PacketIdentifierInUse,
-    ReasonCode::QuotaExceeded,
-    ReasonCode::PayloadFormatInvalid,
-];
-
-/// Reason string for disconnecting a client whose SUBACK or UNSUBACK is too large to send. The
-/// client would otherwise wait for the ack indefinitely.
-const TOO_MANY_FILTERS_REASON: &str = "too many filters: ack would exceed the Maximum Packet Size";
-
 impl Session {
     pub(super) fn on_packet<'a>(
         &mut self,
@@ -74,8 +53,7 @@ impl Session {
         packet: Packet<'a>,
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
-        // `Attached` means that the client is connected. Ignore packets that arrive after the
-        // session has started to close the connection.
+        // Ignore packets that arrive after the session has started to close the connection.
         if self.phase != Phase::Attached {
             return Output::Nothing;
         }
@@ -103,8 +81,21 @@ impl Session {
                 self.flush(context, outbox)
             }
             Packet::PubRel(ack) => self.on_pubrel(ack.packet_id, outbox),
-            Packet::Subscribe(subscribe) => self.on_subscribe(subscribe, outbox),
-            Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(unsubscribe, outbox),
+            Packet::Subscribe(subscribe) => {
+                let requests = subscribe.requests.iter();
+                let filters = requests.map(|request| (request.filter, request.options.no_local));
+                match self.check_filters(filters) {
+                    Ok(()) => Output::Subscribe(subscribe),
+                    Err((reason, text)) => self.close_with_error(reason, &text, outbox),
+                }
+            }
+            Packet::Unsubscribe(unsubscribe) => {
+                let filters = unsubscribe.filters.iter().map(|filter| (filter, false));
+                match self.check_filters(filters) {
+                    Ok(()) => Output::Unsubscribe(unsubscribe),
+                    Err((reason, text)) => self.close_with_error(reason, &text, outbox),
+                }
+            }
             Packet::PingReq => {
                 outbox.send(&Packet::PingResp);
                 Output::Nothing
@@ -116,12 +107,10 @@ impl Session {
             Packet::Connect(_) => {
                 self.close_with_error(ReasonCode::ProtocolError, "duplicate CONNECT", outbox)
             }
-            Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => self
-                .close_with_error(
-                    ReasonCode::ProtocolError,
-                    "packet type not allowed from a client",
-                    outbox,
-                ),
+            Packet::ConnAck(_) | Packet::SubAck(_) | Packet::UnsubAck(_) | Packet::PingResp => {
+                let text = "packet type not allowed from a client";
+                self.close_with_error(ReasonCode::ProtocolError, text, outbox)
+            }
         }
     }
 
@@ -132,46 +121,40 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         if publish.qos > context.limits.max_qos {
-            let reason_string = "QoS exceeds the server's Maximum QoS";
-            return self.close_with_error(ReasonCode::QoSNotSupported, reason_string, outbox);
+            let text = "QoS exceeds the server's Maximum QoS";
+            return self.close_with_error(ReasonCode::QoSNotSupported, text, outbox);
         }
         if publish.retain && !context.limits.retain_available {
-            let reason_string = "retained messages are not available";
-            return self.close_with_error(ReasonCode::RetainNotSupported, reason_string, outbox);
+            let text = "retained messages are not available";
+            return self.close_with_error(ReasonCode::RetainNotSupported, text, outbox);
         }
         if !publish.subscription_ids.is_empty() {
-            let reason_string = "client PUBLISH contains a subscription identifier";
-            return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+            let text = "client PUBLISH contains a subscription identifier";
+            return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
         }
-        let topic_alias = publish.topic_alias;
         let mut aliased_topic = None;
-        if let Some(alias) = topic_alias {
+        if let Some(alias) = publish.topic_alias {
             if alias.get() > context.limits.topic_alias_maximum {
-                let reason_string = "topic alias exceeds the Topic Alias Maximum";
-                return self.close_with_error(ReasonCode::TopicAliasInvalid, reason_string, outbox);
+                let text = "topic alias exceeds the Topic Alias Maximum";
+                return self.close_with_error(ReasonCode::TopicAliasInvalid, text, outbox);
             }
             if publish.topic.is_empty() {
                 aliased_topic = self.inbound().resolve_alias(alias).cloned();
                 if aliased_topic.is_none() {
                     // MQTT 5 section 3.3.4 specifies Protocol Error here, not Topic Alias Invalid.
-                    let reason_string = "unknown topic alias";
-                    return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+                    let text = "unknown topic alias";
+                    return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
                 }
             } else {
                 self.inbound().set_alias(alias, publish.topic);
             }
         }
-        // A QoS 0 publish has no packet ID and needs no ack.
         let Some(packet_id) = publish.packet_id else {
             return self.emit_publish(publish, aliased_topic, None, false, outbox);
         };
         if self.acks.is_full() {
-            let reason_string = "more unacknowledged publishes than packet identifiers";
-            return self.close_with_error(
-                ReasonCode::ReceiveMaximumExceeded,
-                reason_string,
-                outbox,
-            );
+            let text = "more unacknowledged publishes than packet identifiers";
+            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, text, outbox);
         }
         let mut token = self.ack_token(packet_id, publish.qos);
         // A QoS 2 packet ID that still awaits its PUBREL makes this PUBLISH a retransmission.
@@ -198,12 +181,8 @@ impl Session {
             return Output::Nothing;
         }
         if self.exceeds_receive_maximum() {
-            let reason_string = "unacknowledged publishes exceed the Receive Maximum";
-            return self.close_with_error(
-                ReasonCode::ReceiveMaximumExceeded,
-                reason_string,
-                outbox,
-            );
+            let text = "unacknowledged publishes exceed the Receive Maximum";
+            return self.close_with_error(ReasonCode::ReceiveMaximumExceeded, text, outbox);
         }
         let slot = self.acks.reserve();
         self.unacked_qos1 += u16::from(publish.qos != QoS::ExactlyOnce);
@@ -221,9 +200,6 @@ impl Session {
         self.emit_publish(publish, aliased_topic, Some(token), false, outbox)
     }
 
-    /// Creates the token that the broker hands back with its result, to identify the packet to
-    /// acknowledge. `connection_seq` increases on every reconnect, and so reveals a result that
-    /// belongs to an earlier connection.
     const fn ack_token(&self, packet_id: PacketId, qos: QoS) -> AckToken {
         AckToken {
             packet_id,
@@ -245,8 +221,8 @@ impl Session {
         outbox: &mut impl Outbox,
     ) -> Output<'a> {
         if token.is_none() && payload_format_error(&publish).is_some() {
-            let reason_string = "payload is declared as UTF-8 but is not valid UTF-8";
-            return self.close_with_error(ReasonCode::PayloadFormatInvalid, reason_string, outbox);
+            let text = "payload is declared as UTF-8 but is not valid UTF-8";
+            return self.close_with_error(ReasonCode::PayloadFormatInvalid, text, outbox);
         }
         Output::Publish(InboundPublish {
             publish,
@@ -261,7 +237,6 @@ impl Session {
     fn exceeds_receive_maximum(&self) -> bool {
         let maximum = self.negotiated.receive_maximum.unwrap_or(NonZeroU16::MAX);
         let inbound = self.inbound.as_ref();
-        // The QoS 2 messages of this connection that still await their PUBREL.
         let unreleased = inbound.map_or(0, |inbound| inbound.quota_used());
         usize::from(self.unacked_qos1) + unreleased >= usize::from(maximum.get())
     }
@@ -288,12 +263,8 @@ impl Session {
             return Output::Nothing;
         };
         let reason = match result {
-            Ok(Accepted {
-                has_subscribers: true,
-            }) => ReasonCode::Success,
-            Ok(Accepted {
-                has_subscribers: false,
-            }) => ReasonCode::NoMatchingSubscribers,
+            Ok(accepted) if accepted.has_subscribers => ReasonCode::Success,
+            Ok(_) => ReasonCode::NoMatchingSubscribers,
             // MQTT 3 acks cannot carry an error. Acknowledge an unauthorised publish, or the client
             // would retry it forever. For other errors, disconnect so that it retries.
             Err(ReasonCode::NotAuthorized) if !self.negotiated.version.is_v5() => {
@@ -376,9 +347,7 @@ impl Session {
         outbox.send(&Packet::PubRec(acknowledgement));
     }
 
-    /// Handles a PUBREC. Returns `true` if the PUBREL must wait for a checkpoint, which is the case
-    /// for a message from the message log. Without the checkpoint, a node that resumes the session
-    /// could resend the PUBLISH after the PUBREL, and the client would take it for a new message.
+    /// Returns `true` if the PUBREL must wait for a checkpoint.
     fn on_pubrec(&mut self, ack: &Acknowledgement<'_>, outbox: &mut impl Outbox) -> bool {
         let id = ack.packet_id;
         let next_checkpoint = self.checkpoint_seq + 1;
@@ -426,8 +395,8 @@ impl Session {
             // Accepting this PUBREL would free Receive Maximum quota while the message is still
             // being processed.
             ReleaseOutcome::TooEarly => {
-                let reason_string = "PUBREL received before PUBREC was sent";
-                return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+                let text = "PUBREL received before PUBREC was sent";
+                return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
             }
         };
         let token = self.ack_token(id, QoS::ExactlyOnce);
@@ -454,67 +423,28 @@ impl Session {
         Output::Nothing
     }
 
-    fn on_subscribe<'a>(
-        &mut self,
-        subscribe: Subscribe<'a>,
-        outbox: &mut impl Outbox,
-    ) -> Output<'a> {
-        for request in subscribe.requests.iter() {
-            match TopicFilter::new(request.filter) {
-                Err(error) => {
-                    let reason_string = error.to_string();
-                    return self.close_with_error(
-                        ReasonCode::TopicFilterInvalid,
-                        &reason_string,
-                        outbox,
-                    );
-                }
-                Ok(filter) if request.options.no_local && filter.share_group().is_some() => {
-                    let reason_string = "No Local is not allowed on a shared subscription";
-                    return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
-                }
-                Ok(_) => {}
+    /// Checks the filters of a SUBSCRIBE or UNSUBSCRIBE, each paired with its No Local option.
+    /// Returns the reason code and reason string of the first error.
+    fn check_filters<'a>(
+        &self,
+        filters: impl Iterator<Item = (&'a str, bool)>,
+    ) -> Result<(), (ReasonCode, String)> {
+        let mut count = 0;
+        for (filter, no_local) in filters {
+            let filter = TopicFilter::new(filter)
+                .map_err(|error| (ReasonCode::TopicFilterInvalid, error.to_string()))?;
+            if no_local && filter.share_group().is_some() {
+                let text = "No Local is not allowed on a shared subscription";
+                return Err((ReasonCode::ProtocolError, text.to_owned()));
             }
+            count += 1;
         }
-        if !self
-            .negotiated
-            .fits_suback_or_unsuback(subscribe.requests.iter().count())
-        {
-            return self.close_with_error(
-                ReasonCode::PacketTooLarge,
-                TOO_MANY_FILTERS_REASON,
-                outbox,
-            );
+        // The client would wait indefinitely for an ack that is too large to send.
+        if !self.negotiated.fits_suback_or_unsuback(count) {
+            let text = "too many filters: ack would exceed the Maximum Packet Size";
+            return Err((ReasonCode::PacketTooLarge, text.to_owned()));
         }
-        Output::Subscribe(subscribe)
-    }
-
-    fn on_unsubscribe<'a>(
-        &mut self,
-        unsubscribe: Unsubscribe<'a>,
-        outbox: &mut impl Outbox,
-    ) -> Output<'a> {
-        for filter in unsubscribe.filters.iter() {
-            if let Err(error) = TopicFilter::new(filter) {
-                let reason_string = error.to_string();
-                return self.close_with_error(
-                    ReasonCode::TopicFilterInvalid,
-                    &reason_string,
-                    outbox,
-                );
-            }
-        }
-        if !self
-            .negotiated
-            .fits_suback_or_unsuback(unsubscribe.filters.iter().count())
-        {
-            return self.close_with_error(
-                ReasonCode::PacketTooLarge,
-                TOO_MANY_FILTERS_REASON,
-                outbox,
-            );
-        }
-        Output::Unsubscribe(unsubscribe)
+        Ok(())
     }
 
     fn on_client_disconnect(
@@ -525,8 +455,8 @@ impl Session {
     ) -> Output<'static> {
         match self.check_disconnect(disconnect, context.limits) {
             Ok(seconds) => self.session_expiry_s = seconds,
-            Err(reason_string) => {
-                return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+            Err(text) => {
+                return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
             }
         }
         if disconnect.reason == ReasonCode::Success {
@@ -581,8 +511,8 @@ impl Session {
             || self.auth_method.is_none()
             || auth.method != self.auth_method.as_deref()
         {
-            let reason_string = "unexpected AUTH or mismatched authentication method";
-            return self.close_with_error(ReasonCode::ProtocolError, reason_string, outbox);
+            let text = "unexpected AUTH or mismatched authentication method";
+            return self.close_with_error(ReasonCode::ProtocolError, text, outbox);
         }
         Output::Authenticate(auth)
     }
@@ -590,14 +520,12 @@ impl Session {
 
 /// Maps `reason` to an error code that a PUBACK or PUBREC may carry.
 fn to_ack_error_code(reason: ReasonCode) -> ReasonCode {
-    match PUBLISH_ERROR_CODES.contains(&reason) {
+    match reason.is_error() && PUBACK_PUBREC_CODES.contains(&reason) {
         true => reason,
         false => ReasonCode::ImplementationSpecificError,
     }
 }
 
-/// Returns an error code if the Payload Format Indicator declares UTF-8 but the payload is not
-/// valid UTF-8.
 fn payload_format_error(publish: &Publish<'_>) -> Option<ReasonCode> {
     let declared_utf8 = publish.properties.payload_is_utf8 == Some(true);
     let is_invalid = declared_utf8 && str::from_utf8(publish.payload).is_err();

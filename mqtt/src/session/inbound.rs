@@ -1,10 +1,6 @@
 //! Session state for messages from the client: topic aliases, acks that are ready out of order, and
 //! the QoS 2 packet IDs that await PUBREL, which are used to detect retransmissions.
 //!
-//! The session passes each PUBLISH to the broker, which later reports a *publish result*: accepted
-//! or rejected. Results can arrive in any order, but acks must be sent in the order of the
-//! publishes, so each publish reserves a *slot* in that order from the `AckWindow`.
-//!
 //! ```text
 //! QoS 2 PUBLISH --> Pending --accepted--> Accepted --PUBREL--> removed
 //!                    |   ^ |                                      ^
@@ -29,7 +25,6 @@ pub(super) struct Inbound {
     unreleased: BTreeMap<PacketId, Qos2Entry>,
     /// Number of entries that count against the Receive Maximum.
     quota_used: usize,
-    /// Acks that are ready but must wait for those of earlier publishes.
     pub(super) early_acks: ReorderBuffer,
     /// IDs for which a persistent session has sent an error PUBREC. The broker drains them with
     /// [`super::Session::take_sent_rejections`], so that the cluster also frees them for reuse.
@@ -47,7 +42,6 @@ struct Qos2Entry {
     slot: Option<AckSlot>,
 }
 
-/// Processing state of an inbound QoS 2 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Qos2State {
     /// The broker has not yet reported the publish result.
@@ -57,12 +51,11 @@ pub(super) enum Qos2State {
     /// Current subscribers received the message, but storing it as a retained message failed. Until
     /// the client has been sent an error PUBREC, it may retransmit the message.
     DeliveredNotStored,
-    /// Restored from a checkpoint (the session's state as stored in the cluster): another node
-    /// delivered the message, and the client may or may not have received the PUBREC.
+    /// Restored from a checkpoint: another node delivered the message, and the client may or may
+    /// not have received the PUBREC.
     Restored,
 }
 
-/// The result of handling a PUBREL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReleaseOutcome {
     Released,
@@ -153,19 +146,11 @@ impl Inbound {
         }
     }
 
-    /// Handles a PUBREL.
     pub(super) fn release(&mut self, id: PacketId) -> ReleaseOutcome {
-        match self.unreleased.get(&id) {
+        match self.unreleased.get(&id).map(|entry| entry.state) {
             None => ReleaseOutcome::UnknownId,
-            Some(entry)
-                if matches!(
-                    entry.state,
-                    Qos2State::Pending | Qos2State::DeliveredNotStored
-                ) =>
-            {
-                ReleaseOutcome::TooEarly
-            }
-            Some(_) => {
+            Some(Qos2State::Pending | Qos2State::DeliveredNotStored) => ReleaseOutcome::TooEarly,
+            Some(Qos2State::Accepted | Qos2State::Restored) => {
                 self.remove(id);
                 ReleaseOutcome::Released
             }
@@ -220,7 +205,6 @@ impl Inbound {
         }
     }
 
-    /// Asserts that `quota_used` matches the entries.
     pub(super) fn validate(&self) {
         let entries_using_quota = self.unreleased.values().filter(|entry| entry.uses_quota);
         assert_eq!(entries_using_quota.count(), self.quota_used);

@@ -1,10 +1,8 @@
 //! Outbound QoS 1 and 2 messages that the client has not fully acknowledged, in the order in which
 //! they were first sent. Also allocates their packet IDs.
 //!
-//! Persistent sessions read messages from a replicated *message log*, and save their progress in
-//! the cluster as *checkpoints*, so that another node can resume them. A QoS 2 message from that
-//! log has an extra step: its PUBREC is checkpointed before the PUBREL is sent, so that no other
-//! node resends the PUBLISH.
+//! A QoS 2 message from the message log has an extra step: its PUBREC is checkpointed before the
+//! PUBREL is sent, so that no other node resends the PUBLISH.
 //!
 //! ```text
 //! QoS 1: push --> PubAck --PUBACK---------------------------------> removed
@@ -50,7 +48,6 @@ pub(super) struct Inflight {
     entries: VecDeque<Entry>,
     /// Number of entries, always at the front, that have been sent on the current connection.
     sent_count: usize,
-    /// Number of entries that count against the send quota.
     quota_used: usize,
     next_id: PacketId,
     /// Number of consecutive IDs, starting at `next_id`, that are known to be free.
@@ -103,8 +100,6 @@ impl Inflight {
     /// `free_id_count` to avoid scanning all entries on every allocation.
     fn distance_to_used_id(&self) -> u16 {
         let ids = self.entries.iter().map(|entry| entry.packet_id);
-        // Only the lower half of the ID space is allocated here. Log messages derive IDs in the
-        // upper half from their log position.
         let sequential_ids = ids.filter(|id| id.is_sequential());
         let distances = sequential_ids.map(|id| self.next_id.distance(id));
         distances.min().unwrap_or(PacketId::SEQUENTIAL_COUNT)
@@ -159,19 +154,11 @@ impl Inflight {
     }
 
     /// Records a successful PUBREC. Frees the message, because only PUBREL and PUBCOMP remain.
-    pub(super) fn mark_received(&mut self, id: PacketId) {
+    pub(super) fn mark_received(&mut self, id: PacketId, next: Awaiting) {
         if let Some(index) = self.find(id) {
             let entry = &mut self.entries[index];
-            entry.awaiting = Awaiting::PubComp;
+            entry.awaiting = next;
             entry.outbound.discard_message();
-        }
-    }
-
-    /// Like `mark_received`, but holds back the PUBREL until checkpoint `seq` has committed.
-    pub(super) fn mark_received_pending_checkpoint(&mut self, id: PacketId, seq: u32) {
-        self.mark_received(id);
-        if let Some(index) = self.find(id) {
-            self.entries[index].awaiting = Awaiting::Checkpoint(seq);
         }
     }
 
@@ -231,9 +218,6 @@ impl Inflight {
         removed.into_iter().map(|entry| entry.outbound).collect()
     }
 
-    /// Marks all shared subscription messages as delivered by acking their leases. A *lease* is a
-    /// guard held with such a message: if it is dropped without an ack, the message is redelivered
-    /// to another subscriber of the group.
     pub(super) fn ack_all_leases(&self) {
         self.entries
             .iter()
@@ -245,7 +229,6 @@ impl Inflight {
         self.entries.iter().position(|entry| entry.packet_id == id)
     }
 
-    /// Asserts the invariants.
     pub(super) fn validate(&self) {
         assert!(self.sent_count <= self.entries.len());
         let using_quota = self.entries.iter().filter(|entry| entry.uses_quota);
@@ -261,37 +244,25 @@ impl Inflight {
             "duplicate packet ID in flight"
         );
         assert!(self.free_id_count <= self.distance_to_used_id());
-        let is_received =
-            |entry: &Entry| matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_));
-        for entry in self.entries.iter().filter(|entry| is_received(entry)) {
-            assert!(
-                entry.outbound.message.is_none(),
-                "message still stored after PUBREC"
-            );
+        for entry in &self.entries {
+            if matches!(entry.awaiting, Awaiting::PubComp | Awaiting::Checkpoint(_)) {
+                assert!(
+                    entry.outbound.message.is_none(),
+                    "message still stored after PUBREC"
+                );
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_model::retained::QoS;
-
     use super::*;
-    use crate::session::subscription_ids::SubscriptionIdList;
+    use crate::session::tests::harness::test_message;
 
     fn send(inflight: &mut Inflight) -> PacketId {
         let id = inflight.allocate_id();
-        let outbound = OutboundMessage {
-            message: None,
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            subscription_ids: SubscriptionIdList::None,
-            group: None,
-            log_position: None,
-            lease: None,
-            is_redelivery: false,
-        };
-        inflight.push(id, Awaiting::PubAck, outbound);
+        inflight.push(id, Awaiting::PubAck, test_message("a", 1).to_outbound());
         id
     }
 

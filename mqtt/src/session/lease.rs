@@ -1,6 +1,5 @@
-//! Delivery leases for the messages of a shared subscription group. The group reads them from the
-//! message log, the cluster's replicated store of messages, which is split into shards. A lease
-//! stands for one such message while a group member is delivering it; it has no time limit.
+//! Delivery leases. A lease stands for a message that a shared subscription group has read from the
+//! message log, while a member is delivering it. It has no time limit.
 //!
 //! A member can lose a message in many ways: it disconnects, its session ends or its queue is full.
 //! Instead of handling each case, a lease reports its outcome when it is dropped: the message is

@@ -1,12 +1,8 @@
-//! Tracks a persistent session's progress through the *message log*, the replicated store from
-//! which such sessions get their messages. The log is split into *shards*, in which messages are
-//! numbered by *offset*.
+//! Tracks a persistent session's progress through the message log, and builds its checkpoints.
 //!
-//! A *checkpoint* holds the session's cursor (position) in each shard. It is committed to the
-//! cluster so that the session can resume on another node. That node resends unacknowledged
-//! messages under the same packet IDs, which are derived from their offsets and repeat
-//! periodically. For a QoS 2 message that the checkpoint lists as received, it sends only the
-//! PUBREL. *Received* always means that the client has answered the message with PUBREC.
+//! A node that resumes the session resends unacknowledged messages under the same packet IDs, which
+//! are derived from their offsets and repeat periodically. For a QoS 2 message that the checkpoint
+//! lists as *received* (the client has sent PUBREC), it sends only the PUBREL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +49,6 @@ impl LogProgress {
         self.outstanding.remove(&position);
     }
 
-    /// Whether the message is outstanding or has already been received by the client.
     pub(super) fn contains(&self, position: LogPosition) -> bool {
         self.received.contains(&position) || self.outstanding.contains(&position)
     }

@@ -13,20 +13,13 @@
 //!                      Ended  <----------------------------'
 //! ```
 //!
-//! A *persistent* session is also stored in the cluster, so that it can resume on another node. It
-//! receives messages from the replicated, sharded *message log* and periodically commits its
-//! progress in a *checkpoint*. A log message that the session cannot take now is *deferred*: it
-//! stays in the log and is read again later.
-//!
-//! - Interface: `output`, `outbox`, `delivery`.
-//! - Lifecycle: `connect`, `negotiated`, `closing`, `timers`, `will`.
+//! - Interface: `output`, `delivery`.
+//! - Lifecycle: `connect`, `timers`, `will`.
 //! - Client to broker: `from_client`, `inbound`, `ack_order`.
-//! - Broker to client: `outbound`, `queue`, `inflight`, `transmit`, `aliases`, `subscription_ids`.
+//! - Broker to client: `outbound`, `queue`, `inflight`, `transmit`.
 //! - Message log: `log_progress`, and `lease` for the messages of shared subscriptions.
 
 mod ack_order;
-mod aliases;
-mod closing;
 mod connect;
 mod delivery;
 mod from_client;
@@ -34,12 +27,9 @@ mod inbound;
 mod inflight;
 mod lease;
 mod log_progress;
-mod negotiated;
 mod outbound;
-mod outbox;
 mod output;
 mod queue;
-mod subscription_ids;
 #[cfg(test)]
 mod tests;
 mod timers;
@@ -49,37 +39,38 @@ mod will;
 use std::sync::Arc;
 
 use ack_order::AckWindow;
-use aliases::OutboundAliases;
-pub use connect::{ConnectParams, ConnectRefusal};
+pub use connect::{ConnectParams, ConnectRefusal, NegotiatedLimits};
 pub use delivery::{Delivery, DeliveryOutcome, DropReason, GroupNumber, Redispatch};
 use inbound::Inbound;
 pub use lease::{AckLedger, DeliveryLease};
 pub use log_progress::LogPosition;
 use log_progress::LogProgress;
-pub use negotiated::NegotiatedLimits;
 use outbound::Outbound;
-pub use outbox::Outbox;
-pub use output::{Accepted, AckToken, DisconnectReason, InboundPublish, Input, Output};
+pub use output::{Accepted, AckToken, DisconnectReason, InboundPublish, Input, Outbox, Output};
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 use quorate_model::session::client_id::ClientId;
+use quorate_model::stable_hash::ClientHash;
 use timers::{Timer, Timers};
-use transmit::SendContext;
+use transmit::{OutboundAliases, SendContext};
 pub use will::Will;
 
 use crate::limits::Limits;
 use crate::message::{Message, SessionNumber};
+use crate::packet::{Diagnostics, Disconnect, Packet};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 use crate::time::MonotonicTime;
+
+/// The session expiry interval that MQTT 5 defines as unlimited.
+const NEVER_EXPIRES: u32 = u32::MAX;
 
 /// One client's session state. Rarely used parts are boxed and allocated on demand, because most
 /// sessions are idle.
 #[derive(Debug)]
 pub struct Session {
     client_id: ClientId,
-    /// Identifies the session on this node. Numbers are never reused.
     number: SessionNumber,
     /// Limits of the current connection, or of the last one while detached.
     negotiated: NegotiatedLimits,
@@ -93,13 +84,10 @@ pub struct Session {
     unacked_qos1: u16,
     /// The inbound publishes whose PUBACK or PUBREC has not been sent, in order of arrival.
     acks: AckWindow,
-    /// Whether the session is stored in the cluster.
     is_persistent: bool,
     /// Sequence number of the latest checkpoint.
     checkpoint_seq: u32,
-    /// State for messages from the client, such as topic aliases and unreleased QoS 2 packet IDs.
     inbound: Option<Box<Inbound>>,
-    /// State for messages to the client, such as the queue and the in-flight messages.
     outbound: Option<Box<Outbound>>,
     will: Option<Box<Will>>,
     auth_method: Option<Box<str>>,
@@ -110,7 +98,6 @@ const _: () = assert!(size_of::<Session>() <= 128);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The client is connected.
     Attached,
     /// The caller has been asked to close the connection, but has not yet reported it closed.
     Closing,
@@ -219,12 +206,9 @@ impl Session {
     /// log, which deduplicates by packet ID. The PUBREC may be sent long after the publish was
     /// rejected, because it waits for earlier acks.
     pub fn take_sent_rejections(&mut self) -> Vec<PacketId> {
-        match &mut self.inbound {
-            Some(inbound) => std::mem::take(&mut inbound.sent_rejections)
-                .into_iter()
-                .collect(),
-            None => Vec::new(),
-        }
+        let inbound = self.inbound.as_mut();
+        let ids = inbound.map(|inbound| std::mem::take(&mut inbound.sent_rejections));
+        ids.into_iter().flatten().collect()
     }
 
     /// Whether a PUBLISH on this connection still awaits its PUBACK or PUBREC.
@@ -232,8 +216,7 @@ impl Session {
         !self.acks.is_empty()
     }
 
-    /// Starts a checkpoint. Returns its sequence number and the cursors (the session's position in
-    /// each shard) to commit to the cluster.
+    /// Starts a checkpoint. Returns its sequence number and the cursors to commit to the cluster.
     ///
     /// `end_offsets` holds, for each shard of the message log, the offset up to which all matching
     /// messages have been passed to this session.
@@ -304,7 +287,6 @@ impl Session {
         self.timers.next_deadline()
     }
 
-    /// Advances the state machine by one input and returns the action that the caller must take.
     #[inline]
     pub fn handle<'a>(
         &mut self,
@@ -316,7 +298,6 @@ impl Session {
             Input::Packet(packet) => self.on_packet(context, packet, outbox),
             Input::Delivery(delivery) => self.on_delivery(context, &delivery, outbox),
             Input::PublishResult(token, result) => self.on_publish_result(token, result, outbox),
-            // A retained message reached its subscribers but could not be stored for later ones.
             Input::DeliveredNotStored(token, reason) => {
                 self.on_delivered_not_stored(token, reason, outbox)
             }
@@ -326,7 +307,6 @@ impl Session {
             // failed before sending the PUBCOMP.
             Input::ReleaseCommitted(token) => self.send_pubcomp(token, ReasonCode::Success, outbox),
             Input::Writable => self.flush(context, outbox),
-            // The client is alive, although no complete packet has been read from it.
             Input::Activity => {
                 if self.phase == Phase::Attached {
                     self.record_activity(context.now);
@@ -345,7 +325,6 @@ impl Session {
         delivery: &Delivery<'_>,
         outbox: &mut impl Outbox,
     ) -> Output<'static> {
-        // `dropped` counts the older messages evicted from the queue to make room.
         let (outcome, dropped) = if self.phase == Phase::Attached {
             self.deliver(context, delivery, outbox)
         } else if delivery.log_position.is_some() {
@@ -378,12 +357,10 @@ impl Session {
             Some(outbound) => outbound,
             // Fast path: most QoS 0 subscribers never need an `Outbound`.
             None if sender.can_send_statelessly(delivery) => {
-                // No packet ID, DUP flag or topic aliases.
                 let sent = sender.transmit(delivery, None, false, &mut OutboundAliases::default());
-                return (
-                    sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent),
-                    0,
-                );
+                let outcome =
+                    sent.map_or_else(DeliveryOutcome::Dropped, |()| DeliveryOutcome::Sent);
+                return (outcome, 0);
             }
             none @ None => none.insert(Box::new(Outbound::new())),
         };
@@ -426,6 +403,145 @@ impl Session {
         }
     }
 
+    /// Closes the connection because of a client error. MQTT 5 clients receive a DISCONNECT with
+    /// `reason` and `reason_string`.
+    fn close_with_error(
+        &mut self,
+        reason: ReasonCode,
+        reason_string: &str,
+        outbox: &mut impl Outbox,
+    ) -> Output<'static> {
+        self.send_disconnect_and_close(reason, Some(reason_string), None, outbox)
+    }
+
+    fn on_disconnect(
+        &mut self,
+        now: MonotonicTime,
+        disconnect: &DisconnectReason<'_>,
+        outbox: &mut impl Outbox,
+    ) -> Output<'static> {
+        if self.phase == Phase::Detached {
+            return match disconnect.ends_session {
+                true => self.end(now),
+                false => Output::Nothing,
+            };
+        }
+        if disconnect.ends_session {
+            // With an expiry interval of 0, `on_closed` ends the session.
+            self.session_expiry_s = 0;
+        }
+        if self.phase == Phase::Closing {
+            return Output::Nothing;
+        }
+        self.send_disconnect_and_close(disconnect.reason, None, disconnect.server_reference, outbox)
+    }
+
+    fn send_disconnect_and_close(
+        &mut self,
+        reason: ReasonCode,
+        reason_string: Option<&str>,
+        server_reference: Option<&str>,
+        outbox: &mut impl Outbox,
+    ) -> Output<'static> {
+        if self.negotiated.version.is_v5() {
+            outbox.send(&Packet::Disconnect(Disconnect {
+                server_reference,
+                diagnostics: Diagnostics {
+                    reason_string,
+                    ..Diagnostics::default()
+                },
+                ..Disconnect::new(reason)
+            }));
+        }
+        self.enter_closing(reason)
+    }
+
+    /// Asks the caller to close the connection. Further packets from the client are ignored.
+    fn enter_closing(&mut self, reason: ReasonCode) -> Output<'static> {
+        assert_eq!(
+            self.phase,
+            Phase::Attached,
+            "connection is already closing or closed"
+        );
+        self.phase = Phase::Closing;
+        self.timers.stop(Timer::KeepAlive);
+        Output::Close(reason)
+    }
+
+    /// Discards per-connection state, then detaches the session or, if its expiry interval is 0,
+    /// ends it.
+    fn on_closed(&mut self, now: MonotonicTime) -> Output<'static> {
+        assert!(
+            self.is_attached(),
+            "session is detached: no connection to be closed"
+        );
+        // Acks that have not been sent yet are dropped with the connection.
+        self.unacked_qos1 = 0;
+        self.acks = AckWindow::default();
+        if let Some(inbound) = &mut self.inbound {
+            inbound.disconnect();
+        }
+        self.inbound.take_if(|inbound| inbound.is_empty());
+        if let Some(outbound) = &mut self.outbound {
+            outbound.disconnect();
+        }
+        if !self.outlives_connection() {
+            return self.end(now);
+        }
+        self.enter_detached(now)
+    }
+
+    fn enter_detached(&mut self, now: MonotonicTime) -> Output<'static> {
+        self.phase = Phase::Detached;
+        self.timers = Timers::new();
+        if self.session_expiry_s != NEVER_EXPIRES {
+            let deadline = now.plus_seconds(self.session_expiry_s);
+            self.timers.set(Timer::SessionExpiry, deadline);
+        }
+        if let Some(will) = &self.will {
+            self.timers
+                .set(Timer::WillDelay, now.plus_seconds(will.delay_s));
+        }
+        let outbound = self.outbound.as_mut();
+        let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(false));
+        let outbound = self.outbound.as_mut();
+        let deferred = outbound.map(|outbound| outbound.defer_queued());
+        self.outbound.take_if(|outbound| outbound.is_empty());
+        Output::Detached {
+            redispatch: redispatch.unwrap_or_default(),
+            deferred: deferred.unwrap_or_default(),
+        }
+    }
+
+    /// Ends the session. Its will becomes due immediately, regardless of the will delay.
+    fn end(&mut self, now: MonotonicTime) -> Output<'static> {
+        let outbound = self.outbound.as_mut();
+        let redispatch = outbound.map(|outbound| outbound.take_for_redispatch(true));
+        Output::Ended {
+            will: self.take_will(now),
+            redispatch: redispatch.unwrap_or_default(),
+        }
+    }
+
+    /// Ends a detached session before it expires, because the client connected with Clean Start or
+    /// an administrator deleted it.
+    ///
+    /// # Panics
+    /// If the session has a connection.
+    pub fn discard(&mut self, now: MonotonicTime) -> Output<'static> {
+        assert!(!self.is_attached(), "cannot discard: the session is in use");
+        self.end(now)
+    }
+
+    /// Removes the will, if any, and returns it as a message to publish.
+    fn take_will(&mut self, now: MonotonicTime) -> Option<Arc<Message>> {
+        self.timers.stop(Timer::WillDelay);
+        let will = self.will.take()?;
+        Some(Arc::new(
+            will.to_message(now, ClientHash::from_client(&self.client_id)),
+        ))
+    }
+
     /// Restarts the keep-alive timer.
     fn record_activity(&mut self, now: MonotonicTime) {
         let keep_alive_ms = self.negotiated.keep_alive_timeout_ms;
@@ -439,12 +555,10 @@ impl Session {
         self.session_expiry_s > 0
     }
 
-    /// Returns the inbound state, allocating it on first use.
     fn inbound(&mut self) -> &mut Inbound {
         self.inbound.get_or_insert_with(Box::default)
     }
 
-    /// Returns the outbound state, allocating it on first use.
     fn outbound(&mut self) -> &mut Outbound {
         self.outbound
             .get_or_insert_with(|| Box::new(Outbound::new()))

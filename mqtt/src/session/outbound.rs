@@ -7,31 +7,20 @@
 //!            `--> queued --> sent once the outbox has room and the send quota allows
 //! ```
 //!
-//! The *outbox* is the connection's output buffer, and the *send quota* limits the number of
-//! unacknowledged messages.
-//!
-//! Persistent sessions receive *log messages*: messages stored in the cluster's replicated message
-//! log, which is split into shards. A session commits its position in each shard to the cluster in
-//! a *checkpoint*. When the queue is full, a log message is *deferred* instead of dropped: it is
-//! read from the log again later. A log message for a shared subscription (a *group*) carries a
-//! *lease*, a guard that causes redelivery to the group when it is dropped without being acked.
-//!
-//! A queued message is *reliable* if it has QoS 1 or 2 or is a log message; only unreliable ones
-//! are evicted to make room. The queue keeps each of the two classes in order, but one class may
-//! overtake the other.
+//! When the queue is full, a message from the message log is *deferred* instead of dropped: it is
+//! read from the log again later.
 
 use quorate_model::ids::Offset;
 use quorate_model::retained::QoS;
 use quorate_model::session::Cursor;
 
-use super::aliases::OutboundAliases;
+use super::connect::NegotiatedLimits;
 use super::delivery::{Delivery, DeliveryOutcome, DropReason, OutboundMessage, Redispatch};
 use super::inflight::{Awaiting, Entry, Inflight};
 use super::log_progress::{LogPosition, LogProgress};
-use super::negotiated::NegotiatedLimits;
-use super::outbox::Outbox;
+use super::output::Outbox;
 use super::queue::{PushOutcome, Queue};
-use super::transmit::SendContext;
+use super::transmit::{OutboundAliases, SendContext};
 use crate::limits::Limits;
 use crate::message::MessageRef;
 use crate::packet::{Acknowledgement, Packet};
@@ -41,14 +30,9 @@ use crate::time::MonotonicTime;
 
 #[derive(Debug)]
 pub(super) struct Outbound {
-    /// QoS 1 and 2 messages that await an ack. After a reconnect they count as *unsent* until they
-    /// are retransmitted, and `is_fully_retransmitted` is false until all of them have been.
     inflight: Inflight,
     queue: Queue,
-    /// The topic aliases assigned on the current connection.
     aliases: OutboundAliases,
-    /// Which log messages are *outstanding* (queued or in flight), and which QoS 2 ones are
-    /// *received* (the client has sent PUBREC). Checkpoints are built from this.
     log_progress: LogProgress,
     /// Whether a log message has been deferred because the queue was full.
     has_deferred: bool,
@@ -83,8 +67,6 @@ impl Outbound {
 
     /// Sends the message now if ordering, quota and outbox space allow, and queues it otherwise.
     /// Also returns the number of older messages evicted from the queue.
-    ///
-    /// `outlives_connection` is whether the session continues after the client disconnects.
     pub(super) fn deliver(
         &mut self,
         delivery: &Delivery<'_>,
@@ -92,17 +74,15 @@ impl Outbound {
         limits: &Limits,
         sender: &mut SendContext<'_, impl Outbox>,
     ) -> (DeliveryOutcome, usize) {
-        if delivery
-            .log_position
-            .is_some_and(|position| self.log_progress.contains(position))
-        {
+        let log_position = delivery.log_position;
+        if log_position.is_some_and(|position| self.log_progress.contains(position)) {
             return (DeliveryOutcome::Duplicate, 0);
         }
         let can_send_now = match delivery.qos {
             QoS::AtMostOnce => {
                 // A QoS 0 log message counts as reliable, so it must not overtake queued reliable
                 // messages or pending retransmissions.
-                let is_next_in_order = match delivery.log_position {
+                let is_next_in_order = match log_position {
                     Some(_) => !self.queue.has_reliable() && self.inflight.is_fully_retransmitted(),
                     None => !self.queue.has_unreliable(),
                 };
@@ -111,14 +91,13 @@ impl Outbound {
             QoS::AtLeastOnce | QoS::ExactlyOnce => {
                 !self.queue.has_reliable()
                     && self.may_send_new(sender)
-                    && self.is_packet_id_available(delivery.log_position)
+                    && self.is_packet_id_available(log_position)
             }
         };
         if !can_send_now {
             return self.enqueue(delivery, sender.now, limits);
         }
-        let packet_id = self.assign_packet_id(delivery.qos, delivery.log_position);
-        // `false`: the DUP flag is clear on a first transmission.
+        let packet_id = self.assign_packet_id(delivery.qos, log_position);
         if let Err(reason) = sender.transmit(delivery, packet_id, false, &mut self.aliases) {
             return (DeliveryOutcome::Dropped(reason), 0);
         }
@@ -129,7 +108,7 @@ impl Outbound {
             let outbound = OutboundMessage::new(delivery, store_message);
             self.inflight
                 .push(packet_id, expected_ack(delivery.qos), outbound);
-            if let Some(position) = delivery.log_position {
+            if let Some(position) = log_position {
                 self.log_progress.add_outstanding(position);
             }
         }
@@ -146,16 +125,10 @@ impl Outbound {
         if delivery.expires() <= now {
             return (DeliveryOutcome::Dropped(DropReason::Expired), 0);
         }
-        // `true`: a queued message must always be stored.
         let outbound = OutboundMessage::new(delivery, true);
-        for expired in self
-            .queue
-            .evict_expired_if_full(outbound.memory_size(), now, limits)
-        {
-            expired.ack_lease();
-            if let Some(position) = expired.log_position {
-                self.log_progress.remove_outstanding(position);
-            }
+        let size = outbound.memory_size();
+        for expired in self.queue.evict_expired_if_full(size, now, limits) {
+            self.mark_done(&expired);
         }
         match self.queue.push(outbound, limits) {
             PushOutcome::Queued { dropped } => {
@@ -184,10 +157,8 @@ impl Outbound {
         }
     }
 
-    /// Whether a message can get its packet ID now. A log message has a fixed ID, derived from its
-    /// position so that any node would resend it under the same ID. It must wait while another
-    /// message with that ID is in flight, or may still be listed as received in a committed
-    /// checkpoint: after a failover, the PUBREL for that message would release this one.
+    /// A log message has a fixed packet ID, and must wait while another message with that ID is in
+    /// flight or may still be listed as received in a committed checkpoint.
     fn is_packet_id_available(&self, log_position: Option<LogPosition>) -> bool {
         log_position.is_none_or(|position| {
             self.inflight.awaiting(position.packet_id).is_none()
@@ -209,18 +180,14 @@ impl Outbound {
         self.has_deferred = false;
         let deferred = self
             .queue
-            .take_unless(|outbound| outbound.log_position.is_none());
-        let deferred: Vec<LogPosition> = deferred
-            .into_iter()
-            .filter_map(|outbound| outbound.log_position)
-            .collect();
-        deferred
-            .iter()
-            .for_each(|position| self.log_progress.remove_outstanding(*position));
-        LogProgress::first_per_shard(deferred.into_iter())
+            .take_unless(|queued| queued.log_position.is_none());
+        let positions = deferred.iter().filter_map(|queued| queued.log_position);
+        for position in positions.clone() {
+            self.log_progress.remove_outstanding(position);
+        }
+        LogProgress::first_per_shard(positions)
     }
 
-    /// Restores from a checkpoint a QoS 2 message for which the client has already sent PUBREC.
     pub(super) fn restore(&mut self, position: LogPosition) {
         self.inflight.restore(
             position.packet_id,
@@ -229,8 +196,6 @@ impl Outbound {
         self.log_progress.restore(position);
     }
 
-    /// Builds the session's position in each shard for checkpoint number `seq`. `end_offsets` holds
-    /// the offset up to which each shard has been read for this session.
     pub(super) fn checkpoint(&mut self, seq: u32, end_offsets: &[Offset]) -> Vec<Cursor> {
         self.log_progress.checkpoint(seq, end_offsets)
     }
@@ -257,13 +222,13 @@ impl Outbound {
         let Some(position) = position.filter(|_| !reason.is_error()) else {
             return false;
         };
-        let awaiting = self.inflight.awaiting(id);
-        if awaiting == Some(Awaiting::PubRec) {
-            self.log_progress.mark_received(position);
-            self.inflight
-                .mark_received_pending_checkpoint(id, next_checkpoint);
+        if self.inflight.awaiting(id) != Some(Awaiting::PubRec) {
+            return false;
         }
-        awaiting == Some(Awaiting::PubRec)
+        self.log_progress.mark_received(position);
+        self.inflight
+            .mark_received(id, Awaiting::Checkpoint(next_checkpoint));
+        true
     }
 
     fn remove_inflight(&mut self, id: PacketId) {
@@ -341,13 +306,8 @@ impl Outbound {
         }
         let outbound = entry.outbound.clone();
         let message_ref = MessageRef::from_shared(&message);
-        // `true` sets the DUP flag.
-        let sent = sender.transmit(
-            &outbound.to_delivery(&message_ref),
-            Some(packet_id),
-            true,
-            &mut self.aliases,
-        );
+        let delivery = outbound.to_delivery(&message_ref);
+        let sent = sender.transmit(&delivery, Some(packet_id), true, &mut self.aliases);
         match sent {
             Ok(()) => self.inflight.mark_sent(),
             // The message exceeds the Maximum Packet Size of the new connection.
@@ -369,13 +329,8 @@ impl Outbound {
         };
         let message_ref = MessageRef::from_shared(&message);
         let packet_id = self.assign_packet_id(outbound.qos, outbound.log_position);
-        // `false`: this is not a retransmission.
-        let sent = sender.transmit(
-            &outbound.to_delivery(&message_ref),
-            packet_id,
-            false,
-            &mut self.aliases,
-        );
+        let delivery = outbound.to_delivery(&message_ref);
+        let sent = sender.transmit(&delivery, packet_id, false, &mut self.aliases);
         match (sent, packet_id) {
             (Ok(()), Some(packet_id)) => {
                 self.inflight
@@ -409,7 +364,7 @@ impl Outbound {
             // The PUBREL is sent when the checkpoint commits.
             Some(Awaiting::Checkpoint(_)) => None,
             Some(Awaiting::PubRec) => {
-                self.inflight.mark_received(id);
+                self.inflight.mark_received(id, Awaiting::PubComp);
                 Some(ReasonCode::Success)
             }
             // A repeated PUBREC gets the PUBREL again.
@@ -459,7 +414,6 @@ impl Outbound {
             .collect()
     }
 
-    /// Asserts the internal invariants. `is_attached` is whether the client is connected.
     pub(super) fn validate(&self, negotiated: &NegotiatedLimits, is_attached: bool) {
         self.inflight.validate();
         self.queue.validate();
@@ -470,21 +424,6 @@ impl Outbound {
             is_attached || !self.queue.has_unreliable(),
             "QoS 0 messages are queued for an offline client"
         );
-    }
-}
-
-impl OutboundMessage {
-    fn to_delivery<'a>(&'a self, message: &'a MessageRef<'a>) -> Delivery<'a> {
-        Delivery {
-            message,
-            qos: self.qos,
-            retain: self.retain,
-            subscription_ids: self.subscription_ids.as_slice(),
-            group: self.group,
-            log_position: self.log_position,
-            lease: self.lease.as_ref(),
-            is_redelivery: self.is_redelivery,
-        }
     }
 }
 

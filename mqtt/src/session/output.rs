@@ -1,11 +1,5 @@
-//! The interface between a session and the broker: the events that the session handles ([`Input`])
-//! and the actions that it requests ([`Output`]). The session performs no I/O; it writes packets
-//! for the client to the *outbox*, the connection's send buffer.
-//!
-//! Some variants apply only to persistent sessions. These read their messages from the *message
-//! log*, a replicated store split into shards, and commit their progress to the cluster in
-//! *checkpoints*, so that any node can resume them. When such a session's queue is full, it
-//! *defers* a message: it leaves it in the log to be read again.
+//! The interface between a session and the broker: the events that the session handles ([`Input`]),
+//! the actions that it requests ([`Output`]) and the send buffer for its packets ([`Outbox`]).
 
 use std::sync::Arc;
 
@@ -14,15 +8,14 @@ use quorate_model::retained::QoS;
 use super::ack_order::AckSlot;
 use super::delivery::{Delivery, DeliveryOutcome, Redispatch};
 use super::log_progress::LogPosition;
-use crate::message::Message;
+use crate::codec::PublishHead;
+use crate::message::{Message, MessageRef};
 use crate::packet::{Auth, Packet, Publish, Subscribe, Unsubscribe};
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
 
-/// An event for the session to handle.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A packet received from the client.
     Packet(Packet<'a>),
     /// The result of an [`Output::Publish`]: either the message has reached the sessions of all its
     /// subscribers, or it was rejected. A reason code that is not allowed in a PUBACK is sent as
@@ -31,7 +24,6 @@ pub enum Input<'a> {
     /// Replaces `PublishResult` for a retained message that reached the current subscribers but
     /// could not be stored for later ones.
     DeliveredNotStored(AckToken, ReasonCode),
-    /// A message to deliver to the client.
     Delivery(Delivery<'a>),
     /// The cluster has committed the [`checkpoint`](super::Session::checkpoint) with this sequence
     /// number.
@@ -134,14 +126,11 @@ impl AckToken {
     }
 }
 
-/// The result of a successful publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Accepted {
-    /// Whether the message matched any subscription.
     pub has_subscribers: bool,
 }
 
-/// Why the broker is closing a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DisconnectReason<'a> {
     pub reason: ReasonCode,
@@ -164,4 +153,18 @@ impl DisconnectReason<'_> {
             ends_session: false,
         }
     }
+}
+
+/// The send buffer of one client connection.
+///
+/// Sending never fails or blocks. For backpressure, the session checks `has_room` before sending a
+/// message, and keeps the message in its own queue while the buffer is full.
+pub trait Outbox {
+    /// Whether the buffer can accept more messages now.
+    fn has_room(&self) -> bool;
+    /// Sends a packet other than PUBLISH, dropping its Reason String and User Properties if it
+    /// would exceed the client's Maximum Packet Size.
+    fn send(&mut self, packet: &Packet<'_>);
+    /// Sends a PUBLISH that consists of `head` and the payload of `message`.
+    fn send_message(&mut self, head: &PublishHead<'_>, message: &MessageRef<'_>);
 }

@@ -19,8 +19,7 @@ use crate::time::MonotonicTime;
 pub(super) struct Queue {
     /// QoS 0 messages, which may be evicted.
     unreliable: SubQueue,
-    /// Messages that are never evicted: those with QoS 1 or 2, and any read from the message log,
-    /// the cluster's store of messages for persistent sessions.
+    /// Messages that are never evicted: those with QoS 1 or 2, and any from the message log.
     reliable: SubQueue,
     /// Lower bound on the expiry times of all queued messages.
     earliest_expiry: MonotonicTime,
@@ -32,7 +31,6 @@ struct SubQueue {
     bytes: usize,
 }
 
-/// The result of `Queue::push`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PushOutcome {
     /// The message was queued after evicting `dropped` unreliable messages.
@@ -137,7 +135,6 @@ impl Queue {
         removed
     }
 
-    /// Panics if an internal invariant does not hold.
     pub(super) fn validate(&self) {
         self.unreliable.validate();
         self.reliable.validate();
@@ -145,12 +142,8 @@ impl Queue {
         assert!(self.unreliable.messages.iter().all(is_unreliable));
         assert!(!self.reliable.messages.iter().any(is_unreliable));
         for sub_queue in [&self.unreliable, &self.reliable] {
-            let expiries = sub_queue.messages.iter().map(OutboundMessage::expires);
-            assert!(
-                expiries
-                    .min()
-                    .is_none_or(|expiry| expiry >= self.earliest_expiry)
-            );
+            let mut expiries = sub_queue.messages.iter().map(OutboundMessage::expires);
+            assert!(expiries.all(|expiry| expiry >= self.earliest_expiry));
         }
     }
 }
@@ -202,41 +195,15 @@ const fn has_room(count: usize, bytes: usize, size: usize, limits: &Limits) -> b
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-
-    use quorate_model::retained::QoS;
-
     use super::*;
-    use crate::message::{MessageMeta, MessageRef};
-    use crate::session::Delivery;
+    use crate::session::tests::harness::test_message;
 
     #[test]
     fn drained_queue_frees_large_buffer() {
-        let meta = MessageMeta {
-            qos: QoS::AtMostOnce,
-            retain: false,
-            expires: MonotonicTime::NEVER,
-            publisher: None,
-        };
-        // Topic `a`, with no properties and no payload.
-        let message = MessageRef::new(meta, "a", &[], &[]);
-        let delivery = Delivery {
-            message: &message,
-            qos: QoS::AtMostOnce,
-            retain: false,
-            subscription_ids: &[],
-            // Neither for a shared subscription (`group`, `lease`) nor from the message log.
-            group: None,
-            log_position: None,
-            lease: None,
-            is_redelivery: false,
-        };
         for (count, keeps_buffer) in [(SubQueue::MAX_IDLE_CAPACITY / 2, true), (1_000, false)] {
             let mut queue = Queue::new();
             for _ in 0..count {
-                // `true` stores the message itself, not only its delivery options.
-                let outbound = OutboundMessage::new(&delivery, true);
-                queue.push(outbound, &Limits::default());
+                queue.push(test_message("a", 0).to_outbound(), &Limits::default());
             }
             while queue.pop_unreliable().is_some() {}
             assert_eq!(queue.unreliable.messages.capacity() > 0, keeps_buffer);

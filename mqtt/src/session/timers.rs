@@ -5,11 +5,8 @@ use crate::time::MonotonicTime;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Timer {
-    /// The client has been idle for too long.
     KeepAlive,
-    /// The client did not reconnect within the session expiry interval.
     SessionExpiry,
-    /// The will delay has elapsed.
     WillDelay,
 }
 

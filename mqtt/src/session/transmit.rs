@@ -1,12 +1,14 @@
 //! Writes a single PUBLISH to a client, applying message expiry, the client's Maximum Packet Size
 //! and topic aliases.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU16;
+
 use quorate_model::retained::QoS;
 
-use super::aliases::OutboundAliases;
+use super::connect::NegotiatedLimits;
 use super::delivery::{Delivery, DropReason};
-use super::negotiated::NegotiatedLimits;
-use super::outbox::Outbox;
+use super::output::Outbox;
 use crate::codec::PublishHead;
 use crate::packet_id::PacketId;
 use crate::time::MonotonicTime;
@@ -15,7 +17,6 @@ use crate::time::MonotonicTime;
 pub(super) struct SendContext<'a, O> {
     pub(super) now: MonotonicTime,
     pub(super) negotiated: &'a NegotiatedLimits,
-    /// The connection's output buffer.
     pub(super) outbox: &'a mut O,
 }
 
@@ -45,8 +46,6 @@ impl<O: Outbox> SendContext<'_, O> {
         let negotiated = self.negotiated;
         let message = delivery.message;
         let expires = message.meta.expires;
-        // `delivery.expires()` differs from `expires` for a redelivered QoS 2 message, which never
-        // expires because the client may be waiting for its PUBREL.
         if delivery.expires() <= self.now && !duplicate {
             return Err(DropReason::Expired);
         }
@@ -63,7 +62,7 @@ impl<O: Outbox> SendContext<'_, O> {
             properties: message.properties,
             payload_bytes: message.payload.len(),
         };
-        if !negotiated.fits(&head) {
+        if !negotiated.fits_publish(&head) {
             return Err(DropReason::TooLarge);
         }
         if negotiated.max_outbound_aliases > 0 {
@@ -71,12 +70,6 @@ impl<O: Outbox> SendContext<'_, O> {
         }
         self.outbox.send_message(&head, message);
         Ok(())
-    }
-}
-
-impl NegotiatedLimits {
-    fn fits(&self, head: &PublishHead<'_>) -> bool {
-        head.packet_bytes() <= self.max_packet_bytes as usize
     }
 }
 
@@ -97,7 +90,7 @@ fn apply_alias(
     if is_known {
         head.topic = "";
     }
-    if !negotiated.fits(head) {
+    if !negotiated.fits_publish(head) {
         if !is_known {
             // The client will not learn the new alias, so it must not be used later.
             aliases.undo_assign(original.topic);
@@ -113,4 +106,37 @@ fn remaining_expiry_s(expires: MonotonicTime, now: MonotonicTime) -> Option<u32>
     }
     let seconds = now.millis_until(expires).div_ceil(1000).max(1);
     Some(u32::try_from(seconds).unwrap_or(u32::MAX))
+}
+
+/// One connection's topic aliases. They are assigned first come, first served and never evicted,
+/// because most clients receive few distinct topics.
+#[derive(Debug, Default)]
+pub(super) struct OutboundAliases {
+    by_topic: BTreeMap<Box<str>, NonZeroU16>,
+}
+
+impl OutboundAliases {
+    /// Returns the topic's alias and whether the client already knows it. Returns `None` if the
+    /// topic has no alias and all `maximum` aliases are in use.
+    pub(super) fn get_or_assign(
+        &mut self,
+        topic: &str,
+        maximum: u16,
+    ) -> Option<(NonZeroU16, bool)> {
+        if let Some(alias) = self.by_topic.get(topic) {
+            return Some((*alias, true));
+        }
+        let used = u16::try_from(self.by_topic.len()).ok()?;
+        if used >= maximum {
+            return None;
+        }
+        let alias = NonZeroU16::new(used + 1)?;
+        self.by_topic.insert(topic.into(), alias);
+        Some((alias, false))
+    }
+
+    /// Removes the most recently assigned alias, which must not have been sent to the client.
+    pub(super) fn undo_assign(&mut self, topic: &str) {
+        self.by_topic.remove(topic);
+    }
 }

@@ -16,14 +16,11 @@ pub struct Will {
     /// The message has no expiry time yet, because `expiry_s` starts counting when the will is
     /// published.
     message: Message,
-    /// The Message Expiry Interval.
     expiry_s: Option<u32>,
-    /// The Will Delay Interval.
     pub(super) delay_s: u32,
 }
 
 impl Will {
-    /// Copies the will out of a CONNECT packet.
     pub fn new(will: &LastWill<'_>) -> Self {
         let mut properties = Vec::new();
         write_properties(&will.properties, &mut properties);

@@ -1,16 +1,15 @@
 //! Codec tests for PUBACK, PUBREC, PUBREL and PUBCOMP, which share one layout.
 //!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
-//!
 //! The body is a two-byte packet ID, which MQTT 5 may follow with a reason code and then
 //! properties. Property `1f` is the Reason String, and `26` is a User Property.
 
+use super::packets::{full_diagnostics, id};
 use super::{
-    V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, decode_one, id, parse_hex,
+    ALL_VERSIONS, V3_VERSIONS, assert_accepted, assert_decodes_to, assert_rejected,
+    assert_rejected_in_v3, assert_round_trip, encode_to_vec, parse_hex,
 };
-use crate::codec::{DecodeError, Malformed, UserProperties};
-use crate::packet::{Acknowledgement, Diagnostics, Packet};
+use crate::codec::{DecodeError, Malformed};
+use crate::packet::{Acknowledgement, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
@@ -31,26 +30,20 @@ const ACK_TYPES: [(&str, PacketConstructor, &[u8]); 4] = [
 fn packet_id_alone_means_success() {
     for (first_byte, to_packet, _) in ACK_TYPES {
         let success = to_packet(Acknowledgement::new(id(0x1234), ReasonCode::Success));
-        for version in super::ALL_VERSIONS {
+        for version in ALL_VERSIONS {
             assert_round_trip(version, &format!("{first_byte} 02 1234"), &success);
-            assert_rejected(
-                version,
-                &format!("{first_byte} 02 0000"),
-                Malformed::PacketIdZero,
-            );
-            assert_rejected(
-                version,
-                &format!("{first_byte} 01 12"),
-                Malformed::Truncated,
-            );
-            assert_rejected(version, &format!("{first_byte} 00"), Malformed::Truncated);
+            for (rest, error) in [
+                ("02 0000", Malformed::PacketIdZero),
+                ("01 12", Malformed::Truncated),
+                ("00", Malformed::Truncated),
+            ] {
+                assert_rejected(version, &format!("{first_byte} {rest}"), error);
+            }
         }
         assert_decodes_to(V5, &format!("{first_byte} 03 1234 00"), &success);
         assert_decodes_to(V5, &format!("{first_byte} 04 1234 00 00"), &success);
-        for version in V3_VERSIONS {
-            let longer = format!("{first_byte} 03 1234 00");
-            assert_rejected(version, &longer, Malformed::TrailingBytes);
-        }
+        let longer = format!("{first_byte} 03 1234 00");
+        assert_rejected_in_v3(&longer, Malformed::TrailingBytes);
     }
 }
 
@@ -78,14 +71,10 @@ fn only_allowed_reason_codes_decode() {
 fn reason_string_and_user_properties_round_trip() {
     for (first_byte, to_packet, codes) in ACK_TYPES {
         for code in codes {
-            let mut property_buf = Vec::new();
             let ack = Acknowledgement {
                 packet_id: id(65_535),
                 reason: ReasonCode::from_byte(*code).unwrap(),
-                diagnostics: Diagnostics {
-                    reason_string: Some("why"),
-                    user_properties: UserProperties::build([("k", "v")], &mut property_buf),
-                },
+                diagnostics: full_diagnostics(),
             };
             let notation = format!("{first_byte} (ffff {code:02x} (1f [why] 26 [k] [v]))");
             assert_round_trip(V5, &notation, &to_packet(ack));
@@ -100,7 +89,7 @@ fn v3_omits_reason_code_and_properties() {
         let mut ack = Acknowledgement::new(id(1), reason);
         ack.diagnostics.reason_string = Some("why");
         for version in V3_VERSIONS {
-            let encoded = super::encode_to_vec(version, &to_packet(ack.clone()));
+            let encoded = encode_to_vec(version, &to_packet(ack.clone()));
             assert_eq!(encoded, parse_hex(&format!("{first_byte} 02 0001")));
         }
     }
@@ -109,27 +98,14 @@ fn v3_omits_reason_code_and_properties() {
 #[test]
 fn v5_rejects_malformed_body() {
     for (first_byte, _, _) in ACK_TYPES {
-        assert_rejected(
-            V5,
-            &format!("{first_byte} (0001 00 01)"),
-            Malformed::Truncated,
-        );
-        assert_rejected(
-            V5,
-            &format!("{first_byte} (0001 00 00 00)"),
-            Malformed::TrailingBytes,
-        );
-        assert_rejected(
-            V5,
-            &format!("{first_byte} (0001 00 (1f [a]) 00)"),
-            Malformed::TrailingBytes,
-        );
-        assert_rejected(
-            V5,
-            &format!("{first_byte} (0001 00 (1f 0001 00))"),
-            Malformed::Nul,
-        );
-        let empty_reason_string = format!("{first_byte} (0001 00 (1f []))");
-        assert!(decode_one(V5, &parse_hex(&empty_reason_string)).is_ok());
+        for (properties, error) in [
+            ("01", Malformed::Truncated),
+            ("00 00", Malformed::TrailingBytes),
+            ("(1f [a]) 00", Malformed::TrailingBytes),
+            ("(1f 0001 00)", Malformed::Nul),
+        ] {
+            assert_rejected(V5, &format!("{first_byte} (0001 00 {properties})"), error);
+        }
+        assert_accepted(V5, &format!("{first_byte} (0001 00 (1f []))"));
     }
 }

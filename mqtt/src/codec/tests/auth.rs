@@ -1,34 +1,19 @@
 //! Codec tests for the MQTT 5 AUTH packet.
 //!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
-//!
 //! An AUTH is `f0 (reason-code (properties))`. The reason codes are `00` Success, `18` Continue
 //! authentication and `19` Re-authenticate. The properties are `15` Authentication Method, `16`
 //! Authentication Data, `1f` Reason String and `26` User Property.
 
+use super::packets::{auth, full_diagnostics};
 use super::{assert_rejected, assert_round_trip};
-use crate::codec::{DecodeError, Malformed, UserProperties};
-use crate::packet::{Auth, Diagnostics, Packet};
+use crate::codec::{DecodeError, Malformed};
+use crate::packet::{Auth, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
-fn scram_auth(reason: ReasonCode) -> Auth<'static> {
-    Auth {
-        reason,
-        method: Some("SCRAM"),
-        data: None,
-        diagnostics: Diagnostics::default(),
-    }
-}
-
 #[test]
 fn success_may_have_empty_body() {
-    let auth = Auth {
-        method: None,
-        ..scram_auth(ReasonCode::Success)
-    };
-    assert_round_trip(V5, "f0 00", &Packet::Auth(auth));
+    assert_round_trip(V5, "f0 00", &Packet::Auth(auth(ReasonCode::Success, None)));
 }
 
 #[test]
@@ -39,7 +24,7 @@ fn only_allowed_reason_codes_decode() {
         match code {
             0x00 | 0x18 | 0x19 => {
                 let reason = ReasonCode::from_byte(code).unwrap();
-                assert_round_trip(V5, &notation, &Packet::Auth(scram_auth(reason)));
+                assert_round_trip(V5, &notation, &Packet::Auth(auth(reason, Some("SCRAM"))));
             }
             _ => assert_rejected(V5, &notation, DecodeError::ReasonCode { code }),
         }
@@ -48,14 +33,10 @@ fn only_allowed_reason_codes_decode() {
 
 #[test]
 fn all_properties_round_trip() {
-    let mut property_buf = Vec::new();
     let auth = Auth {
         data: Some(&[0, 0xff]),
-        diagnostics: Diagnostics {
-            reason_string: Some("why"),
-            user_properties: UserProperties::build([("k", "v")], &mut property_buf),
-        },
-        ..scram_auth(ReasonCode::ContinueAuthentication)
+        diagnostics: full_diagnostics(),
+        ..auth(ReasonCode::ContinueAuthentication, Some("SCRAM"))
     };
     let notation = "f0 (18 (15 [SCRAM] 16 0002 00ff 1f [why] 26 [k] [v]))";
     assert_round_trip(V5, notation, &Packet::Auth(auth));

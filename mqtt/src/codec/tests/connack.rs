@@ -1,18 +1,16 @@
 //! Codec tests for CONNACK: MQTT 3 return codes, MQTT 5 reason codes and properties, and the
 //! Session Present flag.
-//!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
+use super::packets::full_diagnostics;
 use super::{
     ALL_VERSIONS, V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, encode_to_vec,
 };
-use crate::codec::{DecodeError, Malformed, UserProperties};
-use crate::packet::{ConnAck, Diagnostics, Packet, ServerCapabilities};
+use crate::codec::{DecodeError, Malformed};
+use crate::packet::{ConnAck, Packet, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::version::Version::{V3_1, V3_1_1, V5};
 
@@ -65,11 +63,8 @@ fn v5_reason_maps_to_closest_v3_return_code() {
     for version in V3_VERSIONS {
         for (reason, code) in table {
             let refusal = Packet::ConnAck(ConnAck::new(reason));
-            assert_eq!(
-                encode_to_vec(version, &refusal),
-                [0x20, 2, 0, code],
-                "{reason}"
-            );
+            let encoded = encode_to_vec(version, &refusal);
+            assert_eq!(encoded, [0x20, 2, 0, code], "{reason}");
         }
     }
 }
@@ -102,7 +97,6 @@ fn session_present_requires_success_and_v3_1_1_or_later() {
 
 #[test]
 fn v5_all_properties_round_trip() {
-    let mut property_buf = Vec::new();
     let connack = ConnAck {
         session_present: true,
         reason: ReasonCode::Success,
@@ -123,10 +117,7 @@ fn v5_all_properties_round_trip() {
             auth_method: Some("m"),
             auth_data: Some(&[6]),
         },
-        diagnostics: Diagnostics {
-            reason_string: Some("why"),
-            user_properties: UserProperties::build([("k", "v")], &mut property_buf),
-        },
+        diagnostics: full_diagnostics(),
     };
     // Each property is an identifier and a value, in the order of the fields above.
     let properties = "11 00000000 21 0002 24 01 25 00 27 00000003 12 [id] 22 0004 \

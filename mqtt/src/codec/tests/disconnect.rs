@@ -1,13 +1,11 @@
 //! Codec tests for DISCONNECT, which is empty in MQTT 3 and may carry a reason code and properties
 //! in MQTT 5.
-//!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
+use super::packets::user_properties;
 use super::{
     ALL_VERSIONS, V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, encode_to_vec,
 };
-use crate::codec::{DecodeError, Malformed, UserProperties};
+use crate::codec::{DecodeError, Malformed};
 use crate::packet::{Diagnostics, Disconnect, Packet};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
@@ -46,14 +44,13 @@ fn only_allowed_reason_codes_decode() {
 
 #[test]
 fn v5_all_properties_round_trip() {
-    let mut property_buf = Vec::new();
     let disconnect = Disconnect {
         reason: ReasonCode::DisconnectWithWill,
         session_expiry_s: Some(60),
         server_reference: Some("s"),
         diagnostics: Diagnostics {
             reason_string: Some(""),
-            user_properties: UserProperties::build([("k", "v")], &mut property_buf),
+            user_properties: user_properties(&[("k", "v")]),
         },
     };
     // Property identifiers: 11 Session Expiry Interval, 1c Server Reference, 1f Reason String, 26

@@ -1,13 +1,10 @@
 //! Codec tests for the first byte of the fixed header: the packet type and its flags. Also
 //! covers the ping packets, which are only a fixed header, and the names of packet types.
 //!
-//! Packets are written as hex bytes, where `[text]` is a length-prefixed MQTT string: `[a]` stands
-//! for `00 01 61`.
-//!
 //! The high four bits of the first byte are the type, from 1 (CONNECT) to f (AUTH), and the low
 //! four are the flags.
 
-use super::{ALL_VERSIONS, assert_rejected, decode_one};
+use super::{ALL_VERSIONS, assert_rejected, decode_one, encode_to_vec, parse_hex};
 use crate::codec::frame::Frame;
 use crate::codec::{DecodeError, Malformed, decode_connect};
 use crate::packet::Packet;
@@ -95,8 +92,8 @@ fn ping_packets_have_empty_body() {
     for version in ALL_VERSIONS {
         assert_eq!(decode_one(version, &[0xc0, 0]), Ok(Packet::PingReq));
         assert_eq!(decode_one(version, &[0xd0, 0]), Ok(Packet::PingResp));
-        assert_eq!(super::encode_to_vec(version, &Packet::PingReq), [0xc0, 0]);
-        assert_eq!(super::encode_to_vec(version, &Packet::PingResp), [0xd0, 0]);
+        assert_eq!(encode_to_vec(version, &Packet::PingReq), [0xc0, 0]);
+        assert_eq!(encode_to_vec(version, &Packet::PingResp), [0xd0, 0]);
         assert_rejected(version, "c0 01 00", Malformed::TrailingBytes);
         assert_rejected(version, "d0 01 00", Malformed::TrailingBytes);
     }
@@ -134,7 +131,7 @@ fn packet_names_match_the_standard() {
         ("e0 00", "DISCONNECT"),
     ];
     for (notation, name) in names {
-        let bytes = super::parse_hex(notation);
+        let bytes = parse_hex(notation);
         let packet = decode_one(Version::V3_1_1, &bytes).unwrap();
         assert_eq!(packet.name(), name);
     }

@@ -1,7 +1,5 @@
 //! Tests of framing: `split` finds packet boundaries in a byte stream using the Remaining Length
 //! field, and enforces the maximum packet size.
-//!
-//! Input is written as hex bytes, with literal text in single quotes.
 
 use proptest::prelude::*;
 
@@ -10,25 +8,18 @@ use super::{encode_to_vec, encode_varint, parse_hex};
 use crate::codec::frame::{Frame, MAX_VARIABLE_INTEGER, Split, split, variable_integer_bytes};
 use crate::codec::{DecodeError, Malformed};
 use crate::reason::ReasonCode;
+use crate::version::Version;
 
 const NO_LIMIT: usize = usize::MAX;
 
 #[test]
 fn splits_off_one_packet_at_a_time() {
-    let bytes = parse_hex("30 04 0001'a' 00 c0 00");
-    let frame = Frame {
-        first_byte: 0x30,
-        body: &bytes[2..6],
-    };
-    let complete = Split::Complete { frame, bytes: 6 };
-    assert_eq!(split(&bytes, NO_LIMIT), Ok(complete));
-    let body = &[][..];
-    let frame = Frame {
-        first_byte: 0xc0,
-        body,
-    };
-    let complete = Split::Complete { frame, bytes: 2 };
-    assert_eq!(split(&bytes[6..], NO_LIMIT), Ok(complete));
+    let stream = parse_hex("30 04 0001'a' 00 c0 00");
+    for (start, first_byte, body, bytes) in [(0, 0x30, &stream[2..6], 6), (6, 0xc0, &[][..], 2)] {
+        let frame = Frame { first_byte, body };
+        let complete = Split::Complete { frame, bytes };
+        assert_eq!(split(&stream[start..], NO_LIMIT), Ok(complete));
+    }
 }
 
 #[test]
@@ -45,12 +36,8 @@ fn partial_packet_reports_total_size_once_known() {
         ("30 ff ff ff 7f 00", Some(5 + MAX_VARIABLE_INTEGER)),
     ];
     for (notation, total) in cases {
-        let partial = Split::Partial { total };
-        assert_eq!(
-            split(&parse_hex(notation), NO_LIMIT),
-            Ok(partial),
-            "{notation}"
-        );
+        let (bytes, partial) = (parse_hex(notation), Split::Partial { total });
+        assert_eq!(split(&bytes, NO_LIMIT), Ok(partial), "{notation}");
     }
 }
 
@@ -67,12 +54,9 @@ fn remaining_length_must_be_minimal_and_at_most_four_bytes() {
         "30 81 80 80 00",
     ] {
         let error = DecodeError::Malformed(Malformed::VariableInteger);
-        assert_eq!(
-            split(&parse_hex(notation), NO_LIMIT),
-            Err(error),
-            "{notation}"
-        );
-        assert_eq!(split(&parse_hex(notation), 10), Err(error), "{notation}");
+        for limit in [NO_LIMIT, 10] {
+            assert_eq!(split(&parse_hex(notation), limit), Err(error), "{notation}");
+        }
         assert_eq!(error.reason(), ReasonCode::MalformedPacket);
     }
 }
@@ -152,13 +136,16 @@ fn split_in_chunks(stream: &[u8], chunk_sizes: &[usize]) -> Vec<(u8, Vec<u8>)> {
     frames
 }
 
+fn encoded_packets(version: Version) -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let packet = any_packet(version).prop_map(move |packet| encode_to_vec(version, &packet));
+    prop::collection::vec(packet, 1..6)
+}
+
 proptest! {
     #[test]
     fn framing_is_independent_of_chunk_boundaries(
-        (packets, chunk_sizes) in any_version().prop_flat_map(|version| (
-            prop::collection::vec(any_packet(version).prop_map(move |packet| encode_to_vec(version, &packet)), 1..6),
-            prop::collection::vec(1..40_usize, 1..10),
-        )),
+        packets in any_version().prop_flat_map(encoded_packets),
+        chunk_sizes in prop::collection::vec(1..40_usize, 1..10),
     ) {
         let stream = packets.concat();
         let single_chunk_frames = split_in_chunks(&stream, &[stream.len()]);

@@ -15,7 +15,6 @@ pub(crate) mod arbitrary;
 mod auth;
 mod connack;
 mod connect;
-mod connect_invalid;
 mod disconnect;
 mod error;
 mod fixed_header;
@@ -23,6 +22,7 @@ mod frame;
 mod mqttbytes_defects;
 mod mqttbytes_v3;
 mod mqttbytes_v5;
+pub(crate) mod packets;
 mod properties;
 mod publish;
 mod publish_head;
@@ -34,7 +34,6 @@ mod subscribe;
 use super::frame::{Split, split};
 use super::{DecodeError, decode, encode};
 use crate::packet::Packet;
-use crate::packet_id::PacketId;
 use crate::version::Version;
 
 const ALL_VERSIONS: [Version; 3] = [Version::V3_1, Version::V3_1_1, Version::V5];
@@ -88,7 +87,7 @@ fn encode_varint(mut value: usize) -> Vec<u8> {
 }
 
 /// Decodes `bytes`, which must hold exactly one packet.
-fn decode_one(version: Version, bytes: &[u8]) -> Result<Packet<'_>, DecodeError> {
+pub(crate) fn decode_one(version: Version, bytes: &[u8]) -> Result<Packet<'_>, DecodeError> {
     match split(bytes, usize::MAX)? {
         Split::Complete {
             frame,
@@ -104,10 +103,6 @@ fn encode_to_vec(version: Version, packet: &Packet<'_>) -> Vec<u8> {
     out
 }
 
-fn id(number: u16) -> PacketId {
-    PacketId::new(number).unwrap()
-}
-
 /// Asserts that `notation` decodes to `packet` and that `packet` encodes to the same bytes.
 #[track_caller]
 fn assert_round_trip(version: Version, notation: &str, packet: &Packet<'_>) {
@@ -115,7 +110,7 @@ fn assert_round_trip(version: Version, notation: &str, packet: &Packet<'_>) {
     assert_eq!(
         encode_to_vec(version, packet),
         parse_hex(notation),
-        "encoded bytes differ"
+        "{version}: encoding of {notation}"
     );
 }
 
@@ -128,7 +123,19 @@ fn assert_decodes_to(version: Version, notation: &str, packet: &Packet<'_>) {
     assert_eq!(decoded.as_ref(), Ok(packet), "{version}: {notation}");
 }
 
-/// Asserts that decoding `notation` fails with the `expected` error.
+#[track_caller]
+fn assert_accepted(version: Version, notation: &str) {
+    let error = decode_one(version, &parse_hex(notation)).err();
+    assert_eq!(error, None, "{version}: {notation}");
+}
+
+#[track_caller]
+fn assert_rejected_in_v3(notation: &str, expected: impl Into<DecodeError> + Copy) {
+    for version in V3_VERSIONS {
+        assert_rejected(version, notation, expected);
+    }
+}
+
 #[track_caller]
 fn assert_rejected(version: Version, notation: &str, expected: impl Into<DecodeError>) {
     let bytes = parse_hex(notation);

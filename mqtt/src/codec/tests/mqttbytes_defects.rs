@@ -1,20 +1,18 @@
 //! Known defects of the `mqttbytes` 0.6 crate, which are why this project has its own codec. Each
 //! test shows the input, how `mqttbytes` mishandles it, and the correct result from our code.
-//!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
 use bytes::BytesMut;
 use mqttbytes::{v4, v5};
 use quorate_model::topic::filter::TopicFilter;
 use quorate_model::topic::name::TopicName;
 
-use super::{assert_rejected, assert_round_trip, decode_one, id, parse_hex};
+use super::packets::{auth, id, qos0_publish, subscription_ids};
+use super::{assert_rejected, assert_rejected_in_v3, assert_round_trip, decode_one, parse_hex};
 use crate::codec::frame::{Split, split};
-use crate::codec::{DecodeError, Malformed, SubscriptionIds};
-use crate::packet::{Auth, ConnAck, Connect, Diagnostics, Disconnect, LastWill, Packet, Publish};
+use crate::codec::{DecodeError, Malformed};
+use crate::packet::{ConnAck, Connect, Disconnect, LastWill, Packet, Publish};
 use crate::reason::ReasonCode;
-use crate::version::Version::{V3_1_1, V5};
+use crate::version::Version::V5;
 
 /// `mqttbytes` calls MQTT 3.1.1 `v4`, after its protocol level. 1000 is the maximum packet size.
 fn mqttbytes_decode_v3(notation: &str) -> Result<v4::Packet, mqttbytes::Error> {
@@ -61,12 +59,7 @@ fn auth_packet_is_supported() {
     let notation = "f0 06 18 04 15 0001 6d";
     let invalid_type = mqttbytes::Error::InvalidPacketType(15);
     assert_eq!(mqttbytes_decode_v5(notation), Err(invalid_type));
-    let auth = Auth {
-        reason: ReasonCode::ContinueAuthentication,
-        method: Some("m"),
-        data: None,
-        diagnostics: Diagnostics::default(),
-    };
+    let auth = auth(ReasonCode::ContinueAuthentication, Some("m"));
     assert_round_trip(V5, notation, &Packet::Auth(auth));
 }
 
@@ -88,11 +81,9 @@ fn publish_may_have_several_subscription_ids() {
         Ok(v5::Packet::Publish(publish)) => assert_ne!(publish.payload, "p"),
         other => panic!("{other:?}"),
     }
-    let mut id_buf = Vec::new();
-    let ids = [1, 2, 3].map(|number| std::num::NonZeroU32::new(number).unwrap());
     let publish = Publish {
-        subscription_ids: SubscriptionIds::build(ids, &mut id_buf),
-        ..super::publish::qos0_publish("a", b"p")
+        subscription_ids: subscription_ids(&[1, 2, 3]),
+        ..qos0_publish("a", b"p")
     };
     assert_round_trip(V5, notation, &Packet::Publish(publish));
 }
@@ -150,7 +141,7 @@ fn password_may_be_binary() {
 fn topic_may_start_with_multibyte_character() {
     let result = std::panic::catch_unwind(|| mqttbytes::matches("é", "#"));
     assert!(result.is_err());
-    let publish = super::publish::qos0_publish("é", b"");
+    let publish = qos0_publish("é", b"");
     assert_round_trip(V5, "30 05 0002 c3a9 00", &Packet::Publish(publish));
     let topic = TopicName::new("é").unwrap();
     assert!(TopicFilter::new("#").unwrap().matches(&topic));
@@ -171,61 +162,33 @@ fn wildcard_must_occupy_a_whole_level() {
 }
 
 #[test]
-fn reserved_connect_flag_must_be_zero() {
-    let notation = "10 ([MQTT] 04 03 003c [c])";
-    assert!(mqttbytes_decode_v3(notation).is_ok());
-    assert_rejected(V3_1_1, notation, Malformed::ConnectFlags);
-}
-
-#[test]
-fn subscribe_header_flags_are_validated() {
-    let notation = "80 06 0001 0001 61 00";
-    assert!(mqttbytes_decode_v3(notation).is_ok());
-    assert_rejected(V3_1_1, notation, Malformed::Flags);
-}
-
-#[test]
-fn packet_id_zero_is_rejected() {
-    for notation in ["82 06 0000 0001 61 00", "40 02 0000", "a2 05 0000 0001 61"] {
+fn invalid_v3_packets_are_rejected() {
+    let table: [(&str, DecodeError); 8] = [
+        ("10 ([MQTT] 04 03 003c [c])", Malformed::ConnectFlags.into()),
+        ("80 06 0001 0001 61 00", Malformed::Flags.into()),
+        ("82 06 0000 0001 61 00", Malformed::PacketIdZero.into()),
+        ("40 02 0000", Malformed::PacketIdZero.into()),
+        ("a2 05 0000 0001 61", Malformed::PacketIdZero.into()),
+        ("82 02 0001", DecodeError::NoFilter),
+        ("30 05 0003 610062", Malformed::Nul.into()),
+        ("38 03 0001 61", Malformed::DuplicateQoS0.into()),
+    ];
+    for (notation, error) in table {
         assert!(mqttbytes_decode_v3(notation).is_ok(), "{notation}");
-        for version in super::V3_VERSIONS {
-            assert_rejected(version, notation, Malformed::PacketIdZero);
-        }
+        assert_rejected_in_v3(notation, error);
     }
 }
 
 #[test]
-fn subscribe_requires_a_filter() {
-    assert!(mqttbytes_decode_v3("82 02 0001").is_ok());
-    assert_rejected(V3_1_1, "82 02 0001", DecodeError::NoFilter);
-    assert!(mqttbytes_decode_v5("82 03 0001 00").is_ok());
-    assert_rejected(V5, "82 03 0001 00", DecodeError::NoFilter);
-}
-
-#[test]
-fn topic_must_not_contain_nul() {
-    assert!(mqttbytes_decode_v3("30 05 0003 610062").is_ok());
-    assert_rejected(V3_1_1, "30 05 0003 610062", Malformed::Nul);
-}
-
-#[test]
-fn qos0_must_not_set_dup() {
-    assert!(mqttbytes_decode_v3("38 03 0001 61").is_ok());
-    assert_rejected(V3_1_1, "38 03 0001 61", Malformed::DuplicateQoS0);
-}
-
-#[test]
-fn duplicate_property_is_rejected() {
-    // Payload Format Indicator (01) appears twice.
-    let notation = "30 ([a] (01 00 01 01))";
-    assert!(mqttbytes_decode_v5(notation).is_ok());
-    assert_rejected(V5, notation, DecodeError::DuplicateProperty { id: 1 });
-}
-
-#[test]
-fn subscription_id_zero_is_rejected() {
-    let notation = "30 ([a] (0b 00))";
-    let zero_id_error = DecodeError::PropertyValue { id: 0x0b, value: 0 };
-    assert_rejected(V5, notation, zero_id_error);
-    assert!(mqttbytes_decode_v5(notation).is_ok());
+fn invalid_v5_packets_are_rejected() {
+    let duplicate_payload_format = DecodeError::DuplicateProperty { id: 1 };
+    let subscription_id_zero = DecodeError::PropertyValue { id: 0x0b, value: 0 };
+    for (notation, error) in [
+        ("82 03 0001 00", DecodeError::NoFilter),
+        ("30 ([a] (01 00 01 01))", duplicate_payload_format),
+        ("30 ([a] (0b 00))", subscription_id_zero),
+    ] {
+        assert!(mqttbytes_decode_v5(notation).is_ok(), "{notation}");
+        assert_rejected(V5, notation, error);
+    }
 }

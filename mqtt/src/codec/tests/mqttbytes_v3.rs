@@ -12,7 +12,7 @@ use super::{decode_one, encode_to_vec};
 use crate::packet::{Connect, LastWill, Packet};
 use crate::version::Version::V3_1_1;
 
-fn to_mqttbytes_qos(qos: quorate_model::retained::QoS) -> QoS {
+pub(super) fn to_mqttbytes_qos(qos: quorate_model::retained::QoS) -> QoS {
     mqttbytes::qos(qos as u8).unwrap()
 }
 
@@ -102,22 +102,21 @@ fn to_mqttbytes_connect(connect: &Connect<'_>) -> Option<v4::Connect> {
 
 fn encode_with_mqttbytes(packet: &v4::Packet) -> BytesMut {
     let mut out = BytesMut::new();
-    let out_ref = &mut out;
     let result = match packet {
-        v4::Packet::Connect(packet) => packet.write(out_ref),
-        v4::Packet::ConnAck(packet) => packet.write(out_ref),
-        v4::Packet::Publish(packet) => packet.write(out_ref),
-        v4::Packet::PubAck(packet) => packet.write(out_ref),
-        v4::Packet::PubRec(packet) => packet.write(out_ref),
-        v4::Packet::PubRel(packet) => packet.write(out_ref),
-        v4::Packet::PubComp(packet) => packet.write(out_ref),
-        v4::Packet::Subscribe(packet) => packet.write(out_ref),
-        v4::Packet::SubAck(packet) => packet.write(out_ref),
-        v4::Packet::Unsubscribe(packet) => packet.write(out_ref),
-        v4::Packet::UnsubAck(packet) => packet.write(out_ref),
-        v4::Packet::PingReq => v4::PingReq.write(out_ref),
-        v4::Packet::PingResp => v4::PingResp.write(out_ref),
-        v4::Packet::Disconnect => v4::Disconnect.write(out_ref),
+        v4::Packet::Connect(packet) => packet.write(&mut out),
+        v4::Packet::ConnAck(packet) => packet.write(&mut out),
+        v4::Packet::Publish(packet) => packet.write(&mut out),
+        v4::Packet::PubAck(packet) => packet.write(&mut out),
+        v4::Packet::PubRec(packet) => packet.write(&mut out),
+        v4::Packet::PubRel(packet) => packet.write(&mut out),
+        v4::Packet::PubComp(packet) => packet.write(&mut out),
+        v4::Packet::Subscribe(packet) => packet.write(&mut out),
+        v4::Packet::SubAck(packet) => packet.write(&mut out),
+        v4::Packet::Unsubscribe(packet) => packet.write(&mut out),
+        v4::Packet::UnsubAck(packet) => packet.write(&mut out),
+        v4::Packet::PingReq => v4::PingReq.write(&mut out),
+        v4::Packet::PingResp => v4::PingResp.write(&mut out),
+        v4::Packet::Disconnect => v4::Disconnect.write(&mut out),
     };
     result.unwrap();
     out

@@ -3,10 +3,11 @@
 //! because the codecs order properties differently.
 
 use bytes::BytesMut;
-use mqttbytes::{QoS, v5};
+use mqttbytes::v5;
 use proptest::prelude::*;
 
 use super::arbitrary::any_packet;
+use super::mqttbytes_v3::to_mqttbytes_qos;
 use super::{decode_one, encode_to_vec};
 use crate::codec::UserProperties;
 use crate::packet::{
@@ -14,10 +15,6 @@ use crate::packet::{
     UnsubAck,
 };
 use crate::version::Version::V5;
-
-fn to_mqttbytes_qos(qos: quorate_model::retained::QoS) -> QoS {
-    mqttbytes::qos(qos as u8).unwrap()
-}
 
 fn owned(text: Option<&str>) -> Option<String> {
     text.map(str::to_owned)
@@ -176,16 +173,15 @@ fn convert_disconnect(disconnect: &Disconnect<'_>) -> Option<v5::Disconnect> {
 
 fn encode_with_mqttbytes(packet: &v5::Packet) -> BytesMut {
     let mut out = BytesMut::new();
-    let out_ref = &mut out;
     let result = match packet {
-        v5::Packet::Publish(packet) => packet.write(out_ref),
-        v5::Packet::PubAck(packet) => packet.write(out_ref),
-        v5::Packet::Subscribe(packet) => packet.write(out_ref),
-        v5::Packet::SubAck(packet) => packet.write(out_ref),
-        v5::Packet::UnsubAck(packet) => packet.write(out_ref),
-        v5::Packet::Disconnect(packet) => packet.write(out_ref),
-        v5::Packet::PingReq => v5::PingReq.write(out_ref),
-        v5::Packet::PingResp => v5::PingResp.write(out_ref),
+        v5::Packet::Publish(packet) => packet.write(&mut out),
+        v5::Packet::PubAck(packet) => packet.write(&mut out),
+        v5::Packet::Subscribe(packet) => packet.write(&mut out),
+        v5::Packet::SubAck(packet) => packet.write(&mut out),
+        v5::Packet::UnsubAck(packet) => packet.write(&mut out),
+        v5::Packet::Disconnect(packet) => packet.write(&mut out),
+        v5::Packet::PingReq => v5::PingReq.write(&mut out),
+        v5::Packet::PingResp => v5::PingResp.write(&mut out),
         other => panic!("unexpected packet type: {other:?}"),
     };
     result.unwrap();
@@ -201,7 +197,6 @@ proptest! {
             return Ok(());
         };
         let our_bytes = encode_to_vec(V5, &packet);
-        // The last argument is the maximum packet size.
         let reference_decoded = v5::read(&mut BytesMut::from(&our_bytes[..]), our_bytes.len());
         prop_assert_eq!(reference_decoded.as_ref(), Ok(&reference));
         let reference_bytes = encode_with_mqttbytes(&reference);

@@ -1,10 +1,7 @@
 //! Codec tests for MQTT 5 properties (Table 2-4 of the standard): which packets may carry each
 //! property, how often, and with which values.
-//!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
 
-use super::{assert_rejected, decode_one, encode_varint, parse_hex};
+use super::{assert_accepted, assert_rejected, encode_varint, parse_hex};
 use crate::codec::{DecodeError, Malformed};
 use crate::version::Version::V5;
 
@@ -29,95 +26,47 @@ const PACKET_TEMPLATES: [(&str, &str); 15] = [
 ];
 
 /// For each property: its identifier, a valid value in hex notation, and the packets that allow it.
-const PROPERTIES: [(u8, &str, &[&str]); 27] = [
-    // Payload Format Indicator
-    (0x01, "01", &["PUBLISH", "WILL"]),
-    // Message Expiry Interval
-    (0x02, "00000001", &["PUBLISH", "WILL"]),
-    // Content Type
-    (0x03, "[t]", &["PUBLISH", "WILL"]),
-    // Response Topic
-    (0x08, "[r]", &["PUBLISH", "WILL"]),
-    // Correlation Data
-    (0x09, "0001 ff", &["PUBLISH", "WILL"]),
-    // Subscription Identifier
-    (0x0b, "01", &["PUBLISH", "SUBSCRIBE"]),
-    // Session Expiry Interval
-    (0x11, "00000001", &["CONNECT", "CONNACK", "DISCONNECT"]),
-    // Assigned Client Identifier
-    (0x12, "[i]", &["CONNACK"]),
-    // Server Keep Alive
-    (0x13, "0001", &["CONNACK"]),
-    // Authentication Method
-    (0x15, "[m]", &["CONNECT", "CONNACK", "AUTH"]),
-    // Authentication Data
-    (0x16, "0001 ff", &["CONNECT", "CONNACK", "AUTH"]),
-    // Request Problem Information
-    (0x17, "01", &["CONNECT"]),
-    // Will Delay Interval
-    (0x18, "00000001", &["WILL"]),
-    // Request Response Information
-    (0x19, "01", &["CONNECT"]),
-    // Response Information
-    (0x1a, "[i]", &["CONNACK"]),
-    // Server Reference
-    (0x1c, "[s]", &["CONNACK", "DISCONNECT"]),
-    // Reason String
-    (
-        0x1f,
-        "[why]",
-        &[
-            "CONNACK",
-            "PUBACK",
-            "PUBREC",
-            "PUBREL",
-            "PUBCOMP",
-            "SUBACK",
-            "UNSUBACK",
-            "DISCONNECT",
-            "AUTH",
-        ],
-    ),
-    // Receive Maximum
-    (0x21, "0001", &["CONNECT", "CONNACK"]),
-    // Topic Alias Maximum
-    (0x22, "0001", &["CONNECT", "CONNACK"]),
-    // Topic Alias
-    (0x23, "0001", &["PUBLISH"]),
-    // Maximum QoS
-    (0x24, "01", &["CONNACK"]),
-    // Retain Available
-    (0x25, "01", &["CONNACK"]),
-    // User Property
-    (
-        0x26,
-        "[k] [v]",
-        &[
-            "CONNECT",
-            "WILL",
-            "CONNACK",
-            "PUBLISH",
-            "PUBACK",
-            "PUBREC",
-            "PUBREL",
-            "PUBCOMP",
-            "SUBSCRIBE",
-            "SUBACK",
-            "UNSUBSCRIBE",
-            "UNSUBACK",
-            "DISCONNECT",
-            "AUTH",
-        ],
-    ),
-    // Maximum Packet Size
-    (0x27, "00000001", &["CONNECT", "CONNACK"]),
-    // Wildcard Subscription Available
-    (0x28, "01", &["CONNACK"]),
-    // Subscription Identifier Available
-    (0x29, "01", &["CONNACK"]),
-    // Shared Subscription Available
-    (0x2a, "01", &["CONNACK"]),
+const PROPERTIES: [(u8, &str, &str); 27] = [
+    (0x01, "01", "PUBLISH WILL"),       // Payload Format Indicator
+    (0x02, "00000001", "PUBLISH WILL"), // Message Expiry Interval
+    (0x03, "[t]", "PUBLISH WILL"),      // Content Type
+    (0x08, "[r]", "PUBLISH WILL"),      // Response Topic
+    (0x09, "0001 ff", "PUBLISH WILL"),  // Correlation Data
+    (0x0b, "01", "PUBLISH SUBSCRIBE"),  // Subscription Identifier
+    (0x11, "00000001", "CONNECT CONNACK DISCONNECT"), // Session Expiry Interval
+    (0x12, "[i]", "CONNACK"),           // Assigned Client Identifier
+    (0x13, "0001", "CONNACK"),          // Server Keep Alive
+    (0x15, "[m]", "CONNECT CONNACK AUTH"), // Authentication Method
+    (0x16, "0001 ff", "CONNECT CONNACK AUTH"), // Authentication Data
+    (0x17, "01", "CONNECT"),            // Request Problem Information
+    (0x18, "00000001", "WILL"),         // Will Delay Interval
+    (0x19, "01", "CONNECT"),            // Request Response Information
+    (0x1a, "[i]", "CONNACK"),           // Response Information
+    (0x1c, "[s]", "CONNACK DISCONNECT"), // Server Reference
+    (0x1f, "[why]", WITH_REASON_CODE),  // Reason String
+    (0x21, "0001", "CONNECT CONNACK"),  // Receive Maximum
+    (0x22, "0001", "CONNECT CONNACK"),  // Topic Alias Maximum
+    (0x23, "0001", "PUBLISH"),          // Topic Alias
+    (0x24, "01", "CONNACK"),            // Maximum QoS
+    (0x25, "01", "CONNACK"),            // Retain Available
+    (0x26, "[k] [v]", EVERY_PACKET),    // User Property
+    (0x27, "00000001", "CONNECT CONNACK"), // Maximum Packet Size
+    (0x28, "01", "CONNACK"),            // Wildcard Subscription Available
+    (0x29, "01", "CONNACK"),            // Subscription Identifier Available
+    (0x2a, "01", "CONNACK"),            // Shared Subscription Available
 ];
+const WITH_REASON_CODE: &str =
+    "CONNACK PUBACK PUBREC PUBREL PUBCOMP SUBACK UNSUBACK DISCONNECT AUTH";
+const EVERY_PACKET: &str = "*";
+
+fn is_allowed(id: u8, packet: &str) -> bool {
+    let (.., allowed_in) = PROPERTIES.into_iter().find(|row| row.0 == id).unwrap();
+    allowed_in == EVERY_PACKET || allowed_in.split(' ').any(|name| name == packet)
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
 
 /// The templates in which to test property `id`. Authentication Method (0x15) is removed from them
 /// if it is the property under test. For Authentication Data (0x16), the CONNECT without a method
@@ -136,21 +85,17 @@ fn templates_for(id: u8) -> impl Iterator<Item = (&'static str, String)> {
         })
 }
 
-fn fill_template(template: &str, properties: &str) -> String {
-    template.replace('$', properties)
+fn allowed_templates(id: u8) -> impl Iterator<Item = (&'static str, String)> {
+    templates_for(id).filter(move |(name, _)| is_allowed(id, name))
 }
 
 #[test]
 fn property_is_accepted_only_in_allowed_packets() {
-    for (id, value, allowed_in) in PROPERTIES {
+    for (id, value, _) in PROPERTIES {
         for (name, template) in templates_for(id) {
-            let notation = fill_template(&template, &format!("{id:02x} {value}"));
-            match allowed_in.contains(&name) {
-                true => {
-                    let bytes = parse_hex(&notation);
-                    let decoded = decode_one(V5, &bytes);
-                    assert!(decoded.is_ok(), "{id:02x} in {name}: {decoded:?}");
-                }
+            let notation = template.replace('$', &format!("{id:02x} {value}"));
+            match is_allowed(id, name) {
+                true => assert_accepted(V5, &notation),
                 false => assert_rejected(V5, &notation, DecodeError::MisplacedProperty { id }),
             }
         }
@@ -159,17 +104,14 @@ fn property_is_accepted_only_in_allowed_packets() {
 
 #[test]
 fn only_user_property_and_subscription_id_may_repeat() {
-    for (id, value, allowed_in) in PROPERTIES {
-        for (name, template) in templates_for(id) {
-            if !allowed_in.contains(&name) {
-                continue;
-            }
+    for (id, value, _) in PROPERTIES {
+        for (name, template) in allowed_templates(id) {
             // A repeat is a duplicate even with the same value and another property in between.
             let property = format!("{id:02x} {value}");
-            let notation = fill_template(&template, &format!("{property} 26 [k] [v] {property}"));
+            let notation = template.replace('$', &format!("{property} 26 [k] [v] {property}"));
             // 0x26 is User Property and 0x0b is Subscription Identifier.
             if id == 0x26 || (id, name) == (0x0b, "PUBLISH") {
-                assert!(decode_one(V5, &parse_hex(&notation)).is_ok(), "{notation}");
+                assert_accepted(V5, &notation);
             } else {
                 assert_rejected(V5, &notation, DecodeError::DuplicateProperty { id });
             }
@@ -183,54 +125,33 @@ fn unknown_property_ids_are_rejected() {
         if PROPERTIES.iter().any(|(known_id, ..)| *known_id == id) {
             continue;
         }
-        let id_hex: String = encode_varint(id.into())
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let id_hex = to_hex(&encode_varint(id.into()));
         for (_, template) in PACKET_TEMPLATES {
-            let notation = fill_template(template, &format!("{id_hex} 00000000"));
+            let notation = template.replace('$', &format!("{id_hex} 00000000"));
             assert_rejected(V5, &notation, Malformed::UnknownProperty);
         }
     }
-    for (_, template) in PACKET_TEMPLATES {
-        assert_rejected(
-            V5,
-            &fill_template(template, "8102"),
-            Malformed::UnknownProperty,
-        );
+    for (property, error) in [
+        ("8102", Malformed::UnknownProperty),
         // Identifiers that could be mistaken for 0x26: 0x126, and a non-minimal encoding of 0x26.
-        assert_rejected(
-            V5,
-            &fill_template(template, "a602 [k] [v]"),
-            Malformed::UnknownProperty,
-        );
-        assert_rejected(
-            V5,
-            &fill_template(template, "a600 [k] [v]"),
-            Malformed::VariableInteger,
-        );
-        assert_rejected(
-            V5,
-            &fill_template(template, "ffffffff7f"),
-            Malformed::VariableInteger,
-        );
+        ("a602 [k] [v]", Malformed::UnknownProperty),
+        ("a600 [k] [v]", Malformed::VariableInteger),
+        ("ffffffff7f", Malformed::VariableInteger),
+    ] {
+        for (_, template) in PACKET_TEMPLATES {
+            assert_rejected(V5, &template.replace('$', property), error);
+        }
     }
 }
 
 #[test]
 fn truncated_property_value_is_rejected() {
-    for (id, value, allowed_in) in PROPERTIES {
+    for (id, value, _) in PROPERTIES {
         let value = parse_hex(value);
-        for (name, template) in templates_for(id) {
-            if !allowed_in.contains(&name) {
-                continue;
-            }
+        for (_, template) in allowed_templates(id) {
             for end in 0..value.len() {
-                let truncated: String = value[..end]
-                    .iter()
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect();
-                let notation = fill_template(&template, &format!("{id:02x} {truncated}"));
+                let truncated = to_hex(&value[..end]);
+                let notation = template.replace('$', &format!("{id:02x} {truncated}"));
                 assert_rejected(V5, &notation, Malformed::Truncated);
             }
         }
@@ -239,13 +160,6 @@ fn truncated_property_value_is_rejected() {
 
 #[test]
 fn out_of_range_property_values_are_rejected() {
-    let allowed_in = |id: u8| {
-        PROPERTIES
-            .iter()
-            .find(|(known_id, ..)| *known_id == id)
-            .unwrap()
-            .2
-    };
     // The properties whose value must be 0 or 1.
     let boolean_ids = [0x01, 0x17, 0x19, 0x24, 0x25, 0x28, 0x29, 0x2a];
     let invalid_booleans = boolean_ids
@@ -254,31 +168,26 @@ fn out_of_range_property_values_are_rejected() {
     // Subscription Identifier, Receive Maximum and Maximum Packet Size must not be zero.
     let invalid_zeros = [(0x0b, "00", 0), (0x21, "0000", 0), (0x27, "00000000", 0)];
     for (id, value_hex, value) in invalid_booleans.chain(invalid_zeros) {
-        for (name, template) in templates_for(id) {
-            if allowed_in(id).contains(&name) {
-                let notation = fill_template(&template, &format!("{id:02x} {value_hex}"));
-                assert_rejected(V5, &notation, DecodeError::PropertyValue { id, value });
-            }
+        for (_, template) in allowed_templates(id) {
+            let notation = template.replace('$', &format!("{id:02x} {value_hex}"));
+            assert_rejected(V5, &notation, DecodeError::PropertyValue { id, value });
         }
     }
 }
 
 #[test]
 fn property_length_is_validated() {
-    for (name, template) in PACKET_TEMPLATES {
-        let too_long = template
-            .replace("($)", "ffff7f")
-            .replace("(15 [m] $)", "ffff7f");
-        assert_rejected(V5, &too_long, Malformed::Truncated);
-        let non_minimal = template
-            .replace("($)", "8000")
-            .replace("(15 [m] $)", "8000");
-        assert_rejected(V5, &non_minimal, Malformed::VariableInteger);
-        let five_bytes = template
-            .replace("($)", "8080808001")
-            .replace("(15 [m] $)", "8080808001");
-        assert_rejected(V5, &five_bytes, Malformed::VariableInteger);
-        let no_properties = fill_template(template, "");
-        assert!(decode_one(V5, &parse_hex(&no_properties)).is_ok(), "{name}");
+    for (_, template) in PACKET_TEMPLATES {
+        for (length, error) in [
+            ("ffff7f", Malformed::Truncated),
+            ("8000", Malformed::VariableInteger),
+            ("8080808001", Malformed::VariableInteger),
+        ] {
+            let notation = template
+                .replace("($)", length)
+                .replace("(15 [m] $)", length);
+            assert_rejected(V5, &notation, error);
+        }
+        assert_accepted(V5, &template.replace('$', ""));
     }
 }

@@ -1,36 +1,21 @@
 //! Codec tests for PUBLISH: flags, packet ID, topic validation and MQTT 5 properties.
 //!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer. Properties
-//! start with their identifier: 01 Payload Format Indicator, 02 Message Expiry Interval, 03 Content
-//! Type, 08 Response Topic, 09 Correlation Data, 0b Subscription Identifier, 23 Topic Alias and 26
-//! User Property.
+//! Properties start with their identifier: 01 Payload Format Indicator, 02 Message Expiry Interval,
+//! 03 Content Type, 08 Response Topic, 09 Correlation Data, 0b Subscription Identifier, 23 Topic
+//! Alias and 26 User Property.
 
-use std::num::{NonZeroU16, NonZeroU32};
+use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 
+use super::packets::{id, qos0_publish, subscription_ids, user_properties};
 use super::{
-    ALL_VERSIONS, V3_VERSIONS, assert_decodes_to, assert_rejected, assert_round_trip, decode_one,
-    id, parse_hex,
+    ALL_VERSIONS, V3_VERSIONS, assert_accepted, assert_decodes_to, assert_rejected,
+    assert_rejected_in_v3, assert_round_trip, decode_one, encode_to_vec,
 };
-use crate::codec::{DecodeError, Malformed, SubscriptionIds, UserProperties};
+use crate::codec::{DecodeError, Malformed};
 use crate::packet::{Packet, Publish, PublishProperties};
 use crate::version::Version::V5;
-
-pub(super) fn qos0_publish<'a>(topic: &'a str, payload: &'a [u8]) -> Publish<'a> {
-    Publish {
-        duplicate: false,
-        qos: QoS::AtMostOnce,
-        retain: false,
-        topic,
-        packet_id: None,
-        topic_alias: None,
-        subscription_ids: SubscriptionIds::default(),
-        properties: PublishProperties::default(),
-        payload,
-    }
-}
 
 #[test]
 fn every_flag_combination_round_trips() {
@@ -71,22 +56,15 @@ fn every_flag_combination_round_trips() {
 
 #[test]
 fn payload_may_be_empty_or_binary() {
+    let empty = Packet::Publish(qos0_publish("a", b""));
     for version in V3_VERSIONS {
-        assert_round_trip(
-            version,
-            "30 03 0001 61",
-            &Packet::Publish(qos0_publish("a", b"")),
-        );
+        assert_round_trip(version, "30 03 0001 61", &empty);
     }
-    assert_round_trip(
-        V5,
-        "30 04 0001 61 00",
-        &Packet::Publish(qos0_publish("a", b"")),
-    );
+    assert_round_trip(V5, "30 04 0001 61 00", &empty);
     let all_byte_values: Vec<u8> = (0..=255).collect();
     let packet = Packet::Publish(qos0_publish("a", &all_byte_values));
     for version in ALL_VERSIONS {
-        let bytes = super::encode_to_vec(version, &packet);
+        let bytes = encode_to_vec(version, &packet);
         assert!(bytes.ends_with(&all_byte_values));
         assert_eq!(decode_one(version, &bytes).as_ref(), Ok(&packet));
     }
@@ -94,20 +72,18 @@ fn payload_may_be_empty_or_binary() {
 
 #[test]
 fn v5_all_properties_round_trip() {
-    let (mut id_buf, mut property_buf) = (Vec::new(), Vec::new());
-    let subscription_ids = [1, 268_435_455, 128].map(|number| NonZeroU32::new(number).unwrap());
     let publish = Publish {
         qos: QoS::ExactlyOnce,
         packet_id: Some(id(65_535)),
         topic_alias: NonZeroU16::new(65_535),
-        subscription_ids: SubscriptionIds::build(subscription_ids, &mut id_buf),
+        subscription_ids: subscription_ids(&[1, 268_435_455, 128]),
         properties: PublishProperties {
             payload_is_utf8: Some(false),
             expiry_s: Some(u32::MAX),
             content_type: Some(""),
             response_topic: Some("r/1"),
             correlation_data: Some(&[]),
-            user_properties: UserProperties::build([("k", "v"), ("k", "v")], &mut property_buf),
+            user_properties: user_properties(&[("k", "v"), ("k", "v")]),
         },
         ..qos0_publish("a", b"p")
     };
@@ -120,13 +96,11 @@ fn v5_all_properties_round_trip() {
 
 #[test]
 fn properties_decode_in_any_order() {
-    let (mut id_buf, mut property_buf) = (Vec::new(), Vec::new());
-    let subscription_ids = [7, 7].map(|number| NonZeroU32::new(number).unwrap());
     let publish = Publish {
-        subscription_ids: SubscriptionIds::build(subscription_ids, &mut id_buf),
+        subscription_ids: subscription_ids(&[7, 7]),
         properties: PublishProperties {
             payload_is_utf8: Some(true),
-            user_properties: UserProperties::build([("1", ""), ("2", "")], &mut property_buf),
+            user_properties: user_properties(&[("1", ""), ("2", "")]),
             ..PublishProperties::default()
         },
         ..qos0_publish("a", b"")
@@ -144,9 +118,7 @@ fn empty_topic_requires_topic_alias() {
     assert_round_trip(V5, "30 ([] (23 0003) 'p')", &Packet::Publish(aliased));
     assert_rejected(V5, "30 ([] () 'p')", DecodeError::NoTopic);
     assert_rejected(V5, "30 ([] (01 00) 'p')", DecodeError::NoTopic);
-    for version in V3_VERSIONS {
-        assert_rejected(version, "30 ([] 'p')", DecodeError::NoTopic);
-    }
+    assert_rejected_in_v3("30 ([] 'p')", DecodeError::NoTopic);
     assert_rejected(V5, "30 ([a] (23 0000))", DecodeError::TopicAliasZero);
 }
 
@@ -168,9 +140,7 @@ fn topic_must_be_a_valid_topic_name() {
         ("0003 edbfbf", Malformed::Utf8.into()),
     ];
     for (topic, error) in cases {
-        for version in V3_VERSIONS {
-            assert_rejected(version, &format!("30 ({topic})"), error);
-        }
+        assert_rejected_in_v3(&format!("30 ({topic})"), error);
         assert_rejected(V5, &format!("30 ({topic} ())"), error);
     }
     for topic in ["/", "a//b", "$SYS/x", " ", "ä/日本/🦀", "\u{feff}", "\u{1}"] {
@@ -179,7 +149,7 @@ fn topic_must_be_a_valid_topic_name() {
     }
     let longest = "x".repeat(65_535);
     let packet = Packet::Publish(qos0_publish(&longest, b""));
-    let bytes = super::encode_to_vec(V5, &packet);
+    let bytes = encode_to_vec(V5, &packet);
     assert_eq!(decode_one(V5, &bytes).as_ref(), Ok(&packet));
 }
 
@@ -198,28 +168,11 @@ fn string_properties_are_validated() {
 #[test]
 fn qos1_and_qos2_require_nonzero_packet_id() {
     for first_byte in ["32", "34", "3a"] {
-        for version in V3_VERSIONS {
-            assert_rejected(
-                version,
-                &format!("{first_byte} ([a] 0000)"),
-                Malformed::PacketIdZero,
-            );
-            assert_rejected(
-                version,
-                &format!("{first_byte} ([a] 00)"),
-                Malformed::Truncated,
-            );
-            assert_rejected(
-                version,
-                &format!("{first_byte} ([a])"),
-                Malformed::Truncated,
-            );
-        }
-        assert_rejected(
-            V5,
-            &format!("{first_byte} ([a] 0000 ())"),
-            Malformed::PacketIdZero,
-        );
+        let packet = |rest: &str| format!("{first_byte} ([a] {rest})");
+        assert_rejected_in_v3(&packet("0000"), Malformed::PacketIdZero);
+        assert_rejected_in_v3(&packet("00"), Malformed::Truncated);
+        assert_rejected_in_v3(&packet(""), Malformed::Truncated);
+        assert_rejected(V5, &packet("0000 ()"), Malformed::PacketIdZero);
     }
 }
 
@@ -239,8 +192,7 @@ fn rejects_truncated_body_and_invalid_property_length() {
     assert_rejected(V5, "30 ([a] ffffffff7f)", Malformed::VariableInteger);
     // The property value extends past the property block into the payload.
     assert_rejected(V5, "30 ([a] (02 0000) 0000 'p')", Malformed::Truncated);
-    let complete_property = parse_hex("30 ([a] (02 00000000) 'p')");
-    assert!(decode_one(V5, &complete_property).is_ok());
+    assert_accepted(V5, "30 ([a] (02 00000000) 'p')");
 }
 
 #[test]
@@ -250,5 +202,5 @@ fn encoding_qos1_without_packet_id_panics() {
         qos: QoS::AtLeastOnce,
         ..qos0_publish("a", b"")
     };
-    super::encode_to_vec(V5, &Packet::Publish(publish));
+    encode_to_vec(V5, &Packet::Publish(publish));
 }

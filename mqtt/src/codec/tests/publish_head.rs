@@ -5,8 +5,9 @@ use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
 
-use super::{ALL_VERSIONS, encode_to_vec, id};
-use crate::codec::{PublishHead, SubscriptionIds, UserProperties, write_properties};
+use super::packets::{id, qos0_publish, subscription_ids};
+use super::{ALL_VERSIONS, encode_to_vec};
+use crate::codec::{PublishHead, UserProperties, write_properties};
 use crate::packet::{Packet, Publish, PublishProperties};
 use crate::version::Version;
 
@@ -72,31 +73,27 @@ fn for_each_flag_set(mut visit: impl FnMut(bool, QoS, bool)) {
 #[test]
 fn head_matches_encoder_for_all_field_combinations() {
     let payload = vec![7; 20_000];
-    let mut buffer = Vec::new();
     let mut case_count = 0;
     for version in ALL_VERSIONS {
         for_each_flag_set(|duplicate, qos, retain| {
             for topic_alias in [None, NonZeroU16::new(1)] {
                 for ids in [&[][..], &[1], &[127, 128, 16_384, 268_435_455]] {
-                    let ids = ids.iter().map(|number| NonZeroU32::new(*number).unwrap());
-                    let subscription_ids = SubscriptionIds::build(ids, &mut buffer);
+                    let subscription_ids = subscription_ids(ids);
                     for_each_property_set(|properties| {
                         for payload_bytes in [0, 16, 200, 20_000] {
                             case_count += 1;
-                            assert_head_matches_encoder(
-                                version,
-                                Publish {
-                                    duplicate,
-                                    qos,
-                                    retain,
-                                    topic: "sensors/1",
-                                    packet_id: (qos != QoS::AtMostOnce).then(|| id(258)),
-                                    topic_alias,
-                                    subscription_ids,
-                                    properties,
-                                    payload: &payload[..payload_bytes],
-                                },
-                            );
+                            let publish = Publish {
+                                duplicate,
+                                qos,
+                                retain,
+                                topic: "sensors/1",
+                                packet_id: (qos != QoS::AtMostOnce).then(|| id(258)),
+                                topic_alias,
+                                subscription_ids,
+                                properties,
+                                payload: &payload[..payload_bytes],
+                            };
+                            assert_head_matches_encoder(version, publish);
                         }
                     });
                 }
@@ -114,13 +111,8 @@ fn head_matches_encoder_at_remaining_length_boundaries() {
         // The Remaining Length field grows by one byte at each of these values.
         for boundary in [128, 16_384, 2_097_152] {
             for payload_bytes in boundary - 8..boundary + 2 {
-                assert_head_matches_encoder(
-                    version,
-                    Publish {
-                        payload: &payload[..payload_bytes],
-                        ..super::publish::qos0_publish("a", b"")
-                    },
-                );
+                let publish = qos0_publish("a", &payload[..payload_bytes]);
+                assert_head_matches_encoder(version, publish);
             }
         }
     }

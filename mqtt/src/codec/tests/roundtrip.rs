@@ -7,10 +7,10 @@ use super::arbitrary::{any_packet, any_version};
 use super::{decode_one, encode_to_vec};
 use crate::codec::frame::{Frame, Split, split};
 use crate::codec::{decode, decode_connect, encode_within};
+use crate::packet::Packet;
 use crate::version::Version;
 
-/// If `frame` (a packet's first byte and undecoded body) decodes, asserts that the packet
-/// re-encodes and decodes to the same value.
+/// If `frame` decodes, asserts that the packet re-encodes and decodes to the same value.
 fn check_frame(version: Version, frame: Frame<'_>) {
     let Ok(packet) = decode(version, frame) else {
         return;
@@ -23,7 +23,6 @@ fn check_frame(version: Version, frame: Frame<'_>) {
 
 /// Checks each frame of `stream`, stopping at the first incomplete or invalid fixed header.
 fn check_stream(version: Version, mut stream: &[u8]) {
-    // `split` takes a maximum frame size, and `bytes` is the size of the frame that it found.
     while let Ok(Split::Complete { frame, bytes }) = split(stream, stream.len()) {
         check_frame(version, frame);
         let _ = decode_connect(frame);
@@ -74,20 +73,15 @@ fn mutate(bytes: &mut Vec<u8>, mutation: &Mutation) {
     }
 }
 
-fn any_encoded_packet() -> impl Strategy<Value = (Version, Vec<u8>)> {
-    any_version().prop_flat_map(|version| {
-        let bytes = any_packet(version).prop_map(move |packet| encode_to_vec(version, &packet));
-        (Just(version), bytes)
-    })
+fn versioned_packet() -> impl Strategy<Value = (Version, Packet<'static>)> {
+    any_version().prop_flat_map(|version| (Just(version), any_packet(version)))
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn decode_inverts_encode(
-        (version, packet) in any_version().prop_flat_map(|version| (Just(version), any_packet(version))),
-    ) {
+    fn decode_inverts_encode((version, packet) in versioned_packet()) {
         let bytes = encode_to_vec(version, &packet);
         let decoded = decode_one(version, &bytes);
         prop_assert_eq!(decoded.as_ref(), Ok(&packet));
@@ -96,7 +90,7 @@ proptest! {
 
     #[test]
     fn encode_within_fits_the_limit_or_writes_nothing(
-        (version, packet) in any_version().prop_flat_map(|version| (Just(version), any_packet(version))),
+        (version, packet) in versioned_packet(),
         limit in 0..400_usize,
     ) {
         let mut out = Vec::new();
@@ -126,10 +120,11 @@ proptest! {
 
     #[test]
     fn mutated_packets_decode_or_fail_cleanly(
-        (version, bytes) in any_encoded_packet(),
+        (version, packet) in versioned_packet(),
         other_version in any_version(),
         mutations in prop::collection::vec(mutation(), 0..4),
     ) {
+        let bytes = encode_to_vec(version, &packet);
         let Ok(Split::Complete { frame, .. }) = split(&bytes, usize::MAX) else {
             panic!("{bytes:02x?}");
         };

@@ -2,11 +2,11 @@
 //! dropping its optional diagnostics (user properties, then the reason string), and fails if the
 //! packet still does not fit.
 
-use super::{encode_to_vec, id, parse_hex};
-use crate::codec::{TooLarge, UserProperties, encode_within};
+use super::packets::{filter_ack, id, qos0_publish, user_properties};
+use super::{encode_to_vec, parse_hex};
+use crate::codec::{TooLarge, encode_within};
 use crate::packet::{
-    Acknowledgement, Auth, ConnAck, Connect, Diagnostics, Disconnect, Packet, ReasonCodes, SubAck,
-    UnsubAck,
+    Acknowledgement, Auth, ConnAck, Connect, Diagnostics, Disconnect, Packet, SubAck,
 };
 use crate::reason::ReasonCode;
 use crate::version::Version::{V3_1_1, V5};
@@ -23,7 +23,10 @@ fn packets_with<'a>(diagnostics: Diagnostics<'a>) -> Vec<Packet<'a>> {
         reason: ReasonCode::QuotaExceeded,
         ..pubrel_body.clone()
     };
-    let reasons = ReasonCodes::new(&[0x80]).unwrap();
+    let suback_body = SubAck {
+        diagnostics,
+        ..filter_ack(&[0x80])
+    };
     vec![
         Packet::ConnAck(ConnAck {
             diagnostics,
@@ -33,16 +36,8 @@ fn packets_with<'a>(diagnostics: Diagnostics<'a>) -> Vec<Packet<'a>> {
         Packet::PubRec(puback_body),
         Packet::PubRel(pubrel_body.clone()),
         Packet::PubComp(pubrel_body),
-        Packet::SubAck(SubAck {
-            packet_id: id(1),
-            reasons,
-            diagnostics,
-        }),
-        Packet::UnsubAck(UnsubAck {
-            packet_id: id(1),
-            reasons,
-            diagnostics,
-        }),
+        Packet::SubAck(suback_body.clone()),
+        Packet::UnsubAck(suback_body),
         Packet::Disconnect(Disconnect {
             session_expiry_s: Some(1),
             diagnostics,
@@ -62,93 +57,53 @@ fn try_encode(packet: &Packet<'_>, limit: usize) -> Result<Vec<u8>, TooLarge> {
     let mut out = b"before".to_vec();
     let result = encode_within(V5, packet, limit, &mut out);
     let written = out.strip_prefix(b"before").unwrap().to_vec();
-    match result {
-        Ok(()) => Ok(written),
-        Err(error) => {
-            assert!(
-                written.is_empty(),
-                "failed encode left bytes in the buffer: {written:02x?}"
-            );
-            Err(error)
-        }
-    }
+    assert!(result.is_ok() || written.is_empty(), "{written:02x?}");
+    result.map(|()| written)
 }
 
 #[test]
 fn drops_user_properties_then_reason_string_then_fails() {
-    let mut property_buf = Vec::new();
     let reason_only = Diagnostics {
         reason_string: Some("example reason"),
-        user_properties: UserProperties::default(),
+        ..Diagnostics::default()
     };
-    let full_diagnostics = Diagnostics {
-        user_properties: UserProperties::build([("k", "v"), ("l", "w")], &mut property_buf),
+    let everything = Diagnostics {
+        user_properties: user_properties(&[("k", "v"), ("l", "w")]),
         ..reason_only
     };
-    let variants = packets_with(full_diagnostics)
-        .into_iter()
-        .zip(packets_with(reason_only));
-    let variants = variants.zip(packets_with(Diagnostics::default()));
-    for ((full_packet, reason_only_packet), bare_packet) in variants {
-        let name = full_packet.name();
-        let [full_bytes, reason_only_bytes, bare_bytes] =
-            [&full_packet, &reason_only_packet, &bare_packet]
-                .map(|packet| encode_to_vec(V5, packet));
-        assert!(
-            full_bytes.len() > reason_only_bytes.len()
-                && reason_only_bytes.len() > bare_bytes.len()
-        );
-        for limit in full_bytes.len()..full_bytes.len() + 2 {
-            assert_eq!(
-                try_encode(&full_packet, limit).as_ref(),
-                Ok(&full_bytes),
-                "{name}"
-            );
-        }
-        for limit in reason_only_bytes.len()..full_bytes.len() {
-            assert_eq!(
-                try_encode(&full_packet, limit).as_ref(),
-                Ok(&reason_only_bytes),
-                "{name}"
-            );
-        }
-        for limit in bare_bytes.len()..reason_only_bytes.len() {
-            assert_eq!(
-                try_encode(&full_packet, limit).as_ref(),
-                Ok(&bare_bytes),
-                "{name}"
-            );
-        }
-        for limit in 0..bare_bytes.len() {
-            let bytes = bare_bytes.len();
-            let error = Err(TooLarge { bytes, limit });
-            assert_eq!(try_encode(&full_packet, limit), error, "{name}");
+    let variants = [everything, reason_only, Diagnostics::default()].map(packets_with);
+    for (index, packet) in variants[0].iter().enumerate() {
+        let encodings = variants
+            .each_ref()
+            .map(|packets| encode_to_vec(V5, &packets[index]));
+        assert!(encodings.is_sorted_by(|first, second| first.len() > second.len()));
+        let bytes = encodings[2].len();
+        for limit in 0..encodings[0].len() + 2 {
+            let longest_that_fits = encodings.iter().find(|encoded| encoded.len() <= limit);
+            let expected = longest_that_fits.cloned().ok_or(TooLarge { bytes, limit });
+            assert_eq!(try_encode(packet, limit), expected, "{packet:?}, {limit}");
         }
     }
 }
 
 #[test]
 fn drops_user_properties_when_there_is_no_reason_string() {
-    let mut property_buf = Vec::new();
     let diagnostics = Diagnostics {
         reason_string: None,
-        user_properties: UserProperties::build([("k", "v")], &mut property_buf),
+        user_properties: user_properties(&[("k", "v")]),
     };
     let bare_packets = packets_with(Diagnostics::default());
     for (packet, bare_packet) in packets_with(diagnostics).into_iter().zip(bare_packets) {
         let bare_bytes = encode_to_vec(V5, &bare_packet);
-        assert_eq!(
-            try_encode(&packet, bare_bytes.len()).as_ref(),
-            Ok(&bare_bytes)
-        );
+        assert_eq!(try_encode(&packet, bare_bytes.len()), Ok(bare_bytes));
     }
 }
 
 #[test]
 fn publish_is_never_shortened() {
-    let (mut property_buf, payload) = (Vec::new(), [7; 100]);
-    let mut publish = super::publish::qos0_publish("a", &payload);
-    publish.properties.user_properties = UserProperties::build([("k", "v")], &mut property_buf);
+    let payload = [7; 100];
+    let mut publish = qos0_publish("a", &payload);
+    publish.properties.user_properties = user_properties(&[("k", "v")]);
     let packet = Packet::Publish(publish);
     let full_bytes = encode_to_vec(V5, &packet);
     let bytes = full_bytes.len();
@@ -159,9 +114,8 @@ fn publish_is_never_shortened() {
 
 #[test]
 fn connect_and_pingresp_are_never_shortened() {
-    let mut property_buf = Vec::new();
     let packet = Packet::Connect(Connect {
-        user_properties: UserProperties::build([("k", "v")], &mut property_buf),
+        user_properties: user_properties(&[("k", "v")]),
         ..Connect::new(V5, "c")
     });
     let bytes = encode_to_vec(V5, &packet).len();

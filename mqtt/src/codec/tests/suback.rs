@@ -1,41 +1,30 @@
 //! Codec tests for SUBACK (first byte `90`) and UNSUBACK (`b0`).
 //!
-//! Packets are written as hex bytes, where `'text'` is literal text, `[text]` is a length-prefixed
-//! MQTT string, and `(...)` is prefixed with its length as a variable byte integer.
-//!
 //! The body is a two-byte packet ID, the properties (MQTT 5 only) and one reason code per filter,
 //! except that an MQTT 3 UNSUBACK has no codes. Property `1f` is the Reason String, and `26` is a
 //! User Property.
 
+use super::packets::{filter_ack, full_diagnostics};
 use super::{
-    ALL_VERSIONS, V3_VERSIONS, assert_rejected, assert_round_trip, encode_to_vec, id, parse_hex,
+    ALL_VERSIONS, V3_VERSIONS, assert_rejected, assert_rejected_in_v3, assert_round_trip,
+    encode_to_vec, parse_hex,
 };
-use crate::codec::{DecodeError, Malformed, UserProperties};
-use crate::packet::{Diagnostics, Packet, ReasonCodes, SubAck, UnsubAck};
+use crate::codec::{DecodeError, Malformed};
+use crate::packet::{Packet, ReasonCodes};
 use crate::reason::ReasonCode;
 use crate::version::Version::V5;
 
-/// The reason codes that MQTT 5 allows in a SUBACK.
 const SUBACK_CODES: &[u8] = &[
     0, 1, 2, 0x80, 0x83, 0x87, 0x8f, 0x91, 0x97, 0x9e, 0xa1, 0xa2,
 ];
-/// The reason codes that MQTT 5 allows in an UNSUBACK.
 const UNSUBACK_CODES: &[u8] = &[0, 0x11, 0x80, 0x83, 0x87, 0x8f, 0x91];
 
 fn suback(codes: &[u8]) -> Packet<'_> {
-    Packet::SubAck(SubAck {
-        packet_id: id(10),
-        reasons: ReasonCodes::new(codes).unwrap(),
-        diagnostics: Diagnostics::default(),
-    })
+    Packet::SubAck(filter_ack(codes))
 }
 
 fn unsuback(codes: &[u8]) -> Packet<'_> {
-    Packet::UnsubAck(UnsubAck {
-        packet_id: id(10),
-        reasons: ReasonCodes::new(codes).unwrap(),
-        diagnostics: Diagnostics::default(),
-    })
+    Packet::UnsubAck(filter_ack(codes))
 }
 
 #[test]
@@ -82,25 +71,11 @@ fn v5_accepts_only_allowed_reason_codes() {
 
 #[test]
 fn reason_string_and_user_properties_round_trip() {
-    let mut property_buf = Vec::new();
-    let diagnostics = Diagnostics {
-        reason_string: Some("why"),
-        user_properties: UserProperties::build([("k", "v")], &mut property_buf),
-    };
-    let reasons = ReasonCodes::new(&[0x80]).unwrap();
-    let packet_id = id(1);
-    let packet = Packet::SubAck(SubAck {
-        packet_id,
-        reasons,
-        diagnostics,
-    });
-    assert_round_trip(V5, "90 (0001 (1f [why] 26 [k] [v]) 80)", &packet);
-    let packet = Packet::UnsubAck(UnsubAck {
-        packet_id,
-        reasons,
-        diagnostics,
-    });
-    assert_round_trip(V5, "b0 (0001 (1f [why] 26 [k] [v]) 80)", &packet);
+    let mut ack = filter_ack(&[0x80]);
+    ack.diagnostics = full_diagnostics();
+    let body = "(000a (1f [why] 26 [k] [v]) 80)";
+    assert_round_trip(V5, &format!("90 {body}"), &Packet::SubAck(ack.clone()));
+    assert_round_trip(V5, &format!("b0 {body}"), &Packet::UnsubAck(ack));
 }
 
 #[test]
@@ -112,9 +87,7 @@ fn rejects_zero_packet_id_and_wrong_length() {
         assert_rejected(version, "b0 00", Malformed::Truncated);
         assert_rejected(version, "90 02 0001", Malformed::Truncated);
     }
-    for version in V3_VERSIONS {
-        assert_rejected(version, "b0 03 0001 00", Malformed::TrailingBytes);
-    }
+    assert_rejected_in_v3("b0 03 0001 00", Malformed::TrailingBytes);
     assert_rejected(V5, "90 03 0001 00", Malformed::Truncated);
     assert_rejected(V5, "b0 03 0001 00", Malformed::Truncated);
     assert_rejected(V5, "b0 02 0001", Malformed::Truncated);
@@ -125,10 +98,7 @@ fn reason_code_list_rejects_undefined_codes() {
     assert_eq!(ReasonCodes::new(&[0, 3]), None);
     assert_eq!(ReasonCodes::new(&[0xff]), None);
     let codes = ReasonCodes::new(&[0, 0x87]).unwrap();
-    assert!(
-        codes
-            .iter()
-            .eq([ReasonCode::Success, ReasonCode::NotAuthorized])
-    );
+    let expected = [ReasonCode::Success, ReasonCode::NotAuthorized];
+    assert!(codes.iter().eq(expected));
     assert_eq!(ReasonCodes::default().iter().count(), 0);
 }

@@ -1,16 +1,11 @@
 //! Tests that PUBACKs and PUBRECs are sent in the order of the client's publishes, whatever the
 //! order in which the broker accepts or rejects them.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `publish("a", 1, 2)` sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace
-//! `inbound a q1 #2` means that it was passed to the broker. `accept_publish` and `reject_publish`
-//! give the broker's result for a packet ID. `v3()` and `v5()` choose the client's MQTT version.
 
 use std::num::NonZeroU16;
 
 use proptest::prelude::*;
 
-use super::harness::{publish, v3, v5};
+use super::harness::{assert_disconnected, open_with_limits, v3, v5};
 use crate::reason::ReasonCode;
 
 proptest! {
@@ -39,12 +34,7 @@ fn error_acks_keep_their_position() {
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
     assert_eq!(client.reject_publish(2, ReasonCode::QuotaExceeded), "");
-    let sent = client.publish_with(|packet| {
-        *packet = publish("a", 1, 3);
-        packet.properties.payload_is_utf8 = Some(true);
-        packet.payload = b"\xff";
-    });
-    assert_eq!(sent, "");
+    assert_eq!(client.publish_as_utf8(b"\xff", 1, 3), "");
     assert_eq!(
         client.accept_publish(1),
         "PUBACK #1; PUBREC #2 (quota exceeded); PUBACK #3 (payload format invalid)"
@@ -57,7 +47,6 @@ fn retransmissions_are_acked_in_the_order_of_the_new_connection() {
     client.publish("a", 2, 1);
     client.publish("a", 2, 2);
     assert_eq!(client.accept_publish(2), "");
-    client.close();
     client.reconnect();
     client.publish("a", 1, 3);
     assert_eq!(client.publish("a", 2, 1), "");
@@ -74,7 +63,6 @@ fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
     // Subscribers received the message, but storing it failed. The error PUBREC waits behind the
     // PUBACK for ID 1, so the client never sees it and resends the message after reconnecting.
     assert_eq!(client.report_not_stored(2), "");
-    client.close();
     client.reconnect();
     assert_eq!(
         client.publish("a", 2, 2),
@@ -85,16 +73,13 @@ fn unsent_error_pubrec_does_not_cause_a_second_delivery() {
 #[test]
 fn buffered_puback_counts_against_receive_maximum() {
     let maximum = NonZeroU16::new(2).unwrap();
-    let mut client = v5()
-        .with_limits(|limits| limits.receive_maximum = maximum)
-        .open();
+    let mut client = open_with_limits(|limits| limits.receive_maximum = maximum);
     client.publish("a", 1, 1);
     client.publish("a", 1, 2);
     client.accept_publish(2);
-    assert!(
-        client
-            .publish("a", 1, 3)
-            .contains("receive maximum exceeded")
+    assert_disconnected(
+        client.publish("a", 1, 3),
+        ReasonCode::ReceiveMaximumExceeded,
     );
 }
 
@@ -117,20 +102,12 @@ fn order_survives_sequence_wraparound() {
 #[test]
 fn rejection_is_reported_only_once_it_is_sent() {
     let mut client = v5().open();
-    // The empty slices mean that there is no QoS 2 state to restore.
-    client.session.as_mut().unwrap().make_persistent(&[], &[]);
+    client.session_mut().make_persistent(&[], &[]);
     client.publish("a", 1, 1);
     client.publish("a", 2, 2);
     client.reject_publish(2, ReasonCode::QuotaExceeded);
-    assert!(
-        client
-            .session
-            .as_mut()
-            .unwrap()
-            .take_sent_rejections()
-            .is_empty()
-    );
+    assert!(client.session_mut().take_sent_rejections().is_empty());
     client.accept_publish(1);
-    let rejected_ids = client.session.as_mut().unwrap().take_sent_rejections();
+    let rejected_ids = client.session_mut().take_sent_rejections();
     assert!(rejected_ids.iter().map(|id| id.get()).eq([2]));
 }

@@ -1,27 +1,20 @@
 //! Property test with a misbehaving client that sends arbitrary packets, including server-only
 //! ones, interleaved with broker events. The session must keep its internal invariants and send
 //! only packets that the client can decode. Delivery guarantees are checked in `invariants`.
-//!
-//! A `Session` is the server-side state machine of one client. It takes an `Input`, writes packets
-//! to an `Outbox`, and returns an `Output` for the broker to act on.
 
-use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
+use std::num::{NonZeroU16, NonZeroU32};
 
 use proptest::prelude::*;
-use quorate_model::session::client_id::ClientId;
 
-use super::harness::{QOS, ack, will};
-use crate::codec::frame::{Split, split};
+use super::harness::{ACCEPTED, ack, negotiate, test_message, will};
 use crate::codec::tests::arbitrary::{any_packet, any_version};
-use crate::codec::{PublishHead, decode, encode_within};
+use crate::codec::tests::decode_one;
+use crate::codec::{PublishHead, encode_within};
 use crate::limits::Limits;
-use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::message::{MessageRef, SessionNumber};
 use crate::packet::{Connect, Packet};
-use crate::reason::ReasonCode;
-use crate::session::{
-    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
-    Outbox, Output, Session,
-};
+use crate::reason::ReasonCode::{self, NotAuthorized, QuotaExceeded, Success};
+use crate::session::{AckToken, Context, DisconnectReason, Input, Outbox, Output, Session};
 use crate::time::MonotonicTime;
 use crate::version::Version;
 
@@ -63,53 +56,43 @@ struct ConnectOptions {
 /// Generates a PUBACK, PUBREC, PUBREL or PUBCOMP with a low packet ID, which is likely to be in
 /// use.
 fn any_ack() -> impl Strategy<Value = Packet<'static>> {
-    let reasons = vec![ReasonCode::Success, ReasonCode::UnspecifiedError];
+    let reasons = vec![Success, ReasonCode::UnspecifiedError];
     let fields = (0..4, 1..6_u16, prop::sample::select(reasons));
     fields.prop_map(|(kind, id, reason)| match kind {
         0 => Packet::PubAck(ack(id, reason)),
         1 => Packet::PubRec(ack(id, reason)),
-        2 => Packet::PubRel(ack(id, ReasonCode::Success)),
-        _ => Packet::PubComp(ack(id, ReasonCode::Success)),
+        2 => Packet::PubRel(ack(id, Success)),
+        _ => Packet::PubComp(ack(id, Success)),
     })
 }
 
+prop_compose! {
+    fn delivery()(
+        qos in 0..3_usize,
+        expires_ms in prop::option::weighted(0.2, 1..20_000_u64),
+        subscription_id in 0..3_u32,
+        is_shared in prop::bool::weighted(0.2),
+    ) -> Step {
+        Step::Deliver { qos, expires_ms, subscription_id, is_shared }
+    }
+}
+
+prop_compose! {
+    fn publish_result()(
+        index in any::<usize>(),
+        reason in prop::sample::select(vec![Success, NotAuthorized, QuotaExceeded]),
+        is_not_stored in any::<bool>(),
+    ) -> Step {
+        Step::PublishResult { index, reason, is_not_stored }
+    }
+}
+
 fn step(version: Version) -> impl Strategy<Value = Step> {
-    let reasons = [
-        ReasonCode::Success,
-        ReasonCode::NotAuthorized,
-        ReasonCode::QuotaExceeded,
-    ];
-    let delivery = (
-        0..3_usize,
-        prop::option::weighted(0.2, 1..20_000_u64),
-        0..3_u32,
-        prop::bool::weighted(0.2),
-    );
-    let delivery =
-        delivery.prop_map(
-            |(qos, expires_ms, subscription_id, is_shared)| Step::Deliver {
-                qos,
-                expires_ms,
-                subscription_id,
-                is_shared,
-            },
-        );
-    let publish_result = (
-        any::<usize>(),
-        prop::sample::select(reasons.to_vec()),
-        any::<bool>(),
-    );
-    let publish_result =
-        publish_result.prop_map(|(index, reason, is_not_stored)| Step::PublishResult {
-            index,
-            reason,
-            is_not_stored,
-        });
     prop_oneof![
         12 => any_packet(version).prop_map(Box::new).prop_map(Step::Packet),
         8 => any_ack().prop_map(Box::new).prop_map(Step::Packet),
-        8 => delivery,
-        3 => publish_result,
+        8 => delivery(),
+        3 => publish_result(),
         2 => prop_oneof![Just(0_usize), 1..4_usize, Just(usize::MAX)].prop_map(Step::SetCapacity),
         2 => prop_oneof![0..2_000_u64, 0..70_000_u64].prop_map(Step::WaitMs),
         1 => Just(Step::ServerDisconnect),
@@ -118,21 +101,16 @@ fn step(version: Version) -> impl Strategy<Value = Step> {
     ]
 }
 
-fn connect_options() -> impl Strategy<Value = ConnectOptions> {
-    let fields = (
-        prop::sample::select(vec![0_u16, 0, 5]),
-        prop::sample::select(vec![0_u32, 10, 60]),
-        prop::option::of((10..200_u32).prop_map(|bytes| NonZeroU32::MIN.saturating_add(bytes))),
-        any::<bool>(),
-    );
-    fields.prop_map(
-        |(keep_alive_s, session_expiry_s, maximum_packet_size, has_auth_method)| ConnectOptions {
-            keep_alive_s,
-            session_expiry_s,
-            maximum_packet_size,
-            has_auth_method,
-        },
-    )
+prop_compose! {
+    fn connect_options()(
+        keep_alive_s in prop::sample::select(vec![0_u16, 0, 5]),
+        session_expiry_s in prop::sample::select(vec![0_u32, 10, 60]),
+        bytes in prop::option::of(11..201_u32),
+        has_auth_method in any::<bool>(),
+    ) -> ConnectOptions {
+        let maximum_packet_size = bytes.and_then(NonZeroU32::new);
+        ConnectOptions { keep_alive_s, session_expiry_s, maximum_packet_size, has_auth_method }
+    }
 }
 
 /// An outbox that decodes every packet, as the client would, and panics on an invalid one.
@@ -151,15 +129,7 @@ impl CheckingOutbox {
             bytes.len() <= self.max_bytes,
             "packet exceeds the client's Maximum Packet Size"
         );
-        let Ok(Split::Complete {
-            frame,
-            bytes: frame_len,
-        }) = split(bytes, self.max_bytes)
-        else {
-            panic!("not a complete frame: {bytes:02x?}");
-        };
-        assert_eq!(frame_len, bytes.len());
-        let packet = decode(self.version, frame).unwrap();
+        let packet = decode_one(self.version, bytes).unwrap();
         let is_client_only = matches!(
             packet,
             Packet::Connect(_) | Packet::Subscribe(_) | Packet::Unsubscribe(_) | Packet::PingReq
@@ -240,7 +210,6 @@ impl Fixture {
         assert!(session.queued_messages() <= self.limits.max_queue_messages);
         match output {
             Output::Publish(inbound) => self.ack_tokens.extend(inbound.ack_token),
-            // `Detached` means that the connection has gone but the session remains.
             Output::Close(_) | Output::Detached { .. } => self.outbox.is_open = false,
             Output::Ended { .. } => {
                 self.outbox.is_open = false;
@@ -260,24 +229,12 @@ impl Fixture {
                 is_shared,
             } => {
                 let expires = expires_ms.map(|millis| self.now.plus_millis(millis));
-                let meta = MessageMeta {
-                    qos: QOS[qos],
-                    retain: false,
-                    expires: expires.unwrap_or(MonotonicTime::NEVER),
-                    publisher: None,
-                };
-                self.handle(Input::Delivery(Delivery {
-                    message: &MessageRef::new(meta, "a/b", &[], b"payload"),
-                    qos: QOS[qos],
-                    retain: false,
-                    subscription_ids: NonZeroU32::new(subscription_id).as_slice(),
-                    group: is_shared.then_some(GroupNumber(NonZeroU64::MIN)),
-                    // These three matter only for messages read from the replicated store of
-                    // persistent sessions, which this test does not use.
-                    log_position: None,
-                    lease: None,
-                    is_redelivery: false,
-                }));
+                let message = test_message("a/b", qos)
+                    .payload_len(7)
+                    .expires(expires.unwrap_or(MonotonicTime::NEVER))
+                    .subscription_ids(&[subscription_id])
+                    .shared(u64::from(is_shared));
+                message.with_delivery(|delivery| self.handle(Input::Delivery(delivery)));
             }
             Step::PublishResult {
                 index,
@@ -304,12 +261,7 @@ impl Fixture {
         }
         let token = self.ack_tokens.remove(index % self.ack_tokens.len());
         self.handle(match reason {
-            ReasonCode::Success => Input::PublishResult(
-                token,
-                Ok(Accepted {
-                    has_subscribers: true,
-                }),
-            ),
+            Success => Input::PublishResult(token, Ok(ACCEPTED)),
             reason if is_not_stored => Input::DeliveredNotStored(token, reason),
             reason => Input::PublishResult(token, Err(reason)),
         });
@@ -342,8 +294,7 @@ impl Fixture {
             connect.maximum_packet_size = options.maximum_packet_size;
             connect.auth_method = options.has_auth_method.then_some("m");
         }
-        let generate_id = || ClientId::new("fresh").unwrap();
-        let params = ConnectParams::negotiate(&connect, &self.limits, generate_id).unwrap();
+        let params = negotiate(&connect, &self.limits).unwrap();
         self.outbox.max_bytes = params.negotiated.max_packet_bytes as usize;
         self.outbox.capacity = usize::MAX;
         self.outbox.is_open = true;

@@ -1,21 +1,13 @@
 //! Tests of disconnects initiated by the broker: the DISCONNECT packet that the client receives,
-//! and which packets may carry a reason string. The last test checks a new session's accessors.
-//!
-//! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0. Each `Client` call drives the
-//! session and returns a text trace of its reaction, empty if there is none.
-//! `outbox.with_reason_string` lists the packets sent with a reason string.
-//!
-//! In `server_disconnect` the broker ends the connection, in `disconnect` the client sends
-//! DISCONNECT, and `close` tells the session that the network connection has closed.
+//! and which packets may carry a reason string.
 
-use super::harness::{Client, v3, v5};
+use super::harness::{Client, assert_disconnected, open_with_connect, v3, v5};
 use crate::message::SessionNumber;
 use crate::reason::ReasonCode;
 use crate::session::DisconnectReason;
 
 fn client_without_problem_information() -> Client {
-    v5().with_connect(|connect| connect.request_problem_information = false)
-        .open()
+    open_with_connect(|connect| connect.request_problem_information = false)
 }
 
 #[test]
@@ -26,10 +18,7 @@ fn only_v5_client_receives_disconnect() {
         ReasonCode::NotAuthorized,
     ] {
         let disconnect = DisconnectReason::new(reason);
-        assert_eq!(
-            v5().open().server_disconnect(&disconnect),
-            format!("DISCONNECT ({reason}); close ({reason})")
-        );
+        assert_disconnected(v5().open().server_disconnect(&disconnect), reason);
         assert_eq!(
             v3().open().server_disconnect(&disconnect),
             format!("close ({reason})")
@@ -80,8 +69,6 @@ fn protocol_error_disconnect_has_reason_string() {
 #[test]
 fn acks_have_no_reason_string_without_problem_information() {
     let mut client = client_without_problem_information();
-    // `publish` takes the topic, QoS and packet ID. `reject_publish` makes the broker refuse the
-    // message with that packet ID.
     client.publish("a", 1, 1);
     client.reject_publish(1, ReasonCode::NotAuthorized);
     client.publish("a", 2, 2);
@@ -89,11 +76,7 @@ fn acks_have_no_reason_string_without_problem_information() {
     // An unknown packet ID, then a payload that is wrongly declared to be UTF-8.
     client.pubrel(9);
     client.pubrec(9);
-    client.publish_with(|packet| {
-        *packet = super::harness::publish("a", 1, 3);
-        packet.properties.payload_is_utf8 = Some(true);
-        packet.payload = b"\xff";
-    });
+    client.publish_as_utf8(b"\xff", 1, 3);
     assert!(client.outbox.with_reason_string.is_empty());
 }
 

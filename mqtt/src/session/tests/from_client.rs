@@ -1,67 +1,30 @@
 //! Tests of how a session validates and handles packets from its client: publishes, topic aliases,
 //! subscriptions, AUTH and protocol violations.
-//!
-//! `v3()` and `v5()` configure a session for MQTT 3.1.1 or 5.0. Each `Client` call drives the
-//! session and returns a text trace of its reaction, empty if there is none. `publish("a", 1, 2)`
-//! sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace `inbound a q1 #2` means that
-//! it was passed to the broker. The session acknowledges it once `accept_publish(2)` reports the
-//! broker's result.
 
-use std::num::{NonZeroU16, NonZeroU32};
+use std::num::NonZeroU16;
 
 use quorate_model::retained::QoS;
 
-use super::harness::{Client, ClientBuilder, id, publish, v3, v5};
-use crate::codec::SubscriptionIds;
-use crate::packet::{
-    Auth, ConnAck, Connect, Diagnostics, Disconnect, FilterRequest, Packet, ReasonCodes, SubAck,
-    Subscribe, SubscribeRequests, SubscriptionOptions, UnsubAck, Unsubscribe, UnsubscribeFilters,
+use super::harness::{
+    Client, ClientBuilder, QOS, assert_disconnected, open_with_connect, open_with_limits, publish,
+    v3, v5,
 };
-use crate::reason::ReasonCode;
+use crate::codec::tests::packets::{auth, filter_ack, subscribe, subscription_ids};
+use crate::packet::{ConnAck, Connect, Disconnect, Packet, SubscriptionOptions};
+use crate::reason::ReasonCode::{
+    self, ContinueAuthentication, ProtocolError, QoSNotSupported, ReAuthenticate,
+    RetainNotSupported, Success, TopicAliasInvalid, TopicFilterInvalid,
+};
 use crate::version::Version;
 
-/// The trace of a session that sends DISCONNECT with `reason` and closes the connection.
-fn disconnected_with(reason: ReasonCode) -> String {
-    format!("DISCONNECT ({reason}); close ({reason})")
-}
-
-fn topic_alias(alias_number: u16) -> Option<NonZeroU16> {
-    NonZeroU16::new(alias_number)
-}
-
 fn client_with_alias_maximum(maximum: u16) -> Client {
-    v5().with_limits(|limits| limits.topic_alias_maximum = maximum)
-        .open()
+    open_with_limits(|limits| limits.topic_alias_maximum = maximum)
 }
 
 fn send_aliased(client: &mut Client, topic: &'static str, alias_number: u16) -> String {
     client.publish_with(|publish| {
         publish.topic = topic;
-        publish.topic_alias = topic_alias(alias_number);
-    })
-}
-
-fn subscribe(client: &mut Client, filters: &[(&str, SubscriptionOptions)]) -> String {
-    let mut bytes = Vec::new();
-    let requests = filters.iter().map(|(filter, options)| FilterRequest {
-        filter,
-        options: *options,
-    });
-    SubscribeRequests::write(requests, Version::V5, &mut bytes);
-    client.send(Packet::Subscribe(Subscribe {
-        packet_id: id(1),
-        subscription_id: None,
-        user_properties: Default::default(),
-        requests: SubscribeRequests { bytes: &bytes },
-    }))
-}
-
-fn auth<'a>(reason: ReasonCode, method: Option<&'a str>) -> Packet<'a> {
-    Packet::Auth(Auth {
-        reason,
-        method,
-        data: None,
-        diagnostics: Diagnostics::default(),
+        publish.topic_alias = NonZeroU16::new(alias_number);
     })
 }
 
@@ -109,16 +72,13 @@ fn qos2_deduplication_ignores_dup_flag() {
 
 #[test]
 fn qos2_deduplication_survives_reconnects() {
-    for builder in [v3(), v5()] {
-        let mut client = builder.open();
+    for mut client in [v3().open(), v5().open()] {
         client.publish("a", 2, 1);
         client.accept_publish(1);
         for _ in 0..3 {
-            client.close();
             client.reconnect();
             assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
         }
-        client.close();
         client.reconnect();
         assert_eq!(client.pubrel(1), "PUBCOMP #1");
         assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
@@ -161,7 +121,7 @@ fn qos2_retransmission_still_sets_alias() {
     client.publish("a", 2, 1);
     let trace = client.publish_with(|packet| {
         *packet = publish("a", 2, 1);
-        packet.topic_alias = topic_alias(1);
+        packet.topic_alias = NonZeroU16::new(1);
     });
     assert_eq!(trace, "");
     assert_eq!(send_aliased(&mut client, "", 1), "inbound a q0");
@@ -169,29 +129,21 @@ fn qos2_retransmission_still_sets_alias() {
 
 #[test]
 fn alias_above_maximum_disconnects() {
-    let mut client = client_with_alias_maximum(2);
-    assert_eq!(
-        send_aliased(&mut client, "a", 3),
-        disconnected_with(ReasonCode::TopicAliasInvalid)
-    );
-    let mut client = client_with_alias_maximum(0);
-    assert_eq!(
-        send_aliased(&mut client, "a", 1),
-        disconnected_with(ReasonCode::TopicAliasInvalid)
-    );
+    for maximum in [0, 2] {
+        let mut client = client_with_alias_maximum(maximum);
+        assert_disconnected(
+            send_aliased(&mut client, "a", maximum + 1),
+            TopicAliasInvalid,
+        );
+    }
 }
 
 #[test]
 fn unknown_alias_is_a_protocol_error() {
-    let mut client = client_with_alias_maximum(9);
-    send_aliased(&mut client, "a", 2);
     for alias_number in [1, 3] {
         let mut client = client_with_alias_maximum(9);
         send_aliased(&mut client, "a", 2);
-        assert_eq!(
-            send_aliased(&mut client, "", alias_number),
-            disconnected_with(ReasonCode::ProtocolError)
-        );
+        assert_disconnected(send_aliased(&mut client, "", alias_number), ProtocolError);
     }
 }
 
@@ -200,12 +152,8 @@ fn aliases_are_reset_on_reconnect() {
     let mut client = client_with_alias_maximum(9);
     send_aliased(&mut client, "a", 1);
     client.publish("q", 2, 1);
-    client.close();
     client.reconnect();
-    assert_eq!(
-        send_aliased(&mut client, "", 1),
-        disconnected_with(ReasonCode::ProtocolError)
-    );
+    assert_disconnected(send_aliased(&mut client, "", 1), ProtocolError);
 }
 
 #[test]
@@ -218,16 +166,16 @@ fn payload_declared_utf8_is_validated() {
     ];
     for (payload, is_valid_utf8) in table {
         for (qos, expected) in [
-            (0, disconnected_with(ReasonCode::PayloadFormatInvalid)),
-            (1, "PUBACK #1 (payload format invalid)".to_owned()),
-            (2, "PUBREC #1 (payload format invalid)".to_owned()),
+            (
+                0,
+                "DISCONNECT (payload format invalid); close (payload format invalid)",
+            ),
+            (1, "PUBACK #1 (payload format invalid)"),
+            (2, "PUBREC #1 (payload format invalid)"),
         ] {
-            let mut client = v5().open();
-            let trace = client.publish_with(|packet| {
-                *packet = publish("a", qos, u16::from(qos > 0));
-                packet.properties.payload_is_utf8 = Some(true);
-                packet.payload = payload;
-            });
+            let trace = v5()
+                .open()
+                .publish_as_utf8(payload, qos, u16::from(qos > 0));
             match is_valid_utf8 {
                 true => assert!(trace.starts_with("inbound"), "{trace}"),
                 false => assert_eq!(trace, expected),
@@ -251,58 +199,38 @@ fn payload_not_declared_utf8_is_not_validated() {
 #[test]
 fn qos2_rejected_for_payload_format_frees_its_id() {
     let mut client = v5().open();
-    client.publish_with(|packet| {
-        *packet = publish("a", 2, 1);
-        packet.properties.payload_is_utf8 = Some(true);
-        packet.payload = b"\xff";
-    });
+    client.publish_as_utf8(b"\xff", 2, 1);
     assert_eq!(client.publish("b", 2, 1), "inbound b q2 #1");
 }
 
 #[test]
 fn publish_with_subscription_id_is_a_protocol_error() {
-    let mut id_buf = Vec::new();
-    let ids = SubscriptionIds::build(NonZeroU32::new(5), &mut id_buf);
-    let mut client = v5().open();
-    let mut packet = publish("a", 0, 0);
-    packet.subscription_ids = ids;
-    assert_eq!(
-        client.send(Packet::Publish(packet)),
-        disconnected_with(ReasonCode::ProtocolError)
-    );
+    let ids = subscription_ids(&[5]);
+    let trace = v5()
+        .open()
+        .publish_with(|packet| packet.subscription_ids = ids);
+    assert_disconnected(trace, ProtocolError);
 }
 
 #[test]
 fn retained_publish_disconnects_if_retain_is_unavailable() {
-    let mut client = v5()
-        .with_limits(|limits| limits.retain_available = false)
-        .open();
+    let publish_retained = |mut client: Client| client.publish_with(|packet| packet.retain = true);
+    let mut client = open_with_limits(|limits| limits.retain_available = false);
     assert_eq!(client.publish("a", 0, 0), "inbound a q0");
-    assert_eq!(
-        client.publish_with(|packet| packet.retain = true),
-        disconnected_with(ReasonCode::RetainNotSupported)
-    );
-    let mut client = v5().open();
-    assert_eq!(
-        client.publish_with(|packet| packet.retain = true),
-        "inbound a q0"
-    );
+    assert_disconnected(publish_retained(client), RetainNotSupported);
+    assert_eq!(publish_retained(v5().open()), "inbound a q0");
 }
 
 #[test]
 fn publish_above_maximum_qos_disconnects() {
-    let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
     for (limit, qos) in [(0, 1), (0, 2), (1, 2)] {
         let cap_qos =
-            |builder: ClientBuilder| builder.with_limits(|limits| limits.max_qos = levels[limit]);
+            |builder: ClientBuilder| builder.with_limits(|limits| limits.max_qos = QOS[limit]);
         let mut client = cap_qos(v5()).open();
         let within_limit = client.publish("a", limit, 1);
         assert!(within_limit.starts_with("inbound a"), "{within_limit}");
-        assert_eq!(
-            client.publish("a", qos, 2),
-            disconnected_with(ReasonCode::QoSNotSupported)
-        );
-        let reason = ReasonCode::QoSNotSupported;
+        assert_disconnected(client.publish("a", qos, 2), QoSNotSupported);
+        let reason = QoSNotSupported;
         let mut client = cap_qos(v3()).open();
         assert_eq!(client.publish("a", qos, 1), format!("close ({reason})"));
     }
@@ -310,26 +238,12 @@ fn publish_above_maximum_qos_disconnects() {
 
 #[test]
 fn subscribe_validates_filters() {
-    let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
-    let mut client = v5().open();
-    assert_eq!(
-        subscribe(
-            &mut client,
-            &[("a/+", options), ("#", options), ("$share/g/a", options)]
-        ),
-        "subscribes to a/+ # $share/g/a"
-    );
+    let trace = v5().open().subscribe(&["a/+", "#", "$share/g/a"]);
+    assert_eq!(trace, "subscribes to a/+ # $share/g/a");
     for filter in ["a+", "#/a", "a/#b", "$share//a", "$share/g", "$share/+/a"] {
-        let mut client = v5().open();
-        assert_eq!(
-            subscribe(&mut client, &[("a", options), (filter, options)]),
-            disconnected_with(ReasonCode::TopicFilterInvalid)
-        );
-        let mut client = v3().open();
-        assert_eq!(
-            subscribe(&mut client, &[(filter, options)]),
-            "close (topic filter invalid)"
-        );
+        assert_disconnected(v5().open().subscribe(&["a", filter]), TopicFilterInvalid);
+        let trace = v3().open().subscribe(&[filter]);
+        assert_eq!(trace, "close (topic filter invalid)", "{filter}");
     }
 }
 
@@ -339,36 +253,17 @@ fn no_local_on_shared_subscription_is_a_protocol_error() {
         no_local: true,
         ..SubscriptionOptions::from_qos(QoS::AtMostOnce)
     };
+    let request = |filter: &str| Packet::Subscribe(subscribe(Version::V5, &[(filter, no_local)]));
     let mut client = v5().open();
-    assert_eq!(
-        subscribe(&mut client, &[("a", no_local)]),
-        "subscribes to a"
-    );
-    assert_eq!(
-        subscribe(&mut client, &[("$share/g/a", no_local)]),
-        disconnected_with(ReasonCode::ProtocolError)
-    );
+    assert_eq!(client.send(request("a")), "subscribes to a");
+    assert_disconnected(client.send(request("$share/g/a")), ProtocolError);
 }
 
 #[test]
 fn unsubscribe_validates_filters() {
-    for (filters, expected) in [
-        (vec!["a/+", "b"], "unsubscribes from a/+ b".to_owned()),
-        (
-            vec!["a", "b+"],
-            disconnected_with(ReasonCode::TopicFilterInvalid),
-        ),
-    ] {
-        let mut bytes = Vec::new();
-        UnsubscribeFilters::write(filters, &mut bytes);
-        let mut client = v5().open();
-        let trace = client.send(Packet::Unsubscribe(Unsubscribe {
-            packet_id: id(1),
-            user_properties: Default::default(),
-            filters: UnsubscribeFilters { bytes: &bytes },
-        }));
-        assert_eq!(trace, expected);
-    }
+    let trace = v5().open().unsubscribe(&["a/+", "b"]);
+    assert_eq!(trace, "unsubscribes from a/+ b");
+    assert_disconnected(v5().open().unsubscribe(&["a", "b+"]), TopicFilterInvalid);
 }
 
 #[test]
@@ -379,87 +274,39 @@ fn pingreq_gets_pingresp() {
 }
 
 #[test]
-fn second_connect_is_a_protocol_error() {
-    for (builder, expected) in [
-        (v3(), "close (protocol error)".to_owned()),
-        (v5(), disconnected_with(ReasonCode::ProtocolError)),
-    ] {
-        let mut client = builder.open();
-        let second_connect = Packet::Connect(Connect::new(Version::V5, "c"));
-        assert_eq!(client.send(second_connect), expected);
-    }
-}
-
-#[test]
-fn server_only_packets_are_protocol_errors() {
-    let reasons = ReasonCodes::default();
-    let diagnostics = Diagnostics::default();
+fn second_connect_and_server_only_packets_are_protocol_errors() {
     for packet in [
-        Packet::ConnAck(ConnAck::new(ReasonCode::Success)),
-        Packet::SubAck(SubAck {
-            packet_id: id(1),
-            reasons,
-            diagnostics,
-        }),
-        Packet::UnsubAck(UnsubAck {
-            packet_id: id(1),
-            reasons,
-            diagnostics,
-        }),
+        Packet::Connect(Connect::new(Version::V5, "c")),
+        Packet::ConnAck(ConnAck::new(Success)),
+        Packet::SubAck(filter_ack(&[])),
+        Packet::UnsubAck(filter_ack(&[])),
         Packet::PingResp,
     ] {
-        assert_eq!(
-            v5().open().send(packet.clone()),
-            disconnected_with(ReasonCode::ProtocolError)
-        );
-        assert_eq!(v3().open().send(packet), "close (protocol error)");
+        let name = packet.name();
+        assert_disconnected(v5().open().send(packet.clone()), ProtocolError);
+        assert_eq!(v3().open().send(packet), "close (protocol error)", "{name}");
     }
 }
 
 #[test]
 fn server_only_disconnect_fields_are_protocol_errors() {
-    use ReasonCode as Code;
-    let client_codes = [
-        Code::Success,
-        Code::DisconnectWithWill,
-        Code::UnspecifiedError,
-        Code::MalformedPacket,
-        Code::ProtocolError,
-        Code::ImplementationSpecificError,
-        Code::TopicNameInvalid,
-        Code::ReceiveMaximumExceeded,
-        Code::TopicAliasInvalid,
-        Code::PacketTooLarge,
-        Code::MessageRateTooHigh,
-        Code::QuotaExceeded,
-        Code::AdministrativeAction,
-        Code::PayloadFormatInvalid,
-    ];
-    let server_only_codes = [
-        0x87, 0x89, 0x8b, 0x8c, 0x8d, 0x8e, 0x8f, 0x9a, 0x9b, 0x9c, 0x9d, 0x9e, 0x9f, 0xa0, 0xa1,
-        0xa2,
-    ];
-    for reason in client_codes {
-        let trace = v5().open().disconnect(reason);
-        assert_eq!(trace, format!("close ({reason})"));
+    let reason = |byte| ReasonCode::from_byte(byte).unwrap();
+    let client_codes = [0x00, 0x04, 0x90].into_iter().chain(0x80..=0x83);
+    for reason in client_codes.chain(0x93..=0x99).map(reason) {
+        assert_eq!(v5().open().disconnect(reason), format!("close ({reason})"));
     }
-    for byte in server_only_codes {
-        let reason = Code::from_byte(byte).unwrap();
-        let trace = v5().open().disconnect(reason);
-        assert_eq!(trace, disconnected_with(Code::ProtocolError));
+    let server_only_codes = [0x87, 0x89].into_iter().chain(0x8b..=0x8f);
+    for reason in server_only_codes.chain(0x9a..=0xa2).map(reason) {
+        assert_disconnected(v5().open().disconnect(reason), ProtocolError);
     }
-    let mut with_server_reference = Disconnect::new(Code::Success);
-    with_server_reference.server_reference = Some("other");
-    assert_eq!(
-        v5().open().send(Packet::Disconnect(with_server_reference)),
-        disconnected_with(Code::ProtocolError)
-    );
+    let mut disconnect = Disconnect::new(Success);
+    disconnect.server_reference = Some("other");
+    let trace = v5().open().send(Packet::Disconnect(disconnect));
+    assert_disconnected(trace, ProtocolError);
 }
 
 #[test]
 fn auth_must_use_the_method_from_connect() {
-    use ReasonCode::{ContinueAuthentication, ReAuthenticate, Success};
-    let protocol_error = disconnected_with(ReasonCode::ProtocolError);
     for (connect_method, reason, auth_method, is_valid) in [
         (None, ReAuthenticate, None, false),
         (None, ReAuthenticate, Some("m"), false),
@@ -469,40 +316,32 @@ fn auth_must_use_the_method_from_connect() {
         (Some("m"), ReAuthenticate, Some("n"), false),
         (Some("m"), ReAuthenticate, None, false),
     ] {
-        let mut client = v5()
-            .with_connect(|connect| connect.auth_method = connect_method)
-            .open();
-        let trace = client.send(auth(reason, auth_method));
+        let mut client = open_with_connect(|connect| connect.auth_method = connect_method);
+        let trace = client.send(Packet::Auth(auth(reason, auth_method)));
         match is_valid {
             true => assert_eq!(trace, "authenticates"),
-            false => assert_eq!(trace, protocol_error),
+            false => assert_disconnected(trace, ProtocolError),
         }
     }
 }
 
 #[test]
 fn auth_method_is_reset_on_reconnect() {
-    let mut client = v5()
-        .with_connect(|connect| connect.auth_method = Some("m"))
-        .open();
-    client.close();
+    let mut client = open_with_connect(|connect| connect.auth_method = Some("m"));
     client.reconnect_with(|connect| connect.auth_method = None);
     assert_eq!(client.session().auth_method(), None);
-    let reauthenticate = auth(ReasonCode::ReAuthenticate, Some("m"));
-    assert_eq!(
-        client.send(reauthenticate),
-        disconnected_with(ReasonCode::ProtocolError)
-    );
+    let reauthenticate = Packet::Auth(auth(ReAuthenticate, Some("m")));
+    assert_disconnected(client.send(reauthenticate), ProtocolError);
 }
 
 #[test]
 fn packets_after_disconnect_are_ignored() {
     let mut client = v5().open();
-    client.disconnect(ReasonCode::Success);
+    client.disconnect(Success);
     for _ in 0..2 {
         assert_eq!(client.publish("a", 1, 1), "");
         assert_eq!(client.send(Packet::PingReq), "");
-        assert_eq!(client.disconnect(ReasonCode::Success), "");
+        assert_eq!(client.disconnect(Success), "");
     }
     client.close();
     assert_eq!(client.publish("a", 1, 1), "");

@@ -1,8 +1,17 @@
 //! Test harness that drives one `Session`, playing both the MQTT client and the broker.
 //!
-//! Each `Client` method feeds an input to the session and returns a trace: the packets sent to the
-//! client, then the output for the broker, joined by `"; "`. For example, `PUBLISH a q1 #2` is a
-//! QoS 1 message on topic `a` with packet ID 2. The format is the same for all MQTT versions.
+//! Each `Client` method feeds an input to the session and returns a trace, which is empty if
+//! nothing happened: the packets sent to the client, then the output for the broker, separated by
+//! semicolons. The format is the same for all MQTT versions.
+//!
+//! | Trace | Meaning |
+//! | --- | --- |
+//! | `PUBLISH a q1 #2` | Sent on topic `a` (blank if only its alias) with QoS 1 and packet ID 2. |
+//! | `inbound a q1 #2` | The client's PUBLISH went to the broker, and awaits its result. |
+//! | `close (REASON)` | The session asks the broker to close the connection. |
+//! | `detached`, `ended` | The connection has closed, and the session remains or is gone. |
+//! | `will w` | The will on topic `w` is published. |
+//! | `deferred` | The message stays in the message log until `resume delivery`. |
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -10,22 +19,28 @@ use quorate_model::retained::QoS;
 use quorate_model::session::client_id::ClientId;
 
 use super::recorder::{RecordingOutbox, describe_output, describe_will};
+use crate::codec::tests::packets::{self, id, qos0_publish, qos0_will};
 use crate::limits::Limits;
 use crate::message::{MessageMeta, MessageRef, SessionNumber};
 use crate::packet::{
-    Acknowledgement, Connect, Disconnect, LastWill, Packet, Publish, PublishProperties,
+    Acknowledgement, Connect, Disconnect, LastWill, Packet, Publish, SubscriptionOptions,
 };
 use crate::packet_id::PacketId;
 use crate::reason::ReasonCode;
+use crate::session::delivery::OutboundMessage;
 use crate::session::{
-    Accepted, AckToken, ConnectParams, Context, Delivery, DisconnectReason, GroupNumber, Input,
-    Output, Session,
+    Accepted, AckToken, ConnectParams, ConnectRefusal, Context, Delivery, DisconnectReason,
+    GroupNumber, Input, LogPosition, Output, Session,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
 
 /// The QoS levels, indexed by their number.
 pub(super) const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
+
+pub(super) const ACCEPTED: Accepted = Accepted {
+    has_subscribers: true,
+};
 
 /// The CONNECT packet and broker limits with which a test session is opened.
 #[derive(Debug)]
@@ -34,8 +49,7 @@ pub(super) struct ClientBuilder {
     pub(super) limits: Limits,
 }
 
-/// A session under test, with its simulated clock and its outbox, which records the packets sent to
-/// the client.
+/// A session under test, with its simulated clock and outbox.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) config: ClientBuilder,
@@ -43,22 +57,20 @@ pub(super) struct Client {
     pub(super) session: Option<Session>,
     pub(super) outbox: RecordingOutbox,
     pub(super) now: MonotonicTime,
-    /// Handles for acknowledging the client's publishes once the broker reports their results,
-    /// oldest first.
+    /// The tokens of the client's publishes that await a result, oldest first.
     ack_tokens: Vec<AckToken>,
 }
 
 /// A message to deliver to the client, with builder methods for its options.
 #[derive(Clone, Debug)]
-pub(super) struct TestMessage {
+pub(in crate::session) struct TestMessage {
     topic: &'static str,
-    payload: Vec<u8>,
-    qos: QoS,
-    retain: bool,
-    expires: MonotonicTime,
+    pub(super) payload: Vec<u8>,
+    meta: MessageMeta,
     subscription_ids: Vec<NonZeroU32>,
-    /// The shared subscription that matched the message, if any.
     group: Option<GroupNumber>,
+    pub(super) log_position: Option<LogPosition>,
+    pub(super) is_redelivery: bool,
 }
 
 /// An MQTT 5 client with a session expiry interval of 100 seconds.
@@ -74,46 +86,60 @@ pub(super) fn v3() -> ClientBuilder {
         .with_connect(|connect| connect.clean_start = false)
 }
 
-pub(super) fn test_message(topic: &'static str, qos: usize) -> TestMessage {
+pub(super) fn open_with_connect(modify: impl FnOnce(&mut Connect<'static>)) -> Client {
+    v5().with_connect(modify).open()
+}
+
+pub(super) fn open_with_limits(modify: impl FnOnce(&mut Limits)) -> Client {
+    v5().with_limits(modify).open()
+}
+
+/// Assigns the client ID `fresh` to a client that has none.
+pub(super) fn negotiate(
+    connect: &Connect<'_>,
+    limits: &Limits,
+) -> Result<ConnectParams, ConnectRefusal> {
+    ConnectParams::negotiate(connect, limits, || ClientId::new("fresh").unwrap())
+}
+
+/// Asserts that the session sent a DISCONNECT with `reason` and closed the connection.
+#[track_caller]
+pub(super) fn assert_disconnected(trace: String, reason: ReasonCode) {
+    assert_eq!(trace, format!("DISCONNECT ({reason}); close ({reason})"));
+}
+
+pub(in crate::session) fn test_message(topic: &'static str, qos: usize) -> TestMessage {
     TestMessage {
         topic,
         payload: Vec::new(),
-        qos: QOS[qos],
-        retain: false,
-        expires: MonotonicTime::NEVER,
+        meta: MessageMeta {
+            qos: QOS[qos],
+            retain: false,
+            expires: MonotonicTime::NEVER,
+            publisher: None,
+        },
         subscription_ids: Vec::new(),
         group: None,
+        log_position: None,
+        is_redelivery: false,
     }
 }
 
 pub(super) fn will(topic: &'static str, delay_s: u32) -> LastWill<'static> {
     LastWill {
-        topic,
-        payload: b"gone",
         qos: QoS::AtLeastOnce,
-        retain: false,
         delay_s,
-        properties: PublishProperties::default(),
+        ..qos0_will(topic, b"gone")
     }
 }
 
 /// Builds a PUBLISH with an empty payload. An `id` of 0 means no packet ID.
 pub(super) fn publish(topic: &'static str, qos: usize, id: u16) -> Publish<'static> {
     Publish {
-        duplicate: false,
         qos: QOS[qos],
-        retain: false,
-        topic,
         packet_id: PacketId::new(id),
-        topic_alias: None,
-        subscription_ids: Default::default(),
-        properties: PublishProperties::default(),
-        payload: b"",
+        ..qos0_publish(topic, b"")
     }
-}
-
-pub(super) fn id(id: u16) -> PacketId {
-    PacketId::new(id).unwrap()
 }
 
 impl TestMessage {
@@ -123,27 +149,42 @@ impl TestMessage {
     }
 
     pub(super) fn retained(mut self) -> Self {
-        self.retain = true;
+        self.meta.retain = true;
         self
     }
 
     pub(super) fn expires(mut self, deadline: MonotonicTime) -> Self {
-        self.expires = deadline;
+        self.meta.expires = deadline;
         self
     }
 
-    pub(super) fn subscription_ids(mut self, subscription_ids: &[u32]) -> Self {
-        self.subscription_ids = subscription_ids
-            .iter()
-            .filter_map(|id| NonZeroU32::new(*id))
-            .collect();
+    pub(super) fn subscription_ids(mut self, ids: &[u32]) -> Self {
+        self.subscription_ids = ids.iter().filter_map(|id| NonZeroU32::new(*id)).collect();
         self
     }
 
-    /// Marks the message as matched by the shared subscription `group`.
+    /// Marks the message as matched by the shared subscription `group`, unless that is 0.
     pub(super) fn shared(mut self, group: u64) -> Self {
         self.group = NonZeroU64::new(group).map(GroupNumber);
         self
+    }
+
+    pub(super) fn with_delivery<T>(&self, deliver: impl FnOnce(Delivery<'_>) -> T) -> T {
+        let message = MessageRef::new(self.meta, self.topic, &[], &self.payload);
+        deliver(Delivery {
+            message: &message,
+            qos: self.meta.qos,
+            retain: self.meta.retain,
+            subscription_ids: &self.subscription_ids,
+            group: self.group,
+            log_position: self.log_position,
+            lease: None,
+            is_redelivery: self.is_redelivery,
+        })
+    }
+
+    pub(in crate::session) fn to_outbound(&self) -> OutboundMessage {
+        self.with_delivery(|delivery| OutboundMessage::new(&delivery, true))
     }
 }
 
@@ -164,12 +205,10 @@ impl ClientBuilder {
     }
 
     pub(super) fn connect_params(&self) -> ConnectParams {
-        let generate_id = || ClientId::new("fresh").unwrap();
-        ConnectParams::negotiate(&self.connect, &self.limits, generate_id).unwrap()
+        negotiate(&self.connect, &self.limits).unwrap()
     }
 
     pub(super) fn open(self) -> Client {
-        // The start time and the session number (the session's ID within its node) are arbitrary.
         let now = MonotonicTime::from_millis(1_000_000);
         let session = Session::open(self.connect_params(), SessionNumber(7), now);
         session.validate();
@@ -188,8 +227,12 @@ impl Client {
         self.session.as_ref().expect("the session has ended")
     }
 
-    /// Feeds `input` to the session, checks the session's invariants and returns the trace.
-    pub(super) fn handle(&mut self, input: Input<'_>) -> String {
+    pub(super) fn session_mut(&mut self) -> &mut Session {
+        self.session.as_mut().expect("the session has ended")
+    }
+
+    /// Feeds `input` to the session and checks the session's invariants.
+    pub(super) fn output_for<'a>(&mut self, input: Input<'a>) -> Output<'a> {
         let session = self.session.as_mut().expect("the session has ended");
         let context = Context {
             now: self.now,
@@ -197,10 +240,21 @@ impl Client {
         };
         let output = session.handle(context, input, &mut self.outbox);
         session.validate();
-        self.finish_trace(&output)
+        match &output {
+            Output::Publish(inbound) => self.ack_tokens.extend(inbound.ack_token),
+            Output::Ended { .. } => self.session = None,
+            _ => {}
+        }
+        output
     }
 
-    /// Gives the session a packet from the client.
+    pub(super) fn handle(&mut self, input: Input<'_>) -> String {
+        let output = self.output_for(input);
+        let mut lines = std::mem::take(&mut self.outbox.lines);
+        lines.extend(describe_output(&output));
+        lines.join("; ")
+    }
+
     pub(super) fn send(&mut self, packet: Packet<'_>) -> String {
         self.handle(Input::Packet(packet))
     }
@@ -214,6 +268,30 @@ impl Client {
         let mut packet = publish("a", 0, 0);
         modify(&mut packet);
         self.send(Packet::Publish(packet))
+    }
+
+    /// Sends a PUBLISH on topic `a` that declares `payload` to be UTF-8.
+    pub(super) fn publish_as_utf8(
+        &mut self,
+        payload: &'static [u8],
+        qos: usize,
+        id: u16,
+    ) -> String {
+        let mut packet = publish("a", qos, id);
+        packet.properties.payload_is_utf8 = Some(true);
+        packet.payload = payload;
+        self.send(Packet::Publish(packet))
+    }
+
+    pub(super) fn subscribe(&mut self, filters: &[&str]) -> String {
+        let options = SubscriptionOptions::from_qos(QoS::AtLeastOnce);
+        let requests: Vec<_> = filters.iter().map(|filter| (*filter, options)).collect();
+        let subscribe = packets::subscribe(Version::V5, &requests);
+        self.send(Packet::Subscribe(subscribe))
+    }
+
+    pub(super) fn unsubscribe(&mut self, filters: &[&str]) -> String {
+        self.send(Packet::Unsubscribe(packets::unsubscribe(filters)))
     }
 
     pub(super) fn puback(&mut self, id: u16) -> String {
@@ -246,22 +324,14 @@ impl Client {
         self.send(Packet::Disconnect(disconnect))
     }
 
-    /// Reports that the broker accepted the client's PUBLISH `id` and that it matched a
-    /// subscription.
     pub(super) fn accept_publish(&mut self, id: u16) -> String {
-        self.complete_publish(
-            id,
-            Ok(Accepted {
-                has_subscribers: true,
-            }),
-        )
+        self.complete_publish(id, Ok(ACCEPTED))
     }
 
     pub(super) fn reject_publish(&mut self, id: u16, reason: ReasonCode) -> String {
         self.complete_publish(id, Err(reason))
     }
 
-    /// Reports the broker's `result` for the client's PUBLISH `id`.
     pub(super) fn complete_publish(
         &mut self,
         id: u16,
@@ -281,43 +351,24 @@ impl Client {
     /// Removes the token of the oldest pending publish with this packet ID.
     fn take_ack_token(&mut self, id: u16) -> AckToken {
         let has_id = |token: &AckToken| token.packet_id.get() == id;
-        let index = self
-            .ack_tokens
-            .iter()
-            .position(has_id)
-            .expect("no pending publish with this packet ID");
-        self.ack_tokens.remove(index)
+        let index = self.ack_tokens.iter().position(has_id);
+        self.ack_tokens.remove(index.expect("no such publish"))
     }
 
     /// Gives the session a message to send to the client.
-    pub(super) fn deliver(&mut self, message: &TestMessage) -> String {
-        let meta = MessageMeta {
-            qos: message.qos,
-            retain: message.retain,
-            expires: message.expires,
-            publisher: None,
-        };
-        let message_ref = MessageRef::new(meta, message.topic, &[], &message.payload);
-        self.handle(Input::Delivery(Delivery {
-            message: &message_ref,
-            qos: message.qos,
-            retain: message.retain,
-            subscription_ids: &message.subscription_ids,
-            group: message.group,
-            // These two are set only for a message read from the cluster's durable message log.
-            log_position: None,
-            lease: None,
-            is_redelivery: false,
-        }))
+    pub(super) fn deliver_message(&mut self, message: &TestMessage) -> String {
+        message.with_delivery(|delivery| self.handle(Input::Delivery(delivery)))
+    }
+
+    pub(super) fn deliver(&mut self, topic: &'static str, qos: usize) -> String {
+        self.deliver_message(&test_message(topic, qos))
     }
 
     /// Delivers one message with the given QoS on each topic.
     pub(super) fn deliver_all(&mut self, topics: &[&'static str], qos: usize) -> String {
-        let lines = topics
-            .iter()
-            .map(|topic| self.deliver(&test_message(topic, qos)))
-            .filter(|line| !line.is_empty());
-        lines.collect::<Vec<_>>().join("; ")
+        let lines = topics.iter().map(|topic| self.deliver(topic, qos));
+        let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
+        lines.join("; ")
     }
 
     /// Lets the outbox accept this many more messages, and notifies the session that it is
@@ -327,7 +378,16 @@ impl Client {
         self.handle(Input::Writable)
     }
 
-    /// Disconnects the client at the broker's request.
+    pub(super) fn unblock(&mut self) -> String {
+        self.set_outbox_capacity(usize::MAX)
+    }
+
+    /// Ends a detached session, as a connection with Clean Start does.
+    pub(super) fn discard(&mut self) -> String {
+        let output = self.session.take().unwrap().discard(self.now);
+        describe_output(&output).unwrap()
+    }
+
     pub(super) fn server_disconnect(&mut self, reason: &DisconnectReason<'_>) -> String {
         self.handle(Input::Disconnect(*reason))
     }
@@ -337,12 +397,16 @@ impl Client {
         self.handle(Input::Closed)
     }
 
-    /// Resumes the session on a new connection, reusing the last CONNECT with Clean Start cleared.
+    /// Closes the connection, if any, and resumes the session on a new one. Reuses the last
+    /// CONNECT, with Clean Start cleared.
     pub(super) fn reconnect(&mut self) -> String {
         self.reconnect_with(|_| ())
     }
 
     pub(super) fn reconnect_with(&mut self, modify: impl FnOnce(&mut Connect<'static>)) -> String {
+        if self.session().is_attached() {
+            self.close();
+        }
         modify(&mut self.config.connect);
         let will = self.attach();
         let sent = self.handle(Input::Writable);
@@ -374,25 +438,19 @@ impl Client {
         lines.join("; ")
     }
 
+    /// Asserts that nothing happens until exactly `seconds` have passed, and then `expected` does.
+    #[track_caller]
+    pub(super) fn assert_after_s(&mut self, seconds: u64, expected: &str) {
+        assert_eq!(self.wait_ms(seconds * 1000 - 1), "");
+        assert_eq!(self.wait_ms(1), expected);
+    }
+
     pub(super) fn wait_s(&mut self, seconds: u64) -> String {
         self.wait_ms(seconds * 1000)
     }
 
     pub(super) fn time_after_s(&self, seconds: u32) -> MonotonicTime {
         self.now.plus_seconds(seconds)
-    }
-
-    /// Records the effects of `output` and returns the trace of the current step.
-    fn finish_trace(&mut self, output: &Output<'_>) -> String {
-        if let Output::Publish(inbound) = output {
-            self.ack_tokens.extend(inbound.ack_token);
-        }
-        if let Output::Ended { .. } = output {
-            self.session = None;
-        }
-        let mut lines = std::mem::take(&mut self.outbox.lines);
-        lines.extend(describe_output(output));
-        lines.join("; ")
     }
 }
 

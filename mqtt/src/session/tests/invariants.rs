@@ -5,25 +5,21 @@
 //! use and flow control. Finally a well-behaved client reconnects and must receive every
 //! outstanding QoS 1 and 2 message.
 //!
-//! The session is the server side of one MQTT client. It passes the client's publishes to the
-//! broker, which later reports a result for each. The `Fixture` plays both the client and the
-//! broker, and tells the oracle what they do through its `on_*` methods.
+//! The `Fixture` plays both the client and the broker, and tells the oracle what they do.
 
-use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
+use std::num::{NonZeroU16, NonZeroU32};
 
 use proptest::prelude::*;
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 
-use super::harness::{QOS, ack, publish};
+use super::harness::{ACCEPTED, ack, negotiate, publish, test_message, will};
 use super::oracle::{ExpectedMessage, Oracle, payload_seq};
 use crate::limits::Limits;
-use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use crate::message::SessionNumber;
 use crate::packet::{Connect, Disconnect, Packet};
 use crate::reason::ReasonCode;
 use crate::session::{
-    Accepted, AckToken, ConnectParams, Context, Delivery, DeliveryOutcome, DisconnectReason,
-    GroupNumber, Input, Output, Redispatch, Session,
+    AckToken, Context, DeliveryOutcome, DisconnectReason, Input, Output, Redispatch, Session,
 };
 use crate::time::MonotonicTime;
 use crate::version::Version;
@@ -54,7 +50,6 @@ enum Step {
     /// Sets how many more messages the outbox accepts.
     SetCapacity(usize),
     WaitMs(u64),
-    /// The broker asks the session to close the connection.
     ServerDisconnect,
     /// The connection closes, whether or not the session asked for that.
     Close,
@@ -72,7 +67,6 @@ enum PublishOutcome {
     DeliveredNotStored,
 }
 
-/// Describes a message to deliver to the client.
 #[derive(Clone, Copy, Debug)]
 struct MessageSpec {
     topic: &'static str,
@@ -116,22 +110,6 @@ struct Fixture {
 
 fn step() -> impl Strategy<Value = Step> {
     let id = 1_u16..5;
-    let spec = (
-        prop::sample::select(vec!["a", "b"]),
-        0..3_usize,
-        prop::bool::weighted(0.2),
-        prop::option::weighted(0.2, 1..20_000_u64),
-        prop::bool::weighted(0.2),
-    );
-    let spec = spec.prop_map(
-        |(topic, qos, is_large, expires_ms, is_shared)| MessageSpec {
-            topic,
-            qos,
-            is_large,
-            expires_ms,
-            is_shared,
-        },
-    );
     let outcome = prop_oneof![
         8 => Just(PublishOutcome::Accepted),
         2 => Just(PublishOutcome::Rejected),
@@ -141,14 +119,16 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..3_usize, id.clone(), 0..4_u16)
             .prop_map(|(qos, id, alias)| Step::Publish { qos, id, alias }),
         2 => id.clone().prop_map(Step::PubAck),
-        2 => (id.clone(), prop::bool::weighted(0.2)).prop_map(|(id, is_error)| Step::PubRec(id, is_error)),
+        2 => (id.clone(), prop::bool::weighted(0.2))
+            .prop_map(|(id, is_error)| Step::PubRec(id, is_error)),
         2 => id.clone().prop_map(Step::PubRel),
         2 => id.prop_map(Step::PubComp),
         1 => Just(Step::Ping),
         1 => prop::option::of(0..60_u32)
             .prop_map(|session_expiry_s| Step::Disconnect { session_expiry_s }),
-        4 => (any::<usize>(), outcome).prop_map(|(index, outcome)| Step::PublishResult { index, outcome }),
-        8 => spec.prop_map(Step::Deliver),
+        4 => (any::<usize>(), outcome)
+            .prop_map(|(index, outcome)| Step::PublishResult { index, outcome }),
+        8 => message_spec().prop_map(Step::Deliver),
         3 => prop_oneof![Just(0_usize), 1..4_usize, Just(usize::MAX)].prop_map(Step::SetCapacity),
         2 => prop_oneof![0..2_000_u64, 0..70_000_u64].prop_map(Step::WaitMs),
         1 => Just(Step::ServerDisconnect),
@@ -158,37 +138,33 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn connect_options() -> impl Strategy<Value = ConnectOptions> {
-    let fields = (
-        any::<bool>(),
-        1..6_u16,
-        0..3_u16,
-        any::<bool>(),
-        prop::sample::select(vec![0_u32, 10, 60, 60, 60]),
-        prop::sample::select(vec![0_u16, 0, 5]),
-        prop::sample::select(vec![usize::MAX, usize::MAX, 0, 1]),
-    );
-    fields.prop_map(
-        |(
-            is_v5,
-            receive_maximum,
-            topic_alias_maximum,
-            accepts_large,
-            session_expiry_s,
-            keep_alive_s,
-            capacity,
-        )| {
-            ConnectOptions {
-                is_v5,
-                receive_maximum,
-                topic_alias_maximum,
-                accepts_large,
-                session_expiry_s,
-                keep_alive_s,
-                capacity,
-            }
-        },
-    )
+prop_compose! {
+    fn message_spec()(
+        topic in prop::sample::select(vec!["a", "b"]),
+        qos in 0..3_usize,
+        is_large in prop::bool::weighted(0.2),
+        expires_ms in prop::option::weighted(0.2, 1..20_000_u64),
+        is_shared in prop::bool::weighted(0.2),
+    ) -> MessageSpec {
+        MessageSpec { topic, qos, is_large, expires_ms, is_shared }
+    }
+}
+
+prop_compose! {
+    fn connect_options()(
+        is_v5 in any::<bool>(),
+        receive_maximum in 1..6_u16,
+        topic_alias_maximum in 0..3_u16,
+        accepts_large in any::<bool>(),
+        session_expiry_s in prop::sample::select(vec![0_u32, 10, 60, 60, 60]),
+        keep_alive_s in prop::sample::select(vec![0_u16, 0, 5]),
+        capacity in prop::sample::select(vec![usize::MAX, usize::MAX, 0, 1]),
+    ) -> ConnectOptions {
+        ConnectOptions {
+            is_v5, receive_maximum, topic_alias_maximum, accepts_large, session_expiry_s,
+            keep_alive_s, capacity,
+        }
+    }
 }
 
 impl ConnectOptions {
@@ -201,7 +177,7 @@ impl ConnectOptions {
         connect.clean_start = !self.is_v5 && self.session_expiry_s == 0;
         connect.keep_alive_s = self.keep_alive_s;
         // `receive_maximum` doubles as a small random will delay, in seconds.
-        connect.will = Some(super::harness::will("w", u32::from(self.receive_maximum)));
+        connect.will = Some(will("w", u32::from(self.receive_maximum)));
         if self.is_v5 {
             connect.session_expiry_s = Some(self.session_expiry_s);
             connect.receive_maximum = NonZeroU16::new(self.receive_maximum);
@@ -245,9 +221,17 @@ impl Fixture {
             limits: &self.limits,
         };
         self.oracle.now_ms = self.now.millis();
+        let is_delivery = matches!(input, Input::Delivery(_));
         let output = session.handle(context, input, &mut self.oracle);
         session.validate();
+        assert!(session.queued_messages() <= self.limits.max_queue_messages);
+        assert!(session.queued_bytes() <= self.limits.max_queue_bytes);
+        assert_eq!(matches!(output, Output::Delivered { .. }), is_delivery);
         match output {
+            Output::Delivered {
+                outcome: DeliveryOutcome::Dropped(_),
+                ..
+            } => drop(self.oracle.expected.remove(&self.message_count)),
             Output::Publish(inbound) => {
                 self.oracle.on_inbound_publish(&inbound);
                 self.ack_tokens.extend(inbound.ack_token);
@@ -265,8 +249,6 @@ impl Fixture {
         }
     }
 
-    /// Tells the oracle about the shared subscription messages that the session has handed back for
-    /// delivery to another member.
     fn record_redispatch(&mut self, redispatch: &[Redispatch]) {
         for entry in redispatch {
             self.oracle
@@ -354,12 +336,7 @@ impl Fixture {
         let input = match outcome {
             PublishOutcome::Accepted => {
                 self.oracle.on_publish_result(qos, id, true);
-                Input::PublishResult(
-                    token,
-                    Ok(Accepted {
-                        has_subscribers: true,
-                    }),
-                )
+                Input::PublishResult(token, Ok(ACCEPTED))
             }
             PublishOutcome::Rejected => {
                 self.oracle.on_publish_result(qos, id, false);
@@ -375,65 +352,25 @@ impl Fixture {
 
     fn deliver(&mut self, spec: MessageSpec) {
         self.message_count += 1;
-        let mut payload = self.message_count.to_be_bytes().to_vec();
-        payload.resize(
-            if spec.is_large {
-                LARGE_PAYLOAD_BYTES
-            } else {
-                4
-            },
-            0,
-        );
         let expires = spec.expires_ms.map(|millis| self.now.plus_millis(millis));
-        let meta = MessageMeta {
-            qos: QOS[spec.qos],
-            retain: false,
-            expires: expires.unwrap_or(MonotonicTime::NEVER),
-            publisher: None,
-        };
-        let message = MessageRef::new(meta, spec.topic, &[], &payload);
-        let group = NonZeroU64::MIN;
-        let delivery = Delivery {
-            message: &message,
-            qos: meta.qos,
-            retain: false,
-            subscription_ids: &[],
-            group: spec.is_shared.then_some(GroupNumber(group)),
-            // These two are set only for messages read from the cluster's replicated message log.
-            log_position: None,
-            lease: None,
-            is_redelivery: false,
-        };
-        let Some(session) = &mut self.session else {
-            return;
-        };
-        if meta.qos != QoS::AtMostOnce {
+        let expires = expires.unwrap_or(MonotonicTime::NEVER);
+        let mut message = test_message(spec.topic, spec.qos)
+            .expires(expires)
+            .shared(u64::from(spec.is_shared));
+        message.payload = self.message_count.to_be_bytes().to_vec();
+        if spec.is_large {
+            message.payload.resize(LARGE_PAYLOAD_BYTES, 0);
+        }
+        if spec.qos > 0 && self.session.is_some() {
             let expected = ExpectedMessage {
-                expires: meta.expires,
-                payload_len: payload.len(),
-                was_too_large: payload.len() > self.oracle.max_packet_bytes,
+                expires,
+                payload_len: message.payload.len(),
+                was_too_large: message.payload.len() > self.oracle.max_packet_bytes,
             };
-            // The message must reach the client, unless the session reports below that it dropped
-            // it.
+            // The message must reach the client, unless the session reports that it dropped it.
             self.oracle.expected.insert(self.message_count, expected);
         }
-        let context = Context {
-            now: self.now,
-            limits: &self.limits,
-        };
-        self.oracle.now_ms = self.now.millis();
-        let output = session.handle(context, Input::Delivery(delivery), &mut self.oracle);
-        session.validate();
-        match output {
-            Output::Delivered {
-                outcome: DeliveryOutcome::Dropped(_),
-                ..
-            } => drop(self.oracle.expected.remove(&self.message_count)),
-            Output::Delivered { .. } => {}
-            other => panic!("{other:?}"),
-        }
-        assert!(session.queued_messages() <= self.limits.max_queue_messages);
-        assert!(session.queued_bytes() <= self.limits.max_queue_bytes);
+        message.with_delivery(|delivery| self.handle(Input::Delivery(delivery)));
     }
 
     fn wait(&mut self, millis: u64) {
@@ -446,7 +383,6 @@ impl Fixture {
     }
 
     fn close(&mut self) {
-        // A session is *attached* while it has a connection.
         if self.session.as_ref().is_some_and(Session::is_attached) {
             self.handle(Input::Closed);
             self.oracle.is_open = false;
@@ -461,8 +397,7 @@ impl Fixture {
         let mut connect = options.connect_packet();
         let is_new = self.session.is_none() || connect.clean_start;
         connect.clean_start = is_new;
-        let generate_id = || ClientId::new("fresh").unwrap();
-        let params = ConnectParams::negotiate(&connect, &self.limits, generate_id).unwrap();
+        let params = negotiate(&connect, &self.limits).unwrap();
         if is_new {
             self.oracle = Oracle::default();
             self.ack_tokens.clear();
@@ -486,15 +421,9 @@ impl Fixture {
 
     /// Sends the next acknowledgement for every in-flight message. Returns whether there were any.
     fn ack_all(&mut self) -> bool {
-        let inflight: Vec<_> = self
-            .oracle
-            .inflight
-            .iter()
-            .map(|(id, message)| (*id, *message))
-            .collect();
+        let inflight = self.oracle.inflight.clone();
         for (id, message) in &inflight {
             match message.qos {
-                // `is_received` means that the client has sent PUBREC.
                 QoS::ExactlyOnce if message.is_received => self.pubcomp(*id),
                 QoS::ExactlyOnce => self.pubrec(*id, false),
                 _ => self.puback(*id),
@@ -527,11 +456,7 @@ impl Fixture {
         );
         let session = self.session.as_ref().unwrap();
         assert_eq!(session.queued_messages(), 0, "queue did not drain");
-        assert_eq!(
-            session.inflight_messages(),
-            0,
-            "messages are still in flight"
-        );
+        assert_eq!(session.inflight_messages(), 0, "still in flight");
         let now = self.now;
         let lost = self.oracle.expected.iter();
         let lost: Vec<_> = lost

@@ -1,25 +1,15 @@
-//! Tests of persistent sessions, which read messages from the cluster's replicated message log and
-//! checkpoint their progress so that another node can resume them.
-//!
-//! A log message's packet ID is derived from its offset, its position in the log. A checkpoint
-//! records a cursor (the first offset not yet completed) and the QoS 2 messages for which PUBREC
-//! has arrived.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
-//! `deferred` means that the message stays in the log to be read again, and `resume delivery` asks
-//! for that read.
+//! Tests of persistent sessions, which read messages from the message log and checkpoint their
+//! progress so that another node can resume them.
 
 use quorate_model::ids::Offset;
 
-use super::harness::*;
-use crate::message::{MessageMeta, MessageRef, SessionNumber};
+use super::harness::{Client, ClientBuilder, test_message, v5};
+use crate::codec::tests::packets::id;
 use crate::packet_id::PacketId;
-use crate::session::{Delivery, Input, LogPosition, Session};
+use crate::session::{Input, LogPosition};
 use crate::time::MonotonicTime;
 
-/// The log is split into shards. These tests use only shard 0, whose packet IDs repeat every 8,192
-/// offsets.
+/// These tests use only shard 0, whose packet IDs repeat every 8,192 offsets.
 const SHARD_COUNT: u8 = 4;
 
 fn log_position(offset: u64) -> LogPosition {
@@ -37,9 +27,16 @@ fn packet_id_for(offset: u64) -> u16 {
 
 fn persistent_client(builder: ClientBuilder) -> Client {
     let mut client = builder.open();
-    // There is no outbound or inbound QoS 2 state to restore.
-    client.session.as_mut().unwrap().make_persistent(&[], &[]);
+    client.session_mut().make_persistent(&[], &[]);
     client
+}
+
+/// A persistent client with room for one message in flight.
+fn client_with_queue_limit(messages: usize) -> Client {
+    persistent_client(v5().with_limits(|limits| {
+        limits.max_inflight = 1.try_into().unwrap();
+        limits.max_queue_messages = messages;
+    }))
 }
 
 impl Client {
@@ -47,12 +44,6 @@ impl Client {
         self.deliver_with(offset, qos, MonotonicTime::NEVER, false)
     }
 
-    fn deliver_expiring(&mut self, offset: u64, expires: MonotonicTime) -> String {
-        self.deliver_with(offset, 1, expires, false)
-    }
-
-    /// Delivers the log message at `offset`. `is_redelivery` says that it may have been sent
-    /// before.
     fn deliver_with(
         &mut self,
         offset: u64,
@@ -60,31 +51,20 @@ impl Client {
         expires: MonotonicTime,
         is_redelivery: bool,
     ) -> String {
-        let meta = MessageMeta {
-            qos: QOS[qos],
-            retain: false,
-            expires,
-            publisher: None,
-        };
-        let message = MessageRef::new(meta, "t", &[], b"");
-        self.handle(Input::Delivery(Delivery {
-            message: &message,
-            qos: QOS[qos],
-            retain: false,
-            subscription_ids: &[],
-            // `group` and `lease` are only for shared subscriptions.
-            group: None,
-            lease: None,
-            log_position: Some(log_position(offset)),
-            is_redelivery,
-        }))
+        let mut message = test_message("t", qos).expires(expires);
+        message.log_position = Some(log_position(offset));
+        message.is_redelivery = is_redelivery;
+        self.deliver_message(&message)
+    }
+
+    fn commit(&mut self, seq: u32) -> String {
+        self.handle(Input::CheckpointCommitted(seq))
     }
 
     /// Takes a checkpoint with the log read up to `end_offset`. Returns its sequence number and the
     /// progress in it: the cursor, and the offsets of received QoS 2 messages.
     fn checkpoint(&mut self, end_offset: u64) -> (u32, (u64, Vec<u64>)) {
-        let session = self.session.as_mut().unwrap();
-        let (seq, cursors) = session.checkpoint(&[Offset::new(end_offset)]);
+        let (seq, cursors) = self.session_mut().checkpoint(&[Offset::new(end_offset)]);
         let received = cursors[0].received.iter().map(|offset| offset.get());
         (seq, (cursors[0].next.get(), received.collect()))
     }
@@ -94,16 +74,12 @@ impl Client {
 fn packet_id_is_derived_from_offset() {
     let mut client = persistent_client(v5());
     let (first_id, second_id) = (packet_id_for(7), packet_id_for(8));
-    assert_eq!(
-        client.deliver_from_log(7, 1),
-        format!("PUBLISH t q1 #{first_id}")
-    );
-    assert_eq!(
-        client.deliver_from_log(8, 1),
-        format!("PUBLISH t q1 #{second_id}")
-    );
+    for (offset, id) in [(7, first_id), (8, second_id)] {
+        let sent = client.deliver_from_log(offset, 1);
+        assert_eq!(sent, format!("PUBLISH t q1 #{id}"));
+    }
     // A message that is not from the log gets its packet ID from a separate, sequential range.
-    assert_eq!(client.deliver(&test_message("u", 1)), "PUBLISH u q1 #1");
+    assert_eq!(client.deliver("u", 1), "PUBLISH u q1 #1");
     // The cursor stops at the first unacknowledged message.
     client.puback(second_id);
     assert_eq!(client.checkpoint(9).1, (7, vec![]));
@@ -119,8 +95,7 @@ fn sent_offset_covers_messages_acked_out_of_order() {
     client.deliver_from_log(7, 1);
     client.deliver_from_log(8, 1);
     client.puback(packet_id_for(8));
-    let session = client.session.as_mut().unwrap();
-    let (_, cursors) = session.checkpoint(&[Offset::new(9)]);
+    let (_, cursors) = client.session_mut().checkpoint(&[Offset::new(9)]);
     assert_eq!(cursors[0].next, Offset::new(7));
     assert_eq!(cursors[0].sent, Offset::new(9));
 }
@@ -136,13 +111,10 @@ fn pubrel_waits_for_checkpoint_of_pubrec() {
     assert_eq!(client.pubrec(id), "checkpoint needed");
     // A duplicate PUBREC has no effect.
     assert_eq!(client.pubrec(id), "");
-    assert_eq!(client.handle(Input::CheckpointCommitted(early_seq)), "");
+    assert_eq!(client.commit(early_seq), "");
     let (seq, progress) = client.checkpoint(8);
     assert_eq!(progress, (7, vec![7]));
-    assert_eq!(
-        client.handle(Input::CheckpointCommitted(seq)),
-        format!("PUBREL #{id}")
-    );
+    assert_eq!(client.commit(seq), format!("PUBREL #{id}"));
     assert_eq!(client.pubcomp(id), "");
     assert_eq!(client.checkpoint(8).1, (8, vec![]));
 }
@@ -155,29 +127,19 @@ fn checkpoint_committed_after_reconnect_sends_pubrel() {
     client.deliver_from_log(7, 2);
     client.pubrec(id);
     let (seq, _) = client.checkpoint(8);
-    client.close();
     assert_eq!(client.reconnect(), "");
-    assert_eq!(
-        client.handle(Input::CheckpointCommitted(seq)),
-        format!("PUBREL #{id}")
-    );
-    client.close();
+    assert_eq!(client.commit(seq), format!("PUBREL #{id}"));
     assert_eq!(client.reconnect(), format!("PUBREL #{id}"));
 }
 
 #[test]
 fn session_resumes_from_another_nodes_checkpoint() {
-    let mut session = Session::open(
-        v5().connect_params(),
-        SessionNumber(9),
-        MonotonicTime::from_millis(1),
-    );
+    let mut client = v5().open();
+    let session = client.session_mut();
     // In the checkpoint, offsets 7 and 9 await PUBCOMP, and the client's own publish with packet ID
     // 3 awaits PUBREL.
     session.make_persistent(&[log_position(7), log_position(9)], &[id(3)]);
     session.validate();
-    let mut client = v5().open();
-    client.session = Some(session);
     let (first_id, second_id) = (packet_id_for(7), packet_id_for(9));
     assert_eq!(
         client.set_outbox_capacity(100),
@@ -210,23 +172,19 @@ fn packet_id_is_not_reused_until_checkpoint_frees_it() {
     client.deliver_from_log(7, 2);
     client.pubrec(packet_id_for(7));
     let (seq, _) = client.checkpoint(8);
-    client.handle(Input::CheckpointCommitted(seq));
+    client.commit(seq);
     client.pubcomp(packet_id_for(7));
     assert_eq!(client.deliver_from_log(same_id_offset, 2), "queued");
     let (seq, _) = client.checkpoint(same_id_offset + 1);
     assert_eq!(
-        client.handle(Input::CheckpointCommitted(seq)),
+        client.commit(seq),
         format!("PUBLISH t q2 #{}", packet_id_for(same_id_offset))
     );
 }
 
 #[test]
 fn full_queue_defers_messages_to_the_log() {
-    let builder = v5().with_limits(|limits| {
-        limits.max_inflight = 1.try_into().unwrap();
-        limits.max_queue_messages = 2;
-    });
-    let mut client = persistent_client(builder);
+    let mut client = client_with_queue_limit(2);
     client.deliver_from_log(1, 1);
     let traces: Vec<_> = (2..5)
         .map(|offset| client.deliver_from_log(offset, 1))
@@ -253,11 +211,11 @@ fn earlier_commit_covers_unchanged_later_checkpoint() {
     client.pubrec(packet_id_for(7));
     let (seq, progress) = client.checkpoint(8);
     assert_eq!(client.checkpoint(8).1, progress);
-    client.handle(Input::CheckpointCommitted(seq));
+    client.commit(seq);
     client.pubcomp(packet_id_for(7));
     let (seq, progress) = client.checkpoint(8);
     assert_eq!(client.checkpoint(8).1, progress);
-    client.handle(Input::CheckpointCommitted(seq));
+    client.commit(seq);
     let same_id_offset = 7 + 8_192;
     let sent = format!("PUBLISH t q2 #{}", packet_id_for(same_id_offset));
     assert_eq!(client.deliver_from_log(same_id_offset, 2), sent);
@@ -265,15 +223,11 @@ fn earlier_commit_covers_unchanged_later_checkpoint() {
 
 #[test]
 fn cursor_advances_past_message_that_expired_in_queue() {
-    let builder = v5().with_limits(|limits| {
-        limits.max_inflight = 1.try_into().unwrap();
-        limits.max_queue_messages = 1;
-    });
-    let mut client = persistent_client(builder);
+    let mut client = client_with_queue_limit(1);
     client.deliver_from_log(1, 1);
     let expires = client.now.plus_millis(5_000);
-    assert_eq!(client.deliver_expiring(2, expires), "queued");
-    assert_eq!(client.deliver_expiring(2, expires), "duplicate");
+    assert_eq!(client.deliver_with(2, 1, expires, false), "queued");
+    assert_eq!(client.deliver_with(2, 1, expires, false), "duplicate");
     client.now = expires;
     assert_eq!(client.deliver_from_log(3, 1), "queued");
     client.puback(packet_id_for(1));
@@ -284,11 +238,7 @@ fn cursor_advances_past_message_that_expired_in_queue() {
 /// as a duplicate.
 #[test]
 fn redelivered_qos2_message_does_not_expire() {
-    let builder = v5().with_limits(|limits| {
-        limits.max_inflight = 1.try_into().unwrap();
-        limits.max_queue_messages = 1;
-    });
-    let mut client = persistent_client(builder);
+    let mut client = client_with_queue_limit(1);
     let expired = client.now;
     let sent = format!("PUBLISH t q2 #{} dup expiry 1", packet_id_for(1));
     assert_eq!(client.deliver_with(1, 2, expired, true), sent);

@@ -1,24 +1,19 @@
 //! Tests of CONNECT negotiation: how the client's request and the broker's limits determine the
 //! session's parameters, the CONNACK properties, or the reason for refusing the connection.
-//!
-//! `v3()` and `v5()` return a `ClientBuilder`, which holds a CONNECT and the broker's limits.
-//! `v5()` requests a session expiry of 100 s. `will(topic, delay_s)` builds a QoS 1 will.
 
 use std::num::{NonZeroU16, NonZeroU32};
 
 use quorate_model::retained::QoS;
-use quorate_model::session::client_id::ClientId;
 
-use super::harness::{ClientBuilder, v3, v5, will};
+use super::harness::{self, ClientBuilder, QOS, v3, v5, will};
 use crate::limits::Limits;
-use crate::packet::{ConnAck, Connect, ServerCapabilities};
+use crate::packet::{ConnAck, Connect, LastWill, ServerCapabilities};
 use crate::reason::ReasonCode;
 use crate::session::{ConnectParams, ConnectRefusal};
 use crate::version::Version;
 
 fn negotiate(builder: &ClientBuilder) -> Result<ConnectParams, ConnectRefusal> {
-    let generate_id = || ClientId::new("fresh").unwrap();
-    ConnectParams::negotiate(&builder.connect, &builder.limits, generate_id)
+    harness::negotiate(&builder.connect, &builder.limits)
 }
 
 fn builder_for(version: Version) -> ClientBuilder {
@@ -27,9 +22,8 @@ fn builder_for(version: Version) -> ClientBuilder {
 
 /// The capabilities in the CONNACK for this client, with their strings leaked to make them
 /// `'static`.
-fn connack_capabilities(builder: &ClientBuilder) -> ServerCapabilities<'static> {
+fn capabilities(builder: &ClientBuilder) -> ServerCapabilities<'static> {
     let params = negotiate(builder).unwrap();
-    // No session is present, and there is no authentication data.
     let connack = params.connack(false, None, &builder.limits);
     assert_eq!(connack.reason, ReasonCode::Success);
     ServerCapabilities {
@@ -76,10 +70,7 @@ fn empty_client_id_is_assigned_or_refused_by_version() {
             Ok(params) => {
                 assert!(is_assigned, "{version} {clean_start}");
                 assert_eq!(params.client_id.as_str(), "fresh");
-                assert_eq!(
-                    connack_capabilities(&builder).assigned_client_id,
-                    Some("fresh")
-                );
+                assert_eq!(capabilities(&builder).assigned_client_id, Some("fresh"));
             }
             Err(refusal) => {
                 assert!(!is_assigned, "{version} {clean_start}");
@@ -92,19 +83,16 @@ fn empty_client_id_is_assigned_or_refused_by_version() {
 
 #[test]
 fn connack_omits_client_id_chosen_by_client() {
-    assert_eq!(connack_capabilities(&v5()).assigned_client_id, None);
+    assert_eq!(capabilities(&v5()).assigned_client_id, None);
 }
 
 #[test]
 fn overlong_client_id_is_refused() {
-    let builder = v5().with_limits(|limits| limits.max_client_id_bytes = 3);
-    let negotiate_id = |client_id| negotiate(&v5_with_client_id(client_id)).map(|_| ());
-    fn v5_with_client_id(client_id: &'static str) -> ClientBuilder {
-        v5().with_connect(|connect| connect.client_id = client_id)
-            .with_limits(|limits| limits.max_client_id_bytes = 3)
-    }
-    assert!(negotiate(&builder).is_ok());
-    assert_eq!(negotiate_id("abc"), Ok(()));
+    let negotiate_id = |client_id| {
+        let builder = v5().with_connect(|connect| connect.client_id = client_id);
+        negotiate(&builder.with_limits(|limits| limits.max_client_id_bytes = 3))
+    };
+    assert!(negotiate_id("c").is_ok() && negotiate_id("abc").is_ok());
     let refusal = negotiate_id("abcd").unwrap_err();
     assert_eq!(refusal, ConnectRefusal::ClientIdTooLong { limit: 3 });
     assert_eq!(refusal.reason(), ReasonCode::ClientIdentifierNotValid);
@@ -125,16 +113,13 @@ fn shared_subscription_name_is_refused_as_client_id() {
 
 #[test]
 fn connack_has_session_expiry_only_when_capped() {
-    assert_eq!(
-        connack_capabilities(&v5()),
-        default_capabilities(&v5().limits)
-    );
+    assert_eq!(capabilities(&v5()), default_capabilities(&v5().limits));
     let capped = v5().with_limits(|limits| limits.session_expiry_max_s = 60);
-    assert_eq!(connack_capabilities(&capped).session_expiry_s, Some(60));
+    assert_eq!(capabilities(&capped).session_expiry_s, Some(60));
     let not_requested = v5().with_connect(|connect| connect.session_expiry_s = None);
-    assert_eq!(connack_capabilities(&not_requested).session_expiry_s, None);
+    assert_eq!(capabilities(&not_requested).session_expiry_s, None);
     let exact = v5().with_limits(|limits| limits.session_expiry_max_s = 100);
-    assert_eq!(connack_capabilities(&exact).session_expiry_s, None);
+    assert_eq!(capabilities(&exact).session_expiry_s, None);
 }
 
 #[test]
@@ -157,7 +142,7 @@ fn connack_reports_disabled_features_and_limits() {
         maximum_packet_size: NonZeroU32::new(999),
         ..ServerCapabilities::default()
     };
-    assert_eq!(connack_capabilities(&builder), expected);
+    assert_eq!(capabilities(&builder), expected);
 }
 
 #[test]
@@ -186,73 +171,47 @@ fn server_keep_alive_overrides_only_v5_clients() {
             params.negotiated.keep_alive_timeout_ms, timeout_ms,
             "{version} {requested}"
         );
-        assert_eq!(
-            connack_capabilities(&builder).server_keep_alive_s,
-            in_connack
-        );
+        assert_eq!(capabilities(&builder).server_keep_alive_s, in_connack);
     }
 }
 
 #[test]
 fn response_information_is_sent_only_on_request() {
-    let requesting = |client_id| {
-        v5().with_connect(|connect| {
-            connect.request_response_information = true;
-            connect.client_id = client_id;
-        })
-        .with_limits(|limits| limits.response_prefix = Some("re/".into()))
-    };
-    let builder = requesting("c");
-    assert_eq!(
-        connack_capabilities(&builder).response_information,
-        Some("re/c")
-    );
-    let not_requested =
-        requesting("c").with_connect(|connect| connect.request_response_information = false);
-    assert_eq!(
-        connack_capabilities(&not_requested).response_information,
-        None
-    );
-    let without_prefix = requesting("c").with_limits(|limits| limits.response_prefix = None);
-    assert_eq!(
-        connack_capabilities(&without_prefix).response_information,
-        None
-    );
-    // This is a valid client ID, but it cannot be part of a topic name.
-    assert_eq!(
-        connack_capabilities(&requesting("+/#")).response_information,
-        None
-    );
-    // With the prefix, this ID exceeds the maximum length of an MQTT string.
-    let long_id = "x".repeat(65_535).leak();
-    let with_long_id =
-        requesting(long_id).with_limits(|limits| limits.max_client_id_bytes = 65_535);
-    assert_eq!(
-        connack_capabilities(&with_long_id).response_information,
-        None
-    );
+    let longest_id: &str = "x".repeat(65_535).leak();
+    for (client_id, is_requested, prefix, expected) in [
+        ("c", true, Some("re/"), Some("re/c")),
+        ("c", false, Some("re/"), None),
+        ("c", true, None, None),
+        // This is a valid client ID, but it cannot be part of a topic name.
+        ("+/#", true, Some("re/"), None),
+        // With the prefix, this ID exceeds the maximum length of an MQTT string.
+        (longest_id, true, Some("re/"), None),
+    ] {
+        let mut builder = v5();
+        builder.connect.client_id = client_id;
+        builder.connect.request_response_information = is_requested;
+        builder.limits.response_prefix = prefix.map(Box::from);
+        builder.limits.max_client_id_bytes = 65_535;
+        let sent = capabilities(&builder).response_information;
+        assert_eq!(sent, expected, "{client_id:.9} {is_requested} {prefix:?}");
+    }
 }
 
 #[test]
 fn quotas_are_minimum_of_request_and_limit() {
-    // The send quota limits the unacknowledged QoS 1 and 2 messages sent to the client.
     for (requested, limit, granted) in [(None, 32, 32), (Some(10), 32, 10), (Some(99), 32, 32)] {
         let builder = v5()
             .with_connect(|connect| connect.receive_maximum = requested.and_then(NonZeroU16::new))
             .with_limits(|limits| limits.max_inflight = NonZeroU16::new(limit).unwrap());
-        assert_eq!(
-            negotiate(&builder).unwrap().negotiated.send_quota.get(),
-            granted
-        );
+        let negotiated = negotiate(&builder).unwrap().negotiated;
+        assert_eq!(negotiated.send_quota.get(), granted);
     }
     for (requested, limit, granted) in [(0, 16, 0), (10, 16, 10), (99, 16, 16), (99, 0, 0)] {
         let builder = v5()
             .with_connect(|connect| connect.topic_alias_maximum = requested)
             .with_limits(|limits| limits.topic_aliases_to_client = limit);
-        assert_eq!(
-            negotiate(&builder).unwrap().negotiated.max_outbound_aliases,
-            granted
-        );
+        let negotiated = negotiate(&builder).unwrap().negotiated;
+        assert_eq!(negotiated.max_outbound_aliases, granted);
     }
 }
 
@@ -285,72 +244,58 @@ fn max_packet_size_is_capped_at_protocol_maximum() {
     }
 }
 
-#[test]
-fn invalid_will_is_refused() {
-    let negotiate_will = |last_will, retain_available| {
-        let builder = v5()
-            .with_connect(|connect| connect.will = Some(last_will))
-            .with_limits(|limits| limits.retain_available = retain_available);
-        negotiate(&builder)
-            .map(|_| ())
-            .map_err(|refusal| refusal.reason())
-    };
-    assert_eq!(negotiate_will(will("w", 0), true), Ok(()));
-    assert_eq!(negotiate_will(will("w", 0), false), Ok(()));
-    for topic in ["", "a/+", "#", "a\0"] {
-        assert_eq!(
-            negotiate_will(will(topic, 0), true),
-            Err(ReasonCode::TopicNameInvalid)
-        );
-    }
-    let mut retained = will("w", 0);
-    retained.retain = true;
-    assert_eq!(negotiate_will(retained.clone(), true), Ok(()));
-    assert_eq!(
-        negotiate_will(retained, false),
-        Err(ReasonCode::RetainNotSupported)
-    );
-    let mut utf8_will = will("w", 0);
-    utf8_will.properties.payload_is_utf8 = Some(true);
-    assert_eq!(negotiate_will(utf8_will.clone(), true), Ok(()));
-    utf8_will.payload = b"\xff";
-    assert_eq!(
-        negotiate_will(utf8_will.clone(), true),
-        Err(ReasonCode::PayloadFormatInvalid)
-    );
-    utf8_will.properties.payload_is_utf8 = Some(false);
-    assert_eq!(negotiate_will(utf8_will, true), Ok(()));
+/// Why a broker with the modified limits refuses `will`, if it does.
+fn will_refusal(will: LastWill<'static>, modify: impl FnOnce(&mut Limits)) -> Option<ReasonCode> {
+    let builder = v5().with_connect(|connect| connect.will = Some(will));
+    let refusal = negotiate(&builder.with_limits(modify)).err();
+    refusal.map(|refusal| refusal.reason())
 }
 
 #[test]
-fn will_topic_must_respect_level_limit() {
-    for (topic, is_accepted) in [
-        ("a/b", true),
-        ("a/b/c", false),
-        ("//", false),
-        ("abc", true),
+fn will_topic_must_be_a_topic_name_within_the_level_limit() {
+    let refusal = |topic| will_refusal(will(topic, 0), |limits| limits.max_topic_levels = 2);
+    for topic in ["w", "a/b", "abc"] {
+        assert_eq!(refusal(topic), None, "{topic}");
+    }
+    let invalid = Some(ReasonCode::TopicNameInvalid);
+    for topic in ["", "a/+", "#", "a\0", "a/b/c", "//"] {
+        assert_eq!(refusal(topic), invalid, "{topic}");
+    }
+}
+
+#[test]
+fn retained_will_requires_retain_available() {
+    for (retain, is_available) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut requested = will("w", 0);
+        requested.retain = retain;
+        let refusal = will_refusal(requested, |limits| limits.retain_available = is_available);
+        let expected = (retain && !is_available).then_some(ReasonCode::RetainNotSupported);
+        assert_eq!(refusal, expected, "{retain} {is_available}");
+    }
+}
+
+#[test]
+fn will_payload_declared_utf8_is_validated() {
+    for (payload, is_utf8, expected) in [
+        (b"a", true, None),
+        (b"\xff", true, Some(ReasonCode::PayloadFormatInvalid)),
+        (b"\xff", false, None),
     ] {
-        let builder = v5()
-            .with_connect(|connect| connect.will = Some(will(topic, 0)))
-            .with_limits(|limits| limits.max_topic_levels = 2);
-        let result = negotiate(&builder).map_err(|refusal| refusal.reason());
-        let expected = (!is_accepted).then_some(ReasonCode::TopicNameInvalid);
-        assert_eq!(result.err(), expected, "{topic}");
+        let mut requested = will("w", 0);
+        requested.payload = payload;
+        requested.properties.payload_is_utf8 = Some(is_utf8);
+        assert_eq!(will_refusal(requested, |_| {}), expected, "{payload:?}");
     }
 }
 
 #[test]
 fn will_must_respect_maximum_qos() {
-    let levels = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
-    for (qos, limit) in levels.map(|qos| levels.map(|limit| (qos, limit))).concat() {
+    for (qos, limit) in QOS.map(|qos| QOS.map(|limit| (qos, limit))).concat() {
         let mut requested = will("w", 0);
         requested.qos = qos;
-        let builder = v5()
-            .with_connect(|connect| connect.will = Some(requested))
-            .with_limits(|limits| limits.max_qos = limit);
-        let result = negotiate(&builder).map_err(|refusal| refusal.reason());
+        let refusal = will_refusal(requested, |limits| limits.max_qos = limit);
         let expected = (qos > limit).then_some(ReasonCode::QoSNotSupported);
-        assert_eq!(result.err(), expected, "will {qos:?}, maximum {limit:?}");
+        assert_eq!(refusal, expected, "will {qos:?}, maximum {limit:?}");
     }
 }
 

@@ -1,9 +1,7 @@
 //! Reference model for the session property test. It observes only the session's inputs and
 //! outputs, and panics on a violation of MQTT's ordering, flow control or QoS rules.
 //!
-//! The session is the server side of one MQTT client. It writes packets to an `Outbox`, which the
-//! oracle implements, and passes the client's publishes to the broker. The test reports every other
-//! event, such as an ack from the client, through the `on_*` methods.
+//! The test reports every event that bypasses the session's `Outbox` through the `on_*` methods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -118,10 +116,8 @@ impl Oracle {
 
     pub(super) fn on_pubcomp(&mut self, id: u16) {
         if self.is_open
-            && self
-                .inflight
-                .get(&id)
-                .is_some_and(|message| message.is_received)
+            && let Some(message) = self.inflight.get(&id)
+            && message.is_received
         {
             self.remove_inflight(id);
         }

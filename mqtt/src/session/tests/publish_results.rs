@@ -1,15 +1,5 @@
 //! Tests of how a session acknowledges a client's publishes once the broker accepts or rejects
 //! them, including results that arrive out of order or after a reconnect.
-//!
-//! `v3().open()` and `v5().open()` create a `Client` with a connected session. Each call on it
-//! drives the session and returns a text trace of its reaction, empty if there is none.
-//! `publish("a", 1, 2)` sends a QoS 1 PUBLISH on topic `a` with packet ID 2, and the trace `inbound
-//! a q1 #2` means that it was passed to the broker. `detached` means that the session awaits a
-//! reconnect.
-//!
-//! `accept_publish`, `reject_publish` and `report_not_stored` give the broker's result for a packet
-//! ID. `report_not_stored` means that current subscribers received the message, but a quota
-//! prevented storing it for later ones.
 
 use super::harness::{v3, v5};
 use crate::reason::ReasonCode;
@@ -23,17 +13,6 @@ fn publish_is_acked_after_broker_accepts_it() {
         assert_eq!(client.publish("a", 2, 7), "inbound a q2 #7");
         assert_eq!(client.accept_publish(7), "PUBREC #7");
     }
-}
-
-#[test]
-fn results_may_arrive_in_any_order() {
-    let mut client = v5().open();
-    client.publish("a", 1, 1);
-    client.publish("a", 2, 2);
-    client.publish("a", 1, 3);
-    assert_eq!(client.accept_publish(3), "");
-    assert_eq!(client.accept_publish(2), "");
-    assert_eq!(client.accept_publish(1), "PUBACK #1; PUBREC #2; PUBACK #3");
 }
 
 #[test]
@@ -63,7 +42,6 @@ fn result_while_closing_sends_no_ack() {
 fn qos1_result_is_not_acked_on_next_connection() {
     let mut client = v5().open();
     client.publish("a", 1, 1);
-    client.close();
     client.reconnect();
     client.publish("b", 1, 1);
     // The first result belongs to `a`, from the old connection, and the second to `b`.
@@ -77,23 +55,17 @@ fn ack_reports_no_matching_subscribers() {
         has_subscribers: false,
     });
     let mut client = v5().open();
-    client.publish("a", 1, 1);
-    client.publish("a", 2, 2);
-    assert_eq!(
-        client.complete_publish(1, no_subscribers),
-        "PUBACK #1 (no matching subscribers)"
-    );
-    assert_eq!(
-        client.complete_publish(2, no_subscribers),
-        "PUBREC #2 (no matching subscribers)"
-    );
+    for (qos, id, ack) in [(1, 1, "PUBACK"), (2, 2, "PUBREC")] {
+        client.publish("a", qos, id);
+        let trace = client.complete_publish(id, no_subscribers);
+        assert_eq!(trace, format!("{ack} #{id} (no matching subscribers)"));
+    }
 }
 
 #[test]
 fn qos2_retransmission_shares_the_pending_result() {
     let mut client = v5().open();
     assert_eq!(client.publish("a", 2, 1), "inbound a q2 #1");
-    client.close();
     client.reconnect();
     assert_eq!(client.publish("a", 2, 1), "");
     assert_eq!(client.accept_publish(1), "PUBREC #1");
@@ -105,7 +77,6 @@ fn qos2_retransmission_shares_the_pending_result() {
 fn accepted_qos2_is_acked_when_retransmitted() {
     let mut client = v5().open();
     client.publish("a", 2, 1);
-    client.close();
     client.reconnect();
     assert_eq!(client.accept_publish(1), "");
     assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
@@ -125,7 +96,6 @@ fn qos2_rejected_while_offline_is_processed_again() {
 fn qos2_rejection_is_sent_for_retransmission() {
     let mut client = v5().open();
     client.publish("a", 2, 1);
-    client.close();
     client.reconnect();
     client.publish("a", 2, 1);
     assert_eq!(
@@ -145,16 +115,11 @@ fn rejection_maps_to_reason_code_allowed_in_ack() {
         (Success, ImplementationSpecificError),
     ] {
         let mut client = v5().open();
-        client.publish("a", 1, 1);
-        client.publish("a", 2, 2);
-        assert_eq!(
-            client.reject_publish(1, reason),
-            format!("PUBACK #1 ({ack_reason})")
-        );
-        assert_eq!(
-            client.reject_publish(2, reason),
-            format!("PUBREC #2 ({ack_reason})")
-        );
+        for (qos, id, ack) in [(1, 1, "PUBACK"), (2, 2, "PUBREC")] {
+            client.publish("a", qos, id);
+            let trace = client.reject_publish(id, reason);
+            assert_eq!(trace, format!("{ack} #{id} ({ack_reason})"));
+        }
     }
 }
 

@@ -1,40 +1,35 @@
 //! Tests of a session's outbound queue: ordering, message and byte limits, eviction, expiry, and
 //! queueing for an offline client.
-//!
-//! The session writes to its connection through an outbox, and queues messages while that is full.
-//! `set_outbox_capacity(n)` lets the outbox take `n` more messages, and `test_message` takes a
-//! topic and a QoS.
-//!
-//! `v3()` and `v5()` build a client of that MQTT version whose session outlives its connection.
-//! `disconnect` sends a DISCONNECT, and the session is then *closing* until `close` reports that
-//! the connection has closed.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `PUBLISH a q1 #2` means that a QoS 1 message was sent on topic `a` with packet ID 2.
 
-use super::harness::{Client, test_message, v3, v5};
+use super::harness::{Client, open_with_connect, open_with_limits, test_message, v3, v5};
+use crate::limits::Limits;
+use crate::reason::ReasonCode;
 
 /// The bytes that a queued message counts for in addition to its topic, properties and payload.
 const OVERHEAD_BYTES: usize = 96;
 
-fn client_with_message_limit(messages: usize) -> Client {
-    v5().with_limits(|limits| limits.max_queue_messages = messages)
-        .open()
+/// A client whose outbox is full, so that every message is queued.
+fn blocked_client(modify: impl FnOnce(&mut Limits)) -> Client {
+    let mut client = open_with_limits(modify);
+    client.set_outbox_capacity(0);
+    client
 }
 
-fn client_with_byte_limit(bytes: usize) -> Client {
-    v5().with_limits(|limits| limits.max_queue_bytes = bytes)
-        .open()
+fn blocked_with_message_limit(messages: usize) -> Client {
+    blocked_client(|limits| limits.max_queue_messages = messages)
+}
+
+fn blocked_with_byte_limit(bytes: usize) -> Client {
+    blocked_client(|limits| limits.max_queue_bytes = bytes)
 }
 
 #[test]
 fn messages_are_queued_while_outbox_is_full() {
     for qos in 0..3 {
-        let mut client = v5().open();
-        client.set_outbox_capacity(0);
+        let mut client = blocked_client(|_| {});
         assert_eq!(client.deliver_all(&["a", "b"], qos), "queued; queued");
         assert_eq!(client.session().queued_messages(), 2);
-        let sent = client.set_outbox_capacity(usize::MAX);
+        let sent = client.unblock();
         assert_eq!(sent.matches("PUBLISH").count(), 2, "{sent}");
         assert_eq!(client.session().queued_messages(), 0);
         assert_eq!(client.session().queued_bytes(), 0);
@@ -44,12 +39,11 @@ fn messages_are_queued_while_outbox_is_full() {
 #[test]
 fn new_message_does_not_overtake_queued_ones_of_same_qos() {
     for qos in 0..3 {
-        let mut client = v5().open();
-        client.set_outbox_capacity(0);
-        client.deliver(&test_message("a", qos));
+        let mut client = blocked_client(|_| {});
+        client.deliver("a", qos);
         // Make room without notifying the session, so that `a` is still queued.
         client.outbox.capacity = 2;
-        assert_eq!(client.deliver(&test_message("b", qos)), "queued");
+        assert_eq!(client.deliver("b", qos), "queued");
         let sent = client.set_outbox_capacity(2);
         let position_of = |topic| sent.find(topic).unwrap();
         assert!(
@@ -61,17 +55,14 @@ fn new_message_does_not_overtake_queued_ones_of_same_qos() {
 
 #[test]
 fn qos0_overtakes_messages_waiting_for_send_quota() {
-    let mut client = v5()
-        .with_connect(|connect| connect.receive_maximum = 1.try_into().ok())
-        .open();
+    let mut client = open_with_connect(|connect| connect.receive_maximum = 1.try_into().ok());
     client.deliver_all(&["a", "b"], 1);
-    assert_eq!(client.deliver(&test_message("c", 0)), "PUBLISH c q0");
+    assert_eq!(client.deliver("c", 0), "PUBLISH c q0");
 }
 
 #[test]
 fn queue_drains_only_up_to_outbox_capacity() {
-    let mut client = v5().open();
-    client.set_outbox_capacity(0);
+    let mut client = blocked_client(|_| {});
     client.deliver_all(&["a", "b"], 0);
     client.deliver_all(&["c", "d"], 1);
     assert_eq!(client.set_outbox_capacity(1), "PUBLISH a q0");
@@ -85,51 +76,36 @@ fn queue_drains_only_up_to_outbox_capacity() {
 
 #[test]
 fn full_queue_evicts_oldest_qos0() {
-    let mut client = client_with_message_limit(3);
-    client.set_outbox_capacity(0);
+    let mut client = blocked_with_message_limit(3);
     client.deliver_all(&["a", "b", "c"], 0);
+    assert_eq!(client.deliver("d", 0), "queued after evicting 1");
+    assert_eq!(client.deliver("e", 1), "queued after evicting 1");
     assert_eq!(
-        client.deliver(&test_message("d", 0)),
-        "queued after evicting 1"
-    );
-    assert_eq!(
-        client.deliver(&test_message("e", 1)),
-        "queued after evicting 1"
-    );
-    assert_eq!(
-        client.set_outbox_capacity(usize::MAX),
+        client.unblock(),
         "PUBLISH c q0; PUBLISH d q0; PUBLISH e q1 #1"
     );
 }
 
 #[test]
 fn queue_full_of_qos1_drops_new_messages() {
-    let mut client = client_with_message_limit(2);
-    client.set_outbox_capacity(0);
+    let mut client = blocked_with_message_limit(2);
     client.deliver_all(&["a", "b"], 1);
     for qos in 0..3 {
-        assert_eq!(
-            client.deliver(&test_message("c", qos)),
-            "dropped, QueueFull"
-        );
+        assert_eq!(client.deliver("c", qos), "dropped, QueueFull");
     }
-    assert_eq!(
-        client.set_outbox_capacity(usize::MAX),
-        "PUBLISH a q1 #1; PUBLISH b q1 #2"
-    );
+    assert_eq!(client.unblock(), "PUBLISH a q1 #1; PUBLISH b q1 #2");
 }
 
 #[test]
 fn byte_limit_is_enforced() {
     // Room for two messages with one-byte topics, plus 10 bytes of payload.
-    let mut client = client_with_byte_limit(2 * (OVERHEAD_BYTES + 1) + 10);
-    client.set_outbox_capacity(0);
-    client.deliver(&test_message("a", 1).payload_len(10));
+    let mut client = blocked_with_byte_limit(2 * (OVERHEAD_BYTES + 1) + 10);
+    client.deliver_message(&test_message("a", 1).payload_len(10));
     assert_eq!(
-        client.deliver(&test_message("b", 1).payload_len(1)),
+        client.deliver_message(&test_message("b", 1).payload_len(1)),
         "dropped, QueueFull"
     );
-    assert_eq!(client.deliver(&test_message("b", 1)), "queued");
+    assert_eq!(client.deliver("b", 1), "queued");
     assert_eq!(
         client.session().queued_bytes(),
         2 * (OVERHEAD_BYTES + 1) + 10
@@ -141,59 +117,55 @@ fn byte_limit_is_enforced() {
 fn subscription_ids_count_towards_byte_limit() {
     // A one-byte topic and ten IDs of four bytes each.
     let size_with_ids = OVERHEAD_BYTES + 1 + 10 * 4;
-    let mut client = client_with_byte_limit(size_with_ids + OVERHEAD_BYTES + 1);
-    client.set_outbox_capacity(0);
+    let mut client = blocked_with_byte_limit(size_with_ids + OVERHEAD_BYTES + 1);
     let ids: Vec<u32> = (1..=10).collect();
     assert_eq!(
-        client.deliver(&test_message("a", 1).subscription_ids(&ids)),
+        client.deliver_message(&test_message("a", 1).subscription_ids(&ids)),
         "queued"
     );
     assert_eq!(client.session().queued_bytes(), size_with_ids);
     let with_two_ids = test_message("b", 1).subscription_ids(&ids[..2]);
-    assert_eq!(client.deliver(&with_two_ids), "dropped, QueueFull");
+    assert_eq!(client.deliver_message(&with_two_ids), "dropped, QueueFull");
     // A single ID is not counted.
     assert_eq!(
-        client.deliver(&test_message("b", 1).subscription_ids(&ids[..1])),
+        client.deliver_message(&test_message("b", 1).subscription_ids(&ids[..1])),
         "queued"
     );
-    let sent = client.set_outbox_capacity(usize::MAX);
+    let sent = client.unblock();
     assert!(sent.contains(&format!("ids {ids:?}")), "{sent}");
     assert!(sent.ends_with("ids [1]"), "{sent}");
 }
 
 #[test]
 fn large_message_evicts_as_many_qos0_as_needed() {
-    let mut client = client_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
-    client.set_outbox_capacity(0);
+    let mut client = blocked_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
     client.deliver_all(&["a", "b", "c", "d"], 0);
     let large = test_message("e", 1).payload_len(OVERHEAD_BYTES + 2);
-    assert_eq!(client.deliver(&large), "queued after evicting 3");
+    assert_eq!(client.deliver_message(&large), "queued after evicting 3");
 }
 
 #[test]
 fn single_message_may_exceed_byte_limit() {
     for qos in 1..3 {
-        let mut client = client_with_byte_limit(200);
-        client.set_outbox_capacity(0);
+        let mut client = blocked_with_byte_limit(200);
         client.deliver_all(&["a", "b"], 0);
         let huge = test_message("huge", qos).payload_len(1000);
-        assert_eq!(client.deliver(&huge), "queued after evicting 2");
-        assert_eq!(client.deliver(&test_message("c", 0)), "dropped, QueueFull");
-        assert_eq!(client.deliver(&test_message("c", 1)), "dropped, QueueFull");
+        assert_eq!(client.deliver_message(&huge), "queued after evicting 2");
+        assert_eq!(client.deliver("c", 0), "dropped, QueueFull");
+        assert_eq!(client.deliver("c", 1), "dropped, QueueFull");
         assert!(client.set_outbox_capacity(1).starts_with("PUBLISH huge"));
     }
 }
 
 #[test]
 fn nothing_is_evicted_if_message_still_would_not_fit() {
-    let mut client = client_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
-    client.set_outbox_capacity(0);
-    client.deliver(&test_message("a", 1));
+    let mut client = blocked_with_byte_limit(4 * (OVERHEAD_BYTES + 1));
+    client.deliver("a", 1);
     client.deliver_all(&["b", "c"], 0);
     let huge = test_message("huge", 1).payload_len(1000);
-    assert_eq!(client.deliver(&huge), "dropped, QueueFull");
+    assert_eq!(client.deliver_message(&huge), "dropped, QueueFull");
     assert_eq!(
-        client.set_outbox_capacity(usize::MAX),
+        client.unblock(),
         "PUBLISH b q0; PUBLISH c q0; PUBLISH a q1 #1"
     );
 }
@@ -201,14 +173,13 @@ fn nothing_is_evicted_if_message_still_would_not_fit() {
 #[test]
 fn expired_messages_are_evicted_from_full_queue() {
     for qos in 0..3 {
-        let mut client = client_with_message_limit(2);
-        client.set_outbox_capacity(0);
+        let mut client = blocked_with_message_limit(2);
         let soon = client.time_after_s(1);
-        client.deliver(&test_message("a", qos).expires(soon));
-        client.deliver(&test_message("b", qos));
+        client.deliver_message(&test_message("a", qos).expires(soon));
+        client.deliver("b", qos);
         client.wait_s(1);
-        assert_eq!(client.deliver(&test_message("c", qos)), "queued");
-        let sent = client.set_outbox_capacity(usize::MAX);
+        assert_eq!(client.deliver("c", qos), "queued");
+        let sent = client.unblock();
         assert!(!sent.contains("PUBLISH a"), "{sent}");
         assert!(sent.contains("PUBLISH b"), "{sent}");
         assert!(sent.contains("PUBLISH c"), "{sent}");
@@ -217,38 +188,32 @@ fn expired_messages_are_evicted_from_full_queue() {
 
 #[test]
 fn next_expiry_is_tracked_after_eviction() {
-    let mut client = client_with_message_limit(2);
-    client.set_outbox_capacity(0);
+    let mut client = blocked_with_message_limit(2);
     let (first_expiry, second_expiry) = (client.time_after_s(1), client.time_after_s(3));
-    client.deliver(&test_message("a", 1).expires(first_expiry));
-    client.deliver(&test_message("b", 1).expires(second_expiry));
+    client.deliver_message(&test_message("a", 1).expires(first_expiry));
+    client.deliver_message(&test_message("b", 1).expires(second_expiry));
     client.wait_s(1);
-    assert_eq!(client.deliver(&test_message("c", 1)), "queued");
-    assert_eq!(client.deliver(&test_message("d", 1)), "dropped, QueueFull");
+    assert_eq!(client.deliver("c", 1), "queued");
+    assert_eq!(client.deliver("d", 1), "dropped, QueueFull");
     client.wait_s(2);
-    assert_eq!(client.deliver(&test_message("d", 1)), "queued");
-    assert_eq!(
-        client.set_outbox_capacity(usize::MAX),
-        "PUBLISH c q1 #1; PUBLISH d q1 #2"
-    );
+    assert_eq!(client.deliver("d", 1), "queued");
+    assert_eq!(client.unblock(), "PUBLISH c q1 #1; PUBLISH d q1 #2");
 }
 
 #[test]
 fn offline_session_queues_only_qos1_and_qos2() {
-    for builder in [v3(), v5()] {
-        let mut client = builder.open();
+    for mut client in [v3().open(), v5().open()] {
         client.close();
-        assert_eq!(client.deliver(&test_message("a", 0)), "dropped, Offline");
-        assert_eq!(client.deliver(&test_message("b", 1)), "queued");
-        assert_eq!(client.deliver(&test_message("c", 2)), "queued");
+        assert_eq!(client.deliver("a", 0), "dropped, Offline");
+        assert_eq!(client.deliver("b", 1), "queued");
+        assert_eq!(client.deliver("c", 2), "queued");
         assert_eq!(client.reconnect(), "PUBLISH b q1 #1; PUBLISH c q2 #2");
     }
 }
 
 #[test]
 fn queued_qos0_is_dropped_on_close() {
-    let mut client = v5().open();
-    client.set_outbox_capacity(0);
+    let mut client = blocked_client(|_| {});
     client.deliver_all(&["a", "b"], 0);
     client.deliver_all(&["c"], 1);
     client.close();
@@ -258,12 +223,10 @@ fn queued_qos0_is_dropped_on_close() {
 
 #[test]
 fn closing_session_without_expiry_drops_messages() {
-    let mut client = v5()
-        .with_connect(|connect| connect.session_expiry_s = None)
-        .open();
-    client.disconnect(crate::reason::ReasonCode::Success);
+    let mut client = open_with_connect(|connect| connect.session_expiry_s = None);
+    client.disconnect(ReasonCode::Success);
     for qos in 0..3 {
-        assert_eq!(client.deliver(&test_message("a", qos)), "dropped, Offline");
+        assert_eq!(client.deliver("a", qos), "dropped, Offline");
     }
     assert_eq!(client.close(), "ended");
 }
@@ -271,10 +234,9 @@ fn closing_session_without_expiry_drops_messages() {
 #[test]
 fn closing_session_queues_for_next_connection() {
     let mut client = v5().open();
-    client.disconnect(crate::reason::ReasonCode::Success);
-    assert_eq!(client.deliver(&test_message("a", 0)), "dropped, Offline");
-    assert_eq!(client.deliver(&test_message("b", 1)), "queued");
+    client.disconnect(ReasonCode::Success);
+    assert_eq!(client.deliver("a", 0), "dropped, Offline");
+    assert_eq!(client.deliver("b", 1), "queued");
     assert_eq!(client.set_outbox_capacity(9), "");
-    client.close();
     assert_eq!(client.reconnect(), "PUBLISH b q1 #1");
 }

@@ -1,14 +1,9 @@
 //! Tests of the broker's Receive Maximum, which limits how many unacknowledged QoS 1 and 2
 //! publishes a client may have. Each such publish occupies one slot.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `publish("a", 1, 2)` sends a PUBLISH on topic `a` with QoS 1 and packet ID 2, and the
-//! trace `inbound a q1 #2` means that it was passed to the broker. `accept_publish` and
-//! `reject_publish` give the broker's verdict, upon which the session sends the PUBACK or PUBREC.
 
 use std::num::NonZeroU16;
 
-use super::harness::{Client, v3, v5};
+use super::harness::{Client, assert_disconnected, open_with_limits, v3};
 use crate::reason::ReasonCode;
 
 const EXCEEDED_TRACE: &str =
@@ -16,8 +11,7 @@ const EXCEEDED_TRACE: &str =
 
 fn client_with_receive_maximum(maximum: u16) -> Client {
     let maximum = NonZeroU16::new(maximum).unwrap();
-    v5().with_limits(|limits| limits.receive_maximum = maximum)
-        .open()
+    open_with_limits(|limits| limits.receive_maximum = maximum)
 }
 
 #[test]
@@ -41,20 +35,16 @@ fn qos0_uses_no_slot() {
 }
 
 #[test]
-fn puback_frees_slot() {
+fn puback_error_pubrec_and_pubcomp_each_free_the_slot() {
     let mut client = client_with_receive_maximum(1);
     for id in 1..5 {
         assert_eq!(client.publish("a", 1, id), format!("inbound a q1 #{id}"));
         client.accept_publish(id);
-    }
-}
-
-#[test]
-fn error_pubrec_frees_slot() {
-    let mut client = client_with_receive_maximum(1);
-    for id in 1..5 {
-        assert_eq!(client.publish("a", 2, id), format!("inbound a q2 #{id}"));
+        assert_eq!(client.publish("b", 2, id), format!("inbound b q2 #{id}"));
         client.reject_publish(id, ReasonCode::QuotaExceeded);
+        assert_eq!(client.publish("c", 2, id), format!("inbound c q2 #{id}"));
+        client.accept_publish(id);
+        client.pubrel(id);
     }
 }
 
@@ -64,16 +54,6 @@ fn successful_pubrec_does_not_free_slot() {
     client.publish("a", 2, 1);
     client.accept_publish(1);
     assert_eq!(client.publish("a", 2, 2), EXCEEDED_TRACE);
-}
-
-#[test]
-fn pubcomp_frees_slot() {
-    let mut client = client_with_receive_maximum(1);
-    for id in 1..5 {
-        assert_eq!(client.publish("a", 2, id), format!("inbound a q2 #{id}"));
-        client.accept_publish(id);
-        client.pubrel(id);
-    }
 }
 
 #[test]
@@ -90,11 +70,7 @@ fn qos2_duplicate_uses_no_extra_slot() {
 fn invalid_utf8_payload_uses_no_slot() {
     let mut client = client_with_receive_maximum(1);
     for id in 1..4 {
-        let trace = client.publish_with(|publish| {
-            *publish = super::harness::publish("a", 2, id);
-            publish.properties.payload_is_utf8 = Some(true);
-            publish.payload = b"\xff";
-        });
+        let trace = client.publish_as_utf8(b"\xff", 2, id);
         assert_eq!(trace, format!("PUBREC #{id} (payload format invalid)"));
     }
 }
@@ -103,14 +79,12 @@ fn invalid_utf8_payload_uses_no_slot() {
 fn reconnect_frees_all_slots() {
     let mut client = client_with_receive_maximum(1);
     client.publish("a", 1, 1);
-    client.close();
     client.reconnect();
     assert_eq!(client.publish("a", 1, 1), "inbound a q1 #1");
 
     let mut client = client_with_receive_maximum(1);
     client.publish("a", 2, 1);
     client.accept_publish(1);
-    client.close();
     client.reconnect();
     // The first message still awaits its PUBREL, but uses no slot on the new connection.
     assert_eq!(client.publish("a", 2, 2), "inbound a q2 #2");
@@ -123,7 +97,6 @@ fn pubrel_for_earlier_connection_adds_no_slots() {
         client.publish("a", 2, id);
         client.accept_publish(id);
     }
-    client.close();
     client.reconnect();
     client.pubrel(1);
     client.pubrel(2);
@@ -137,7 +110,6 @@ fn retransmission_after_reconnect_uses_slot() {
     let mut client = client_with_receive_maximum(2);
     client.publish("a", 2, 1);
     client.accept_publish(1);
-    client.close();
     client.reconnect();
     assert_eq!(client.publish("a", 2, 1), "PUBREC #1");
     assert_eq!(client.publish("a", 2, 2), "inbound a q2 #2");
@@ -148,10 +120,7 @@ fn retransmission_after_reconnect_uses_slot() {
 fn pubrel_before_pubrec_is_a_protocol_error() {
     let mut client = client_with_receive_maximum(1);
     client.publish("a", 2, 1);
-    assert_eq!(
-        client.pubrel(1),
-        "DISCONNECT (protocol error); close (protocol error)"
-    );
+    assert_disconnected(client.pubrel(1), ReasonCode::ProtocolError);
 }
 
 /// MQTT 3 has no Receive Maximum, so the limit is 65,535, one slot for each packet ID.

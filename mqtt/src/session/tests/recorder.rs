@@ -1,13 +1,5 @@
 //! Renders the packets that a session sends, and its outputs for the broker, as text traces that
 //! tests compare with expected strings.
-//!
-//! A session is an I/O-free state machine. It writes packets for its client to an `Outbox`, and
-//! returns an `Output` to tell the broker what to do next. In a trace, `q1` is a QoS level and `#2`
-//! a packet ID.
-//!
-//! Persistent sessions read their messages from the replicated message log. A message is *deferred*
-//! if the session leaves it in that log to be read again later, and a *checkpoint* saves the
-//! session's progress through the log.
 
 use crate::codec::PublishHead;
 use crate::message::{Message, MessageRef};
@@ -32,8 +24,6 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
     Some(match output {
         Output::Nothing => return None,
         Output::Publish(inbound) => describe_inbound(inbound),
-        // `outcome` is what happened to this message. `dropped` counts other messages: the older
-        // ones that were evicted from the queue to make room for it.
         Output::Delivered { outcome, dropped } => {
             let dropped = match dropped {
                 0 => String::new(),
@@ -42,20 +32,15 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
             match outcome {
                 DeliveryOutcome::Sent => return None,
                 DeliveryOutcome::Queued => format!("queued{dropped}"),
-                // The session already has this message from the message log.
                 DeliveryOutcome::Duplicate => "duplicate".to_owned(),
                 DeliveryOutcome::Deferred => "deferred".to_owned(),
                 DeliveryOutcome::Dropped(reason) => format!("dropped, {reason:?}{dropped}"),
             }
         }
         Output::CheckpointNeeded => "checkpoint needed".to_owned(),
-        // The client sent PUBREL, so the cluster must forget this QoS 2 packet ID. It stores the
-        // IDs of a persistent session because the client may retransmit a PUBLISH to another node.
-        // `token` identifies the PUBREL, and `reason` is the reason code for the PUBCOMP.
         Output::Release(token, reason) => {
             format!("releases #{} ({reason})", token.packet_id.get())
         }
-        // The queue has room again, so the broker must redeliver the deferred messages.
         Output::ResumeDelivery => "resume delivery".to_owned(),
         Output::Subscribe(subscribe) => {
             let filters = subscribe.requests.iter().map(|request| request.filter);
@@ -67,38 +52,27 @@ pub(super) fn describe_output(output: &Output<'_>) -> Option<String> {
         }
         Output::Authenticate(_) => "authenticates".to_owned(),
         Output::Will(message) => describe_will(message),
-        // The broker must close the connection.
         Output::Close(reason) => format!("close ({reason})"),
-        // The connection has closed, and the session waits for the client to reconnect.
         Output::Detached {
             redispatch,
             deferred,
         } => {
-            // The position of the first deferred message in each shard of the message log.
-            let deferred = deferred.iter().map(|position| position.offset);
-            let deferred = deferred.map(|offset| format!(", defers from {offset}"));
-            format!(
-                "detached{}{}",
-                describe_redispatch(redispatch),
-                deferred.collect::<String>()
-            )
+            let mut line = format!("detached{}", describe_redispatch(redispatch));
+            for position in deferred {
+                line += &format!(", defers from {}", position.offset);
+            }
+            line
         }
-        // The session is over, and the broker must discard it.
         Output::Ended { will, redispatch } => {
-            let will = will
-                .as_ref()
-                .map(|will| format!("; {}", describe_will(will)));
-            format!(
-                "ended{}{}",
-                will.unwrap_or_default(),
-                describe_redispatch(redispatch)
-            )
+            let redispatch = describe_redispatch(redispatch);
+            match will {
+                Some(will) => format!("ended; {}{redispatch}", describe_will(will)),
+                None => format!("ended{redispatch}"),
+            }
         }
     })
 }
 
-/// Describes a PUBLISH from the client. It has an `ack_token` unless its QoS is 0, and is
-/// `already_delivered` if it is a retransmission of a message that subscribers have received.
 fn describe_inbound(inbound: &InboundPublish<'_>) -> String {
     let token = inbound.ack_token.as_ref();
     let token = token.map(|token| format!(" #{}", token.packet_id.get()));
@@ -118,8 +92,6 @@ pub(super) fn describe_will(message: &Message) -> String {
     format!("will {}", message.topic())
 }
 
-/// Describes the shared subscription messages that the session hands back, so that other members of
-/// their groups receive them. A group is shown by its numeric ID.
 fn describe_redispatch(redispatch: &[Redispatch]) -> String {
     let mut line = String::new();
     for entry in redispatch {

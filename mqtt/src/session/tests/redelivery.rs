@@ -1,45 +1,30 @@
 //! Tests of retransmitting unacknowledged messages after a client reconnects, and of message
 //! expiry.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `deliver(&test_message("a", 1))` hands the session a QoS 1 message on topic `a`, and
-//! `PUBLISH a q1 #2` means that it was sent with packet ID 2.
-//!
-//! `attach` resumes the session on a connection that is not writable yet, and returns `None` unless
-//! a will is published. `set_outbox_capacity` makes the connection writable for that many messages.
 
-use super::harness::{ClientBuilder, test_message, v3, v5};
+use super::harness::{test_message, v3, v5};
 use crate::reason::ReasonCode;
-
-fn v3_and_v5() -> [ClientBuilder; 2] {
-    [v3(), v5()]
-}
+use crate::version::Version;
 
 #[test]
 fn retransmission_keeps_ids_and_order() {
-    for builder in v3_and_v5() {
-        let mut client = builder.open();
-        client.deliver(&test_message("a", 1));
-        client.deliver(&test_message("b", 2));
-        client.deliver(&test_message("c", 1));
-        client.close();
+    for mut client in [v3().open(), v5().open()] {
+        client.deliver("a", 1);
+        client.deliver("b", 2);
+        client.deliver("c", 1);
         for _ in 0..3 {
             assert_eq!(
                 client.reconnect(),
                 "PUBLISH a q1 #1 dup; PUBLISH b q2 #2 dup; PUBLISH c q1 #3 dup"
             );
-            client.close();
         }
     }
 }
 
 #[test]
 fn acked_messages_are_not_retransmitted() {
-    for builder in v3_and_v5() {
-        let mut client = builder.open();
+    for mut client in [v3().open(), v5().open()] {
         client.deliver_all(&["a", "b", "c"], 1);
         client.puback(2);
-        client.close();
         assert_eq!(
             client.reconnect(),
             "PUBLISH a q1 #1 dup; PUBLISH c q1 #3 dup"
@@ -49,16 +34,12 @@ fn acked_messages_are_not_retransmitted() {
 
 #[test]
 fn only_pubrel_is_retransmitted_after_pubrec() {
-    for builder in v3_and_v5() {
-        let mut client = builder.open();
+    for mut client in [v3().open(), v5().open()] {
         client.deliver_all(&["a", "b"], 2);
         assert_eq!(client.pubrec(1), "PUBREL #1");
-        client.close();
         assert_eq!(client.reconnect(), "PUBREL #1; PUBLISH b q2 #2 dup");
-        client.close();
         assert_eq!(client.reconnect(), "PUBREL #1; PUBLISH b q2 #2 dup");
         assert_eq!(client.pubcomp(1), "");
-        client.close();
         assert_eq!(client.reconnect(), "PUBLISH b q2 #2 dup");
     }
 }
@@ -66,7 +47,7 @@ fn only_pubrel_is_retransmitted_after_pubrec() {
 #[test]
 fn duplicate_pubrec_gets_another_pubrel() {
     let mut client = v5().open();
-    client.deliver(&test_message("a", 2));
+    client.deliver("a", 2);
     assert_eq!(client.pubrec(1), "PUBREL #1");
     assert_eq!(client.pubrec(1), "PUBREL #1");
     assert_eq!(client.pubcomp(1), "");
@@ -78,7 +59,7 @@ fn pubrec_for_unknown_id_gets_not_found() {
     let mut client = v5().open();
     assert_eq!(client.pubrec(9), "PUBREL #9 (packet identifier not found)");
     assert_eq!(client.pubrec_with(9, ReasonCode::UnspecifiedError), "");
-    client.deliver(&test_message("a", 1));
+    client.deliver("a", 1);
     assert_eq!(client.pubrec(9), "PUBREL #9 (packet identifier not found)");
     assert_eq!(client.pubrec_with(9, ReasonCode::UnspecifiedError), "");
 }
@@ -86,9 +67,8 @@ fn pubrec_for_unknown_id_gets_not_found() {
 #[test]
 fn message_rejected_by_client_is_not_retransmitted() {
     let mut client = v5().open();
-    client.deliver(&test_message("a", 2));
+    client.deliver("a", 2);
     client.pubrec_with(1, ReasonCode::QuotaExceeded);
-    client.close();
     assert_eq!(client.reconnect(), "");
 }
 
@@ -96,14 +76,14 @@ fn message_rejected_by_client_is_not_retransmitted() {
 fn retransmissions_precede_queued_messages() {
     for qos in 1..3 {
         let mut client = v5().open();
-        client.deliver(&test_message("a", qos));
+        client.deliver("a", qos);
         client.close();
-        client.deliver(&test_message("b", qos));
+        client.deliver("b", qos);
         assert_eq!(client.attach(), None);
         // Nothing may be sent before the CONNACK.
-        assert_eq!(client.deliver(&test_message("c", qos)), "queued");
+        assert_eq!(client.deliver("c", qos), "queued");
         assert_eq!(
-            client.set_outbox_capacity(usize::MAX),
+            client.unblock(),
             format!("PUBLISH a q{qos} #1 dup; PUBLISH b q{qos} #2; PUBLISH c q{qos} #3")
         );
     }
@@ -113,12 +93,12 @@ fn retransmissions_precede_queued_messages() {
 fn new_message_waits_for_retransmissions() {
     for qos in 1..3 {
         let mut client = v5().open();
-        client.deliver(&test_message("a", qos));
+        client.deliver("a", qos);
         client.close();
         assert_eq!(client.attach(), None);
-        assert_eq!(client.deliver(&test_message("b", qos)), "queued");
+        assert_eq!(client.deliver("b", qos), "queued");
         assert_eq!(
-            client.set_outbox_capacity(usize::MAX),
+            client.unblock(),
             format!("PUBLISH a q{qos} #1 dup; PUBLISH b q{qos} #2")
         );
     }
@@ -128,7 +108,7 @@ fn new_message_waits_for_retransmissions() {
 fn ack_may_arrive_before_retransmission() {
     let mut client = v5().open();
     client.deliver_all(&["a", "b"], 1);
-    client.deliver(&test_message("c", 2));
+    client.deliver("c", 2);
     client.close();
     assert_eq!(client.attach(), None);
     client.outbox.capacity = 0;
@@ -144,8 +124,7 @@ fn ack_may_arrive_before_retransmission() {
 #[test]
 fn qos0_is_not_retransmitted() {
     let mut client = v5().open();
-    client.deliver(&test_message("a", 0));
-    client.close();
+    client.deliver("a", 0);
     assert_eq!(client.reconnect(), "");
 }
 
@@ -154,9 +133,8 @@ fn packet_ids_in_use_are_not_reassigned() {
     let mut client = v5().open();
     client.deliver_all(&["a", "b"], 1);
     client.puback(1);
-    client.close();
     client.reconnect();
-    assert_eq!(client.deliver(&test_message("c", 1)), "PUBLISH c q1 #3");
+    assert_eq!(client.deliver("c", 1), "PUBLISH c q1 #3");
 }
 
 #[test]
@@ -167,7 +145,7 @@ fn retransmission_keeps_retain_expiry_and_subscription_ids() {
         .subscription_ids(&[3, 4])
         .expires(client.time_after_s(10));
     assert_eq!(
-        client.deliver(&message),
+        client.deliver_message(&message),
         "PUBLISH a q1 #1 retain expiry 10 ids [3, 4]"
     );
     client.close();
@@ -186,7 +164,7 @@ fn queued_message_keeps_retain_expiry_and_subscription_ids() {
         .retained()
         .subscription_ids(&[3])
         .expires(client.time_after_s(10));
-    client.deliver(&message);
+    client.deliver_message(&message);
     client.wait_s(4);
     assert_eq!(
         client.reconnect(),
@@ -197,14 +175,13 @@ fn queued_message_keeps_retain_expiry_and_subscription_ids() {
 #[test]
 fn retransmission_uses_version_of_new_connection() {
     let mut client = v5().open();
-    client.deliver(
+    client.deliver_message(
         &test_message("a", 1)
             .subscription_ids(&[3])
             .expires(client.time_after_s(10)),
     );
     client.outbox.sizes.clear();
-    client.close();
-    client.reconnect_with(|connect| connect.version = crate::version::Version::V3_1_1);
+    client.reconnect_with(|connect| connect.version = Version::V3_1_1);
     // Fixed header (2 bytes), topic (3) and packet ID (2), with no properties.
     assert_eq!(client.outbox.sizes, [7]);
 }
@@ -217,12 +194,12 @@ fn elapsed_time_is_subtracted_from_expiry() {
     for (millis, remaining_s) in [(0, 10), (1, 10), (999, 9), (8_000, 1), (999, 1)] {
         client.wait_ms(millis);
         assert_eq!(
-            client.deliver(&message),
+            client.deliver_message(&message),
             format!("PUBLISH a q0 expiry {remaining_s}")
         );
     }
     client.wait_ms(1);
-    assert_eq!(client.deliver(&message), "dropped, Expired");
+    assert_eq!(client.deliver_message(&message), "dropped, Expired");
 }
 
 #[test]
@@ -231,11 +208,11 @@ fn queued_message_may_expire() {
         let mut client = v5().open();
         client.set_outbox_capacity(0);
         let message = test_message("a", qos).expires(client.time_after_s(10));
-        client.deliver(&message);
+        client.deliver_message(&message);
         client.wait_ms(9_999);
-        assert_eq!(client.deliver(&message), "queued");
+        assert_eq!(client.deliver_message(&message), "queued");
         client.wait_ms(1);
-        assert_eq!(client.deliver(&message), "dropped, Expired");
+        assert_eq!(client.deliver_message(&message), "dropped, Expired");
         assert_eq!(client.set_outbox_capacity(9), "");
         assert_eq!(client.session().queued_messages(), 0);
     }
@@ -246,10 +223,10 @@ fn message_may_expire_while_client_is_offline() {
     let mut client = v5().open();
     client.close();
     let message = test_message("a", 1).expires(client.time_after_s(10));
-    client.deliver(&message);
-    client.deliver(&test_message("b", 1));
+    client.deliver_message(&message);
+    client.deliver("b", 1);
     client.wait_s(10);
-    assert_eq!(client.deliver(&message), "dropped, Expired");
+    assert_eq!(client.deliver_message(&message), "dropped, Expired");
     let sent = client.reconnect();
     assert!(sent.starts_with("PUBLISH b"), "{sent}");
 }
@@ -257,7 +234,7 @@ fn message_may_expire_while_client_is_offline() {
 #[test]
 fn inflight_message_does_not_expire() {
     let mut client = v5().open();
-    client.deliver(&test_message("a", 1).expires(client.time_after_s(10)));
+    client.deliver_message(&test_message("a", 1).expires(client.time_after_s(10)));
     client.close();
     client.wait_s(50);
     // Delivery has begun, so the message is resent although its time is up, with the minimum

@@ -1,32 +1,22 @@
-//! Tests of the Session Expiry Interval, which sets how long a session outlives its connection, and
-//! of the preconditions for resuming a session.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `detached` means that the session is waiting for a reconnect, and `ended` that it is
-//! gone. `disconnect` sends the client's DISCONNECT, `server_disconnect` is a disconnect by the
-//! broker, and `close` tells the session that the network connection has closed.
-//!
-//! `v5()` builds an MQTT 5 client with Clean Start and an interval of 100 seconds. `v3()` builds an
-//! MQTT 3.1.1 client without Clean Session.
+//! Tests of the Session Expiry Interval, of the state that an idle session allocates, and of the
+//! preconditions for resuming a session.
 
-use super::harness::{Client, test_message, v3, v5};
+use super::harness::{
+    Client, assert_disconnected, open_with_connect, open_with_limits, v3, v5, will,
+};
+use crate::packet::Packet;
 use crate::reason::ReasonCode;
 use crate::session::DisconnectReason;
 use crate::time::MonotonicTime;
 
-const PROTOCOL_ERROR_TRACE: &str = "DISCONNECT (protocol error); close (protocol error)";
-
 fn client_with_expiry(seconds: u32) -> Client {
-    v5().with_connect(|connect| connect.session_expiry_s = Some(seconds))
-        .open()
+    open_with_connect(|connect| connect.session_expiry_s = Some(seconds))
 }
 
 #[test]
 fn session_without_expiry_ends_with_connection() {
     assert_eq!(client_with_expiry(0).close(), "ended");
-    let mut client = v5()
-        .with_connect(|connect| connect.session_expiry_s = None)
-        .open();
+    let mut client = open_with_connect(|connect| connect.session_expiry_s = None);
     assert_eq!(client.close(), "ended");
     let mut client = v3()
         .with_connect(|connect| connect.clean_start = true)
@@ -39,8 +29,7 @@ fn session_expires_without_reconnect() {
     let mut client = client_with_expiry(10);
     assert_eq!(client.close(), "detached");
     assert!(!client.session().is_attached());
-    assert_eq!(client.wait_ms(9_999), "");
-    assert_eq!(client.wait_ms(1), "ended");
+    client.assert_after_s(10, "ended");
 }
 
 #[test]
@@ -53,8 +42,7 @@ fn session_does_not_expire_while_connected() {
     assert!(client.session().is_attached());
     assert_eq!(client.wait_s(100), "");
     client.close();
-    assert_eq!(client.wait_s(9), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(10, "ended");
 }
 
 #[test]
@@ -63,8 +51,7 @@ fn v3_uses_broker_configured_expiry() {
         .with_limits(|limits| limits.session_expiry_v3_s = 60)
         .open();
     client.close();
-    assert_eq!(client.wait_s(59), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(60, "ended");
 }
 
 #[test]
@@ -106,8 +93,7 @@ fn disconnect_may_change_expiry() {
     let mut client = client_with_expiry(10);
     assert_eq!(client.disconnect_with_expiry(20), "close (success)");
     client.close();
-    assert_eq!(client.wait_s(19), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(20, "ended");
 }
 
 #[test]
@@ -119,9 +105,7 @@ fn disconnect_with_zero_expiry_ends_session() {
 
 #[test]
 fn expiry_in_disconnect_is_capped() {
-    let mut client = v5()
-        .with_limits(|limits| limits.session_expiry_max_s = 100)
-        .open();
+    let mut client = open_with_limits(|limits| limits.session_expiry_max_s = 100);
     client.disconnect_with_expiry(1000);
     client.close();
     assert_eq!(client.wait_s(100), "ended");
@@ -129,18 +113,10 @@ fn expiry_in_disconnect_is_capped() {
 
 #[test]
 fn disconnect_cannot_raise_expiry_from_zero() {
-    assert_eq!(
-        client_with_expiry(0).disconnect_with_expiry(1),
-        PROTOCOL_ERROR_TRACE
-    );
-    assert_eq!(
-        client_with_expiry(0).disconnect_with_expiry(u32::MAX),
-        PROTOCOL_ERROR_TRACE
-    );
-    assert_eq!(
-        client_with_expiry(0).disconnect_with_expiry(0),
-        "close (success)"
-    );
+    let disconnect = |seconds| client_with_expiry(0).disconnect_with_expiry(seconds);
+    assert_disconnected(disconnect(1), ReasonCode::ProtocolError);
+    assert_disconnected(disconnect(u32::MAX), ReasonCode::ProtocolError);
+    assert_eq!(disconnect(0), "close (success)");
 }
 
 /// The client's CONNECT asked for a non-zero interval, so its DISCONNECT may set one, even though
@@ -148,7 +124,7 @@ fn disconnect_cannot_raise_expiry_from_zero() {
 #[test]
 fn expiry_in_disconnect_is_accepted_when_broker_maximum_is_zero() {
     let mut client = v5()
-        .with_connect(|connect| connect.will = Some(super::harness::will("w", 0)))
+        .with_connect(|connect| connect.will = Some(will("w", 0)))
         .with_limits(|limits| limits.session_expiry_max_s = 0)
         .open();
     assert_eq!(client.disconnect_with_expiry(100), "close (success)");
@@ -158,11 +134,9 @@ fn expiry_in_disconnect_is_accepted_when_broker_maximum_is_zero() {
 #[test]
 fn reconnect_replaces_expiry() {
     let mut client = client_with_expiry(10);
-    client.close();
     client.reconnect_with(|connect| connect.session_expiry_s = Some(30));
     client.close();
-    assert_eq!(client.wait_s(29), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(30, "ended");
 }
 
 #[test]
@@ -193,16 +167,39 @@ fn server_disconnect_does_not_affect_detached_session() {
         client.server_disconnect(&DisconnectReason::new(ReasonCode::ServerShuttingDown)),
         ""
     );
-    assert_eq!(client.wait_s(9), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(10, "ended");
+}
+
+/// A broker holds many idle sessions, so their size matters.
+#[test]
+fn qos0_subscriber_allocates_no_state() {
+    for mut client in [v3().open(), v5().open()] {
+        client.deliver("a", 0);
+        client.send(Packet::PingReq);
+        // Stray acknowledgements for packet ID 1 must not allocate either.
+        client.puback(1);
+        client.pubrec(1);
+        client.pubrel(1);
+        client.pubcomp(1);
+        assert!(client.session().outbound.is_none());
+        assert!(client.session().inbound.is_none());
+    }
+}
+
+#[test]
+fn qos1_publisher_allocates_no_state() {
+    for mut client in [v3().open(), v5().open()] {
+        client.publish("a", 1, 1);
+        client.accept_publish(1);
+        assert!(client.session().outbound.is_none());
+        assert!(client.session().inbound.is_none());
+    }
 }
 
 #[test]
 fn detached_session_frees_empty_state() {
     let mut client = client_with_expiry(10);
-    // Complete a QoS 1 delivery to the client and a QoS 2 publish from it, both with packet ID 1.
-    // Each allocates the state for its direction, `outbound` or `inbound`.
-    client.deliver(&test_message("a", 1));
+    client.deliver("a", 1);
     client.publish("a", 2, 1);
     client.accept_publish(1);
     client.puback(1);
@@ -218,29 +215,18 @@ fn attach_with_clean_start_panics() {
     let mut client = client_with_expiry(10);
     client.close();
     let params = v5().connect_params();
-    let _ = client.session.as_mut().unwrap().attach(params, client.now);
+    let _ = client.session.unwrap().attach(params, client.now);
 }
 
 #[test]
 #[should_panic(expected = "another client")]
 fn attach_with_other_client_id_panics() {
     let mut client = client_with_expiry(10);
-    client.close();
-    let params = v5()
-        .with_connect(|connect| {
-            connect.clean_start = false;
-            connect.client_id = "d";
-        })
-        .connect_params();
-    let _ = client.session.as_mut().unwrap().attach(params, client.now);
+    client.reconnect_with(|connect| connect.client_id = "d");
 }
 
 #[test]
 #[should_panic(expected = "still connected")]
 fn attach_while_connected_panics() {
-    let mut client = client_with_expiry(10);
-    let params = v5()
-        .with_connect(|connect| connect.clean_start = false)
-        .connect_params();
-    let _ = client.session.as_mut().unwrap().attach(params, client.now);
+    client_with_expiry(10).attach();
 }

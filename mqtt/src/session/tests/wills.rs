@@ -1,46 +1,30 @@
 //! Tests of will messages: whether and when a will is published after a connection closes, and what
 //! it contains.
-//!
-//! Each `Client` call drives the session and returns a text trace of its reaction, empty if there
-//! is none. `will("w", 10)` builds a will on topic `w` with a delay of 10 s. In a trace, `will w`
-//! means that this will is published, `detached` that the session is waiting for a reconnect, and
-//! `ended` that the session is gone.
-//!
-//! `v5()` builds an MQTT 5 client whose session expires after 100 s, and `v3()` an MQTT 3.1.1
-//! client with Clean Session set to 0.
 
 use quorate_model::session::client_id::ClientId;
 use quorate_model::stable_hash::ClientHash;
 
-use super::harness::{Client, QOS, v3, v5, will};
+use super::harness::{Client, QOS, assert_disconnected, open_with_connect, v3, v5, will};
 use crate::message::Message;
 use crate::packet::LastWill;
 use crate::reason::ReasonCode;
-use crate::session::{Context, DisconnectReason, Input, Output};
+use crate::session::{DisconnectReason, Input, Output};
 use crate::time::MonotonicTime;
 
 fn client_with_will(delay_s: u32, session_expiry_s: u32) -> Client {
-    v5().with_connect(|connect| {
+    open_with_connect(|connect| {
         connect.will = Some(will("w", delay_s));
         connect.session_expiry_s = Some(session_expiry_s);
     })
-    .open()
 }
 
 /// Returns the message published for `last_will` when the connection is lost and the session ends.
 fn published_will(last_will: LastWill<'static>) -> Message {
-    let mut client = v5()
-        .with_connect(|connect| {
-            connect.will = Some(last_will);
-            connect.session_expiry_s = Some(0);
-        })
-        .open();
-    let context = Context {
-        now: client.now,
-        limits: &client.config.limits,
-    };
-    let session = client.session.as_mut().unwrap();
-    match session.handle(context, Input::Closed, &mut client.outbox) {
+    let mut client = open_with_connect(|connect| {
+        connect.will = Some(last_will);
+        connect.session_expiry_s = Some(0);
+    });
+    match client.output_for(Input::Closed) {
         Output::Ended {
             will: Some(will), ..
         } => std::sync::Arc::into_inner(will).unwrap(),
@@ -101,13 +85,11 @@ fn protocol_violation_publishes_will() {
 
 #[test]
 fn keep_alive_timeout_publishes_will() {
-    let mut client = v5()
-        .with_connect(|connect| {
-            connect.will = Some(will("w", 0));
-            connect.keep_alive_s = 10;
-            connect.session_expiry_s = None;
-        })
-        .open();
+    let mut client = open_with_connect(|connect| {
+        connect.will = Some(will("w", 0));
+        connect.keep_alive_s = 10;
+        connect.session_expiry_s = None;
+    });
     client.wait_s(15);
     assert_eq!(client.close(), "ended; will w");
 }
@@ -116,18 +98,15 @@ fn keep_alive_timeout_publishes_will() {
 fn will_is_published_after_its_delay() {
     let mut client = client_with_will(10, 100);
     client.close();
-    assert_eq!(client.wait_ms(9_999), "");
-    assert_eq!(client.wait_ms(1), "will w");
-    assert_eq!(client.wait_s(89), "");
-    assert_eq!(client.wait_s(1), "ended");
+    client.assert_after_s(10, "will w");
+    client.assert_after_s(90, "ended");
 }
 
 #[test]
 fn session_end_publishes_will_before_its_delay() {
     let mut client = client_with_will(100, 10);
     client.close();
-    assert_eq!(client.wait_ms(9_999), "");
-    assert_eq!(client.wait_ms(1), "ended; will w");
+    client.assert_after_s(10, "ended; will w");
 
     let mut client = client_with_will(100, 0);
     assert_eq!(client.close(), "ended; will w");
@@ -167,27 +146,21 @@ fn reconnect_within_delay_cancels_will() {
 #[test]
 fn reconnect_replaces_will() {
     let mut client = client_with_will(10, 100);
-    client.close();
     client.reconnect_with(|connect| connect.will = Some(will("w2", 20)));
     client.close();
-    assert_eq!(client.wait_s(19), "");
-    assert_eq!(client.wait_s(1), "will w2");
+    client.assert_after_s(20, "will w2");
 }
 
 #[test]
 fn takeover_publishes_will_only_if_delay_is_zero() {
     let taken_over = DisconnectReason::new(ReasonCode::SessionTakenOver);
     let mut client = client_with_will(0, 100);
-    assert_eq!(
-        client.server_disconnect(&taken_over),
-        "DISCONNECT (session taken over); close (session taken over)"
-    );
+    assert_disconnected(client.server_disconnect(&taken_over), taken_over.reason);
     assert_eq!(client.close(), "detached");
     assert_eq!(client.reconnect(), "will w");
 
     let mut client = client_with_will(1, 100);
     client.server_disconnect(&taken_over);
-    client.close();
     assert_eq!(client.reconnect(), "");
 }
 
@@ -202,12 +175,7 @@ fn clean_start_publishes_will_of_old_session() {
 
     let mut client = client_with_will(10, 100);
     client.close();
-    let mut session = client.session.take().unwrap();
-    let output = session.discard(client.now);
-    assert_eq!(
-        super::recorder::describe_output(&output).as_deref(),
-        Some("ended; will w")
-    );
+    assert_eq!(client.discard(), "ended; will w");
 }
 
 #[test]
@@ -223,7 +191,6 @@ fn published_will_matches_connect() {
             assert_eq!(message.payload(), b"gone");
             assert_eq!(message.meta().qos, qos);
             assert_eq!(message.meta().retain, retain);
-            // A message records a hash of its publisher's client ID, which is `c` in these tests.
             let publisher = ClientHash::from_client(&ClientId::new("c").unwrap());
             assert_eq!(message.meta().publisher, Some(publisher));
             assert_eq!(message.meta().expires, MonotonicTime::NEVER);
@@ -243,19 +210,13 @@ fn published_will_keeps_its_properties() {
 
 #[test]
 fn will_expiry_starts_at_publication() {
-    let mut client = client_with_will(10, 100);
-    client.close();
     let mut last_will = will("w", 10);
     last_will.properties.expiry_s = Some(5);
+    let mut client = client_with_will(10, 100);
     client.reconnect_with(|connect| connect.will = Some(last_will));
     client.close();
     client.now = client.time_after_s(10);
-    let context = Context {
-        now: client.now,
-        limits: &client.config.limits,
-    };
-    let session = client.session.as_mut().unwrap();
-    match session.handle(context, Input::Tick, &mut client.outbox) {
+    match client.output_for(Input::Tick) {
         Output::Will(will) => assert_eq!(will.meta().expires, client.time_after_s(5)),
         other => panic!("{other:?}"),
     }

@@ -5,26 +5,22 @@
 
 use super::frame::{MAX_VARIABLE_INTEGER, variable_integer_bytes};
 
-/// Writes a length-prefixed UTF-8 string.
-///
 /// # Panics
 /// If the string exceeds 65,535 bytes. Decoded or validated strings never do.
 pub(crate) fn write_string(out: &mut Vec<u8>, string: &str) {
     write_binary(out, string.as_bytes());
 }
 
-/// Writes length-prefixed binary data.
-///
 /// # Panics
 /// If the data exceeds 65,535 bytes.
-pub(super) fn write_binary(out: &mut Vec<u8>, data: &[u8]) {
+pub(crate) fn write_binary(out: &mut Vec<u8>, data: &[u8]) {
     let length = u16::try_from(data.len());
     let length = length.unwrap_or_else(|_| panic!("MQTT field too long: {} bytes", data.len()));
     out.extend_from_slice(&length.to_be_bytes());
     out.extend_from_slice(data);
 }
 
-pub(super) fn write_variable_integer(out: &mut Vec<u8>, mut value: usize) {
+pub(crate) fn write_variable_integer(out: &mut Vec<u8>, mut value: usize) {
     assert!(
         value <= MAX_VARIABLE_INTEGER,
         "variable byte integer too large: {value}"
@@ -40,7 +36,7 @@ pub(super) fn write_variable_integer(out: &mut Vec<u8>, mut value: usize) {
 }
 
 /// Calls `write` and prefixes its output with its length as a variable byte integer.
-pub(super) fn write_length_prefixed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn write_length_prefixed(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
     let prefix_index = out.len();
     out.push(0);
     write(out);

@@ -30,7 +30,6 @@ impl Frame<'_> {
         self.first_byte >> 4 == 10
     }
 
-    /// Whether this is a PINGREQ.
     pub const fn is_ping(self) -> bool {
         self.first_byte >> 4 == 12
     }
@@ -44,13 +43,11 @@ impl Frame<'_> {
         matches!(self.first_byte >> 4, 4 | 5 | 7)
     }
 
-    /// Whether this is a QoS 2 PUBLISH.
     pub const fn is_qos2_publish(self) -> bool {
         self.first_byte & 0b1111_0110 == 0b0011_0100
     }
 }
 
-/// The result of [`split`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split<'a> {
     /// The first frame, and its size including the fixed header.
@@ -93,7 +90,7 @@ pub fn split(bytes: &[u8], limit: usize) -> Result<Split<'_>, DecodeError> {
 /// Decodes the variable byte integer at the start of `bytes` into its value and encoded length.
 /// Returns `None` if it is incomplete, and an error if the encoding is not the shortest possible.
 #[inline]
-pub(super) fn decode_variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
+pub(crate) fn decode_variable_integer(bytes: &[u8]) -> Result<Option<(usize, usize)>, Malformed> {
     let mut value = 0;
     for (index, byte) in bytes.iter().take(4).enumerate() {
         value |= usize::from(byte & 0x7f) << (7 * index);

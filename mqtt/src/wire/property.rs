@@ -10,39 +10,39 @@ use super::reader::Reader;
 use super::writer::{write_binary, write_string, write_variable_integer};
 
 /// Property identifiers, as defined by the standard.
-pub(super) mod id {
-    pub(in crate::codec) const PAYLOAD_FORMAT: u8 = 0x01;
-    pub(in crate::codec) const MESSAGE_EXPIRY: u8 = 0x02;
-    pub(in crate::codec) const CONTENT_TYPE: u8 = 0x03;
-    pub(in crate::codec) const RESPONSE_TOPIC: u8 = 0x08;
-    pub(in crate::codec) const CORRELATION_DATA: u8 = 0x09;
-    pub(in crate::codec) const SUBSCRIPTION_ID: u8 = 0x0b;
-    pub(in crate::codec) const SESSION_EXPIRY: u8 = 0x11;
-    pub(in crate::codec) const ASSIGNED_CLIENT_ID: u8 = 0x12;
-    pub(in crate::codec) const SERVER_KEEP_ALIVE: u8 = 0x13;
-    pub(in crate::codec) const AUTH_METHOD: u8 = 0x15;
-    pub(in crate::codec) const AUTH_DATA: u8 = 0x16;
-    pub(in crate::codec) const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
-    pub(in crate::codec) const WILL_DELAY: u8 = 0x18;
-    pub(in crate::codec) const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
-    pub(in crate::codec) const RESPONSE_INFORMATION: u8 = 0x1a;
-    pub(in crate::codec) const SERVER_REFERENCE: u8 = 0x1c;
-    pub(in crate::codec) const REASON_STRING: u8 = 0x1f;
-    pub(in crate::codec) const RECEIVE_MAXIMUM: u8 = 0x21;
-    pub(in crate::codec) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
-    pub(in crate::codec) const TOPIC_ALIAS: u8 = 0x23;
-    pub(in crate::codec) const MAXIMUM_QOS: u8 = 0x24;
-    pub(in crate::codec) const RETAIN_AVAILABLE: u8 = 0x25;
-    pub(in crate::codec) const USER_PROPERTY: u8 = 0x26;
-    pub(in crate::codec) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
-    pub(in crate::codec) const WILDCARD_SUBSCRIPTIONS: u8 = 0x28;
-    pub(in crate::codec) const SUBSCRIPTION_IDS: u8 = 0x29;
-    pub(in crate::codec) const SHARED_SUBSCRIPTIONS: u8 = 0x2a;
+pub(crate) mod id {
+    pub(crate) const PAYLOAD_FORMAT: u8 = 0x01;
+    pub(crate) const MESSAGE_EXPIRY: u8 = 0x02;
+    pub(crate) const CONTENT_TYPE: u8 = 0x03;
+    pub(crate) const RESPONSE_TOPIC: u8 = 0x08;
+    pub(crate) const CORRELATION_DATA: u8 = 0x09;
+    pub(crate) const SUBSCRIPTION_ID: u8 = 0x0b;
+    pub(crate) const SESSION_EXPIRY: u8 = 0x11;
+    pub(crate) const ASSIGNED_CLIENT_ID: u8 = 0x12;
+    pub(crate) const SERVER_KEEP_ALIVE: u8 = 0x13;
+    pub(crate) const AUTH_METHOD: u8 = 0x15;
+    pub(crate) const AUTH_DATA: u8 = 0x16;
+    pub(crate) const REQUEST_PROBLEM_INFORMATION: u8 = 0x17;
+    pub(crate) const WILL_DELAY: u8 = 0x18;
+    pub(crate) const REQUEST_RESPONSE_INFORMATION: u8 = 0x19;
+    pub(crate) const RESPONSE_INFORMATION: u8 = 0x1a;
+    pub(crate) const SERVER_REFERENCE: u8 = 0x1c;
+    pub(crate) const REASON_STRING: u8 = 0x1f;
+    pub(crate) const RECEIVE_MAXIMUM: u8 = 0x21;
+    pub(crate) const TOPIC_ALIAS_MAXIMUM: u8 = 0x22;
+    pub(crate) const TOPIC_ALIAS: u8 = 0x23;
+    pub(crate) const MAXIMUM_QOS: u8 = 0x24;
+    pub(crate) const RETAIN_AVAILABLE: u8 = 0x25;
+    pub(crate) const USER_PROPERTY: u8 = 0x26;
+    pub(crate) const MAXIMUM_PACKET_SIZE: u8 = 0x27;
+    pub(crate) const WILDCARD_SUBSCRIPTIONS: u8 = 0x28;
+    pub(crate) const SUBSCRIPTION_IDS: u8 = 0x29;
+    pub(crate) const SHARED_SUBSCRIPTIONS: u8 = 0x2a;
 }
 
 /// A property with a validated value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Property<'a> {
+pub(crate) enum Property<'a> {
     PayloadIsUtf8(bool),
     MessageExpiry(u32),
     ContentType(&'a str),
@@ -74,21 +74,21 @@ pub(super) enum Property<'a> {
 
 /// A set of property identifiers, as a bit mask.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PropertySet(u64);
+pub(crate) struct PropertySet(u64);
 
 /// Decodes a packet's properties in order, rejecting disallowed and duplicate ones.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PropertyReader<'a> {
+pub(crate) struct PropertyReader<'a> {
     reader: Reader<'a>,
     allowed: PropertySet,
     seen: PropertySet,
     /// The whole encoded property block, without its length prefix.
-    pub(super) block: &'a [u8],
+    pub(crate) block: &'a [u8],
 }
 
 impl PropertySet {
     /// Creates the set of `ids` plus User Property, which is allowed in every property block.
-    pub(super) const fn new(ids: &[u8]) -> Self {
+    pub(crate) const fn new(ids: &[u8]) -> Self {
         let mut bits = 1 << id::USER_PROPERTY;
         let mut index = 0;
         while index < ids.len() {
@@ -105,7 +105,7 @@ impl PropertySet {
 
 impl<'a> PropertyReader<'a> {
     /// Consumes the length-prefixed property block from `packet`.
-    pub(super) fn read(packet: &mut Reader<'a>, allowed: PropertySet) -> Result<Self, Malformed> {
+    pub(crate) fn read(packet: &mut Reader<'a>, allowed: PropertySet) -> Result<Self, Malformed> {
         let length = packet.variable_integer()?;
         let block = packet.take(length)?;
         Ok(Self {
@@ -116,11 +116,11 @@ impl<'a> PropertyReader<'a> {
         })
     }
 
-    pub(super) const fn user_properties(&self) -> UserProperties<'a> {
+    pub(crate) const fn user_properties(&self) -> UserProperties<'a> {
         UserProperties { block: self.block }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Property<'a>>, DecodeError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Property<'a>>, DecodeError> {
         if self.reader.is_empty() {
             return Ok(None);
         }
@@ -169,7 +169,10 @@ fn read_value<'a>(reader: &mut Reader<'a>, id: u8) -> Result<Property<'a>, Decod
         id::REASON_STRING => Property::ReasonString(reader.string()?),
         id::RECEIVE_MAXIMUM => Property::ReceiveMaximum(reader.non_zero_u16()?.ok_or(zero_error)?),
         id::TOPIC_ALIAS_MAXIMUM => Property::TopicAliasMaximum(reader.u16()?),
-        id::TOPIC_ALIAS => Property::TopicAlias(read_topic_alias(reader)?),
+        // Alias 0 has a reason code of its own.
+        id::TOPIC_ALIAS => {
+            Property::TopicAlias(reader.non_zero_u16()?.ok_or(DecodeError::TopicAliasZero)?)
+        }
         // Only 0 and 1 are valid. A server that supports QoS 2 omits the property.
         id::MAXIMUM_QOS => Property::MaximumQoS(match read_bool(reader, id)? {
             false => QoS::AtMostOnce,
@@ -204,14 +207,8 @@ fn read_subscription_id(reader: &mut Reader<'_>) -> Result<Option<NonZeroU32>, M
     Ok(u32::try_from(id).ok().and_then(NonZeroU32::new))
 }
 
-/// Reads a topic alias. The invalid alias 0 gets a dedicated error because it has its own reason
-/// code.
-fn read_topic_alias(reader: &mut Reader<'_>) -> Result<NonZeroU16, DecodeError> {
-    reader.non_zero_u16()?.ok_or(DecodeError::TopicAliasZero)
-}
-
 impl Property<'_> {
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.push(self.id());
         match *self {
             Self::PayloadIsUtf8(flag)
@@ -281,6 +278,16 @@ impl Property<'_> {
     }
 }
 
+/// Writes the properties that are present.
+pub(crate) fn write_present<const N: usize>(
+    properties: [Option<Property<'_>>; N],
+    out: &mut Vec<u8>,
+) {
+    for property in properties.into_iter().flatten() {
+        property.write(out);
+    }
+}
+
 /// A view of the user properties in an encoded property block, in wire order. The block may hold
 /// other properties too, which are skipped.
 #[derive(Clone, Copy, Default)]
@@ -327,7 +334,7 @@ impl<'a> UserProperties<'a> {
         Self { block }
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         for (key, value) in self.iter() {
             Property::User(key, value).write(out);
         }
@@ -335,7 +342,7 @@ impl<'a> UserProperties<'a> {
 }
 
 impl<'a> SubscriptionIds<'a> {
-    pub(super) const fn from_properties(properties: &PropertyReader<'a>) -> Self {
+    pub(crate) const fn from_properties(properties: &PropertyReader<'a>) -> Self {
         Self {
             block: properties.block,
         }
@@ -361,7 +368,7 @@ impl<'a> SubscriptionIds<'a> {
         Self { block }
     }
 
-    pub(super) fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         for id in self.iter() {
             Property::SubscriptionId(id).write(out);
         }
